@@ -33,7 +33,7 @@ logger = logging.getLogger("distcron.runner")
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class AttemptResult:
-    """How an attempt ended. Secrets are masked in everything but ``exception``."""
+    """The result of an attempt. Secrets are masked in everything but ``exception``."""
 
     state: Literal["succeeded", "failed", "cancelled"]
     reason: str = ""

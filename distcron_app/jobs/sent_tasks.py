@@ -45,7 +45,7 @@ class SentTask:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class TaskOutcome:
-    """How a task ended. Secrets in it are not masked yet."""
+    """The outcome of a task. Secrets in it are not masked yet."""
 
     state: Literal["succeeded", "failed", "cancelled", "lost"]
     reason: str = ""

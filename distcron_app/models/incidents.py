@@ -36,7 +36,7 @@ class Incident(PrimaryModel):
     alerted_at = InstantField(null=True)
     # Set while the problem is gone but the schedule is flapping.
     cleared_at = InstantField(null=True)
-    # Who was alerted, and the payload of the last alert.
+    # The alerted recipients, and the payload of the last alert.
     recipients = models.JSONField(default=list)
     facts = models.JSONField(default=dict)
 

@@ -1,4 +1,4 @@
-"""What writing a schedule does to occurrences that are already due.
+"""Keep or skip the occurrences that are already due when a schedule is saved.
 
 Every ORM write path calls ``settle_due`` while it holds the schedule's row lock. Occurrences
 that no node has decided on stay due if the edit does not affect them. Otherwise they are

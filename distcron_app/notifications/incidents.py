@@ -32,7 +32,7 @@ _MAX_ALERTS = 2000
 
 @dataclasses.dataclass(slots=True)
 class _Changes:
-    """What one check has to write."""
+    """The pending writes of one check."""
 
     saved: dict[int, Incident] = dataclasses.field(default_factory=dict)
     closed: list[int] = dataclasses.field(default_factory=list)

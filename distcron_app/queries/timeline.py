@@ -65,7 +65,7 @@ class Bar:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Period:
-    """How many runs ended from ``start`` to ``end``, and how many of them failed or were lost."""
+    """Counts of the runs that ended from ``start`` to ``end``: all, and failed or lost."""
 
     start: datetime
     end: datetime

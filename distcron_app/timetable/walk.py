@@ -27,7 +27,7 @@ _MonthKey = tuple[int, int, int]  # month 1..12, weekday of its first day, numbe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DstPolicy:
-    """How a rule handles clock changes of less than three hours.
+    """The policy for clock changes of less than three hours.
 
     ``shifts`` moves times in a gap to its end. ``first_pass`` and ``second_pass`` select which of
     the two equal times in a fold run.
@@ -46,7 +46,7 @@ class WallRule(Protocol):
 
     @property
     def policy(self) -> DstPolicy:
-        """How skipped and repeated times are handled."""
+        """Return the policy for skipped and repeated times."""
 
     def next_wall(self, minute: int) -> int | None:
         """Return the first wall minute of the rule >= ``minute``; None if there is none."""

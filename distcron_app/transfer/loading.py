@@ -21,7 +21,7 @@ MAX_ENTRIES = 600_000
 MAX_SCHEDULES = 200_000
 MAX_ANCHORS = 10_000
 MAX_KEYS = 20_000  # of one object
-# What aliases may add, counting each value as its length plus _VALUE_SIZE.
+# The maximum size that aliases may add, counting each value as its length plus _VALUE_SIZE.
 MAX_ALIAS_BYTES = 32 * 1024 * 1024
 _VALUE_SIZE = 16
 

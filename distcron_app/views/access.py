@@ -1,4 +1,4 @@
-"""How the views fit into the host project's authentication and request transactions."""
+"""Integrate the views with the host project's authentication and request transactions."""
 
 from __future__ import annotations
 

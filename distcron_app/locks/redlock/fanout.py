@@ -24,7 +24,7 @@ _clock = Clock()
 
 
 class Wait(enum.Enum):
-    """How long to wait for the instances that have not replied yet."""
+    """The wait policy for instances that have not replied yet."""
 
     TIMEOUT = enum.auto()
     # As long again as the quorum took, and only for instances that are not lagging.

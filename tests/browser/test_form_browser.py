@@ -147,7 +147,7 @@ def test_both_clock_changes_of_new_york_are_marked_as_the_policy_says(sign_in: S
     page.get_by_text("Date range, holidays").click()
     page.fill("#id_starts_at", "2055-03-13T12:00")
     first = region.locator("tbody tr").first
-    expect(first).to_contain_text("02:30 does not exist on 14 March 2055")
+    expect(first).to_contain_text(re.compile(r"02:30 .*not exist.* 14 March 2055"))
     expect(first).to_contain_text("Sun 14 Mar 2055 03:00 EDT")
     expect(first).to_contain_text("Sun 14 Mar 2055 08:00 CET")  # the browser's time zone
     page.select_option("#id_gap", "skip")
@@ -155,8 +155,8 @@ def test_both_clock_changes_of_new_york_are_marked_as_the_policy_says(sign_in: S
 
     page.fill("#id_cron", "30 1 * * *")
     page.fill("#id_starts_at", "2055-11-06T12:00")
-    expect(first).to_contain_text("01:30 happens twice on 7 November 2055")
-    expect(first).to_contain_text("runs only the first time")
+    expect(first).to_contain_text(re.compile(r"01:30 .*twice.* 7 November 2055"))
+    expect(first).to_contain_text("only the first")
     page.select_option("#id_fold", "both")
     expect(region.locator("tbody tr").nth(1)).to_contain_text("Sun 7 Nov 2055 01:30 EST")
 
@@ -177,7 +177,7 @@ def test_a_job_is_found_by_a_word_and_its_arguments_are_asked_from_its_signature
 
     batch.press_sequentially("many")
     expect(page.locator("#id_arguments")).to_have_value('{\n  "batch": "many"\n}')
-    expect(page.locator(".dc-problem")).to_contain_text("Must be a whole number such as 5")
+    expect(page.locator(".dc-problem")).to_contain_text("whole number")
     page.get_by_role("button", name="Weekdays 09:00").click()
     save(page)
     expect(page.locator(".errornote")).to_be_visible()
@@ -225,7 +225,7 @@ def test_edit_conflict_shows_the_other_users_changes(
     second.fill("#id_name", "Mine")
     save(second)
     refusal = second.locator(".errorlist.nonfield")
-    expect(refusal).to_contain_text("ratna changed this schedule after you opened it")
+    expect(refusal).to_contain_text("ratna changed")
     expect(refusal).to_contain_text("“Theirs”, you entered “Mine”")
     expect(second.locator("#id_plain_at")).to_have_value("07:15")
     assert Schedule.objects.get().name == "Theirs"

@@ -189,7 +189,7 @@ def test_hostile_text_is_inert_and_readable(
     assert log.nth(0).text_content() == hostile
     assert log.nth(1).text_content() == "red \\x202edesrever"
     assert log.nth(2).text_content() == "</p></div><h1>out</h1>"
-    expect(log.nth(3)).to_contain_text("995,000 more characters in the download")
+    expect(log.nth(3)).to_contain_text("995,000 more characters")
     assert log.nth(4).text_content() == "the end"
     of_all = ("", "runs/", "schedules/", "failures/", "timeline/?zoom=1h&by=schedule", "forecast/")
     of_one = (

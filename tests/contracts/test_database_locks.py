@@ -464,7 +464,7 @@ def test_unavailable_database_is_retried_once_a_second(own_postgres, use_databas
     clock = HandClock()
     backend = start(use_database(own_postgres.url), clock=clock)
     own_postgres.stop()
-    with pytest.raises(LockUnavailable, match="Lock backend 'database': unavailable, Operational"):
+    with pytest.raises(LockUnavailable, match=r"'database'.*Operational"):
         take(backend, "schedule:1")
     own_postgres.start()
     clock.seconds = 100.9

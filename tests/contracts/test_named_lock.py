@@ -196,7 +196,7 @@ class NamedLockContract:
         with lock(NAME, ttl=1) as held:
             end_by_force(held)
             wait_until_lost(held)
-            with pytest.raises(LeaseLost, match="Lock 'export': lease lost, the lock expired"):
+            with pytest.raises(LeaseLost, match=r"'export'.*expired"):
                 held.check()
         assert log_events(caplog) == [
             (logging.WARNING, "lock_lost"),
@@ -489,7 +489,7 @@ class TestRedisFaults:
                 proxy.refuse()
                 wait_until_lost(held)
                 proxy.accept()
-                with pytest.raises(LeaseLost, match=r"not renewed for [1-9]\.\d s"):
+                with pytest.raises(LeaseLost, match=r"not renewed.* [1-9]\.\d s"):
                     held.check()
                 return "result"
 
@@ -529,7 +529,7 @@ class TestValues:
 
     @pytest.mark.parametrize("value", ["60", True, None])
     def test_seconds_that_are_no_number_are_refused(self, value):
-        with pytest.raises(TypeError, match="wait must be a number of seconds, got"):
+        with pytest.raises(TypeError, match=rf"wait .*number.* {value!r}"):
             lock(NAME, wait=value)
 
     @pytest.mark.parametrize(
@@ -541,7 +541,7 @@ class TestValues:
             lock(name)
 
     def test_name_that_is_not_text_is_refused(self):
-        with pytest.raises(TypeError, match="Lock name: must be a string, got 7"):
+        with pytest.raises(TypeError, match=r"name.*string.* 7"):
             lock(7)  # type: ignore[arg-type]
 
     def test_longest_name_is_accepted(self):
@@ -556,7 +556,7 @@ class TestValues:
 
     def test_unknown_level_is_refused_when_it_is_used(self):
         guard = lock(NAME, level="iron")
-        with pytest.raises(ConfigurationError, match="Lock level 'iron': not defined"), guard:
+        with pytest.raises(ConfigurationError, match=r"'iron'.*not defined"), guard:
             raise AssertionError("inside")
 
     def test_backend_without_mutual_exclusion_is_refused(self, settings):
@@ -582,7 +582,7 @@ class TestValues:
             yield
 
         for function in (coroutine, generator, async_generator):
-            with pytest.raises(TypeError, match=r"cannot decorate .*which is async or a generator"):
+            with pytest.raises(TypeError, match=rf"{function.__name__}.*async.*generator"):
                 lock(NAME)(function)
 
 

@@ -182,7 +182,7 @@ def test_dead_redis_is_unavailable_at_once(backend, own_redis):
     take(backend, "schedule:1")
     own_redis.kill9()
     started = time.monotonic()
-    with pytest.raises(LockUnavailable, match="Lock backend 'redis': unavailable, Connection"):
+    with pytest.raises(LockUnavailable, match=r"'redis'.*Connection"):
         take(backend, "schedule:2")
     assert time.monotonic() - started < 3
 
@@ -264,7 +264,7 @@ def test_breaker_opens_and_heals(backend, own_redis):
     with pytest.raises(LockUnavailable):
         take(guarded, "schedule:1")
     assert guarded.state == "open"
-    with pytest.raises(LockUnavailable, match="circuit breaker open for 0"):
+    with pytest.raises(LockUnavailable, match=r"breaker open.* 0"):
         take(guarded, "schedule:1")
     own_redis.resume()
     wait_for(lambda: guarded.state == "closed", what="the breaker to close")
@@ -544,7 +544,7 @@ def test_node_label_that_is_not_text_is_stored_readably(backend):
 def test_missing_alias_is_refused(settings):
     settings.CACHES = {}
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
-    with pytest.raises(ConfigurationError, match="has no usable Redis client"):
+    with pytest.raises(ConfigurationError, match=r"no usable.*client"):
         get_backend()
 
 

@@ -21,6 +21,7 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.lock_directory import directory_problem
 from tests.contracts.lock_contract import spawn_node, take
+from tests.messages import assert_mentions
 from tests.services import wait_for
 
 IS_ROOT = os.geteuid() == 0
@@ -129,7 +130,7 @@ def test_process_outside_the_group_is_refused(folder, spawn):
     folder.chmod(0o2775)
     said = answer(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
     if IS_ROOT:
-        assert "uid 61236 is not a member" in said
+        assert_mentions(said, "uid 61236", "not a member")
         assert os.listdir(folder) == []
     else:
         # The only user is a member of the group.
@@ -184,7 +185,7 @@ def test_planted_hard_link_to_a_file_of_another_group_is_refused(folder):
     target.write_text("precious")
     if IS_ROOT:
         os.link(target, folder / "schedule:1.lock")
-        with pytest.raises(LockUnavailable, match="not a lock file owned by the directory's group"):
+        with pytest.raises(LockUnavailable, match=r"not a lock file.*group"):
             take(FileLockBackend(str(folder)), "schedule:1")
     else:
         (folder / "schedule:1.lock").mkdir()

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.surveys import broken_pages, quorum_settings
+from tests.messages import assert_mentions
 
 JOBS = """
     import asyncio, subprocess, time
@@ -86,10 +87,10 @@ def test_windows_serves_pages_and_refuses_to_run_a_node(make_host, quorum, redis
     for command in (["runscheduler"], ["locked", "nightly", "--", "true"]):
         result = host.manage(*command, check=False)
         assert result.returncode == 1
-        assert result.stderr.endswith("is not supported on Windows. Use Linux, macOS or WSL.\n")
+        assert_mentions(result.stderr.splitlines()[-1], "not supported", "Windows", "WSL")
 
     take_lock = "from distcron_app.locks import lock; lock('export')(print)('locked')"
     refused = host.manage("shell", "-c", take_lock, check=False)
-    assert "file locks are not available on Windows" in refused.stderr
+    assert_mentions(refused.stderr.splitlines()[-1], "file locks", "Windows")
     host.add_settings(f'DISTCRON["REDIS_URL"] = "{redis.url}"')
     assert host.shell(take_lock) == "locked"

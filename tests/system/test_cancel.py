@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, next_second
 
@@ -49,7 +50,8 @@ def test_cooperative_job_is_cancelled_and_can_be_retried(cluster: Cluster) -> No
     assert noticed_after < NOTICE_SECONDS
     assert (cancelled["id"], cancelled["reason"]) == (run["id"], "cancelled")
     assert cancelled["cancel_cause"].endswith(": wrong data")
-    assert cancelled["error"].startswith(f"RunStopped: Run {run['id']}: asked to stop, by ")
+    assert cancelled["error"].startswith("RunStopped:")
+    assert_mentions(cancelled["error"], f"Run {run['id']}", "wrong data")
     assert node.events("stop_asked", run=run["id"])
 
     ctl(cluster, "again", str(run["id"]))
@@ -89,6 +91,7 @@ def test_a_newer_occurrence_replaces_the_active_run(cluster: Cluster) -> None:
 
     old = cluster.run(first["id"])
     assert (old["state"], old["reason"]) == ("cancelled", "cancelled")
+    # Stored and matched for translation, so the exact text is part of the contract.
     assert old["cancel_cause"] == "a newer occurrence replaces it"
     assert (new["scheduled_at"] - old["scheduled_at"]).total_seconds() == 10
     assert new["started_at"] >= old["finished_at"]

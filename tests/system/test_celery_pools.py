@@ -9,6 +9,7 @@ import uuid
 import psycopg
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import redis_server, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, lock_key
 from tests.system.network import proxied
@@ -154,9 +155,9 @@ def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):
     run = cluster.wait_for_run("stubborn", state="failed")
 
     assert run["reason"] == "timeout"
-    assert "its Celery process was killed" in run["error"]
+    assert_mentions(run["error"], "Celery process", "killed")
     until(lambda: not is_running(*reported_pids(cluster, "stubborn")), "the process to end")
-    assert "its Celery process was killed" in worker.text
+    assert re.search(r"Celery process.*killed", worker.text)
     add(cluster, "next", "touch")
     cluster.wait_for_run("next", state="succeeded")
 

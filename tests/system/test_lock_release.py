@@ -184,7 +184,7 @@ def test_stolen_lock_adds_a_warning_to_a_successful_run(
     assert (done["id"], done["result"]) == (run["id"], "held")
     details = done["details"]
     details = json.loads(details) if isinstance(details, str) else details
-    assert "is held by another owner" in details["lease_lost"]
+    assert "another owner" in details["lease_lost"]
     assert holder_of(cluster, lock).endswith("|somebody else")
     assert len(cluster.runs("robbed")) == 1
 

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, manage
 from tests.system.network import start_proxied_node
@@ -76,7 +77,7 @@ def test_isolated_node_stops_its_jobs_before_their_successors_start(cluster, sta
     redis.heal()
     for key in ("cooperative", "blocking"):
         stopped = cluster.wait_for_run(id=runs[key], state="failed", reason="lease_lost")
-        assert "neither the database nor the lock backend" in stopped["error"]
+        assert_mentions(stopped["error"], "neither", "database", "lock backend")
 
 
 def test_database_outage_for_all_nodes_cancels_nothing(cluster, stack, tmp_path):

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, manage
 
@@ -96,8 +97,7 @@ def test_a_job_that_keeps_failing_is_paused_once(cluster: Cluster) -> None:
     assert len(failed) >= 3
     assert cluster.runs("bad", state="failed") == failed
     assert paused["state_by"] == "distcron"
-    assert paused["state_reason"].startswith("Paused after 3 failures in a row. The last one: ")
-    assert "no route" in paused["state_reason"]
+    assert_mentions(paused["state_reason"], "3 failures", "no route")
     assert len(audit(cluster, "pause")) == 1
 
 

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import RedisServer, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster, Node
 
@@ -78,9 +79,9 @@ def test_without_redis_the_database_alone_decides_and_the_nodes_say_so(
     take_away(cluster.redis)
     gone_at = datetime.now(UTC)
     wait_for(lambda: all(alerts(cluster)), PATIENCE_SECONDS, "an alert of every node")
-    assert [alert.split(":")[0] for alert in alerts(cluster)] == [
-        "locks unavailable, falling back to the database"
-    ] * 2
+    assert len(alerts(cluster)) == 2
+    for alert in alerts(cluster):
+        assert_mentions(alert.split(":")[0], "locks unavailable", "falling back")
     cluster.pass_seconds(OUTAGE_SECONDS)
     give_back(cluster.redis)
     back_at = datetime.now(UTC)

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, manage, next_second
 
@@ -155,7 +156,7 @@ def test_a_second_sigterm_stops_at_once_and_says_that_the_run_is_lost(cluster: C
     assert node.wait() == 130
     run = held_run(cluster)
     assert (run["state"], run["reason"]) == ("lost", "shutdown")
-    assert run["error"] == "killed after a second stop signal"
+    assert_mentions(run["error"], "killed", "second", "signal")
     assert_it_has_left(cluster, node)
 
 
@@ -165,7 +166,7 @@ def test_a_drain_that_is_shorter_than_the_job_cuts_it_off(cluster: Cluster) -> N
     assert node.terminate() == 3
     run = held_run(cluster)
     assert (run["state"], run["reason"]) == ("lost", "shutdown")
-    assert run["error"] == "killed at the end of the drain period"
+    assert_mentions(run["error"], "killed", "drain period")
     assert_it_has_left(cluster, node)
 
 

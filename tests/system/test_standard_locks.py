@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import itertools
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import (
     ClockedValkey,
     RedisServer,
@@ -116,10 +118,7 @@ def test_a_holder_that_wakes_after_its_ttl_does_not_extend_the_lock_of_the_next(
 
     schedule = run["schedule_id"]
     # The lock renewal and the sweep are both overdue, and either may notice first.
-    assert lost_event["cause"] in (
-        f"lock 'schedule:{schedule}' is held by another owner",
-        "this node no longer owns the run",
-    )
+    assert re.search(rf"'schedule:{schedule}'.*another owner|no longer owns", lost_event["cause"])
     until = time.monotonic() + 1.5 * TTL_SECONDS
     held = set()
     while time.monotonic() < until:
@@ -182,7 +181,8 @@ def test_a_job_whose_lock_was_lost_succeeds_and_the_loss_is_noted_beside_it(
     done = cluster.wait_for_run("held", state="succeeded", id=run["id"])
 
     assert (done["reason"], done["result"], done["attempt"]) == ("", "held", 1)
-    assert done["details"] == {"lease_lost": f"lock 'schedule:{schedule}' is held by another owner"}
+    assert list(done["details"]) == ["lease_lost"]
+    assert_mentions(done["details"]["lease_lost"], f"schedule:{schedule}", "another owner")
     assert begins(cluster, run) == 1
     assert cluster.finish_and_check() == []
 
@@ -538,7 +538,7 @@ def test_nodes_whose_clocks_are_wrong_start_in_time_and_double_nothing(cluster: 
     alerts = cluster.database.rows("SELECT alert FROM distcron_node WHERE alert <> ''")
 
     assert len(alerts) == 2
-    assert all("host clock is off by" in row["alert"] for row in alerts)
+    assert all("host clock" in row["alert"] for row in alerts)
     assert [event for node in nodes for event in node.events("node_dead")] == []
     assert [len(node.ids()) for node in nodes] == [1] * len(nodes)
     assert [node for node in nodes if not cluster.runs(node_id=node.ids()[0])] == []

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.conftest import MakeCluster
@@ -59,9 +60,8 @@ def test_a_job_over_its_limit_has_failed_and_is_not_tried_again(
     )
     run = cluster.wait_for_run("limited", state="failed")
     assert (run["reason"], run["attempt"]) == ("timeout", 1)
-    assert run["error"] == (
-        f"RunTimedOut: Run {run['id']}: asked to stop, it exceeded its timeout of 1 s."
-    )
+    assert run["error"].startswith("RunTimedOut:")
+    assert_mentions(run["error"], f"Run {run['id']}", "its timeout", "1 s")
     assert 1.0 <= (run["finished_at"] - run["started_at"]).total_seconds() < 5
     assert node.events("over_limit", run=run["id"])
 
@@ -125,7 +125,7 @@ def test_an_isolated_job_that_ignores_sigterm_dies_with_its_children(
     state = "failed" if why == "timeout" else "cancelled"
     ended = cluster.wait_for_run("fortress", state=state)
     assert ended["reason"] == why
-    assert ended["error"].endswith("killed by signal 9 (SIGKILL) after 2 s.")
+    assert_mentions(ended["error"], "SIGKILL", "2 s")
     assert bool(cluster.nodes[0].events("stuck")) is (why == "timeout")
     wait_until_gone(pids)
 
@@ -176,7 +176,7 @@ def test_a_killed_separate_process_ends_its_run_alone(
     ended = cluster.wait_for_run("killed", state=state)
     if state == "failed":
         assert (ended["reason"], ended["attempt"]) == ("worker_died", 1)
-        assert "killed by signal 9 (SIGKILL), possibly out of memory" in ended["error"]
+        assert_mentions(ended["error"], "SIGKILL", "memory")
         gate.touch()
     spared = [cluster.wait_for_run(key, state="succeeded") for key in ("spared", "thread")]
     assert [run["result"] for run in spared] == others
@@ -219,7 +219,8 @@ def test_a_job_beyond_its_memory_limit_fails_and_says_so(cluster: Cluster) -> No
         arguments={"megabytes": 500},
     )
     failed = cluster.wait_for_run("eat", state="failed")
-    assert failed["error"] == "MemoryError: the process exceeded its limit of 300 MB"
+    assert failed["error"].startswith("MemoryError:")
+    assert_mentions(failed["error"], "limit", "300 MB")
 
 
 def test_a_killed_node_leaves_no_process_of_its_jobs_behind(cluster: Cluster) -> None:

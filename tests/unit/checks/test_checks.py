@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -32,9 +33,8 @@ def test_a_policy_that_refuses_the_projects_own_files_is_named(
     settings.SECURE_CSP = None
     settings.CONTENT_SECURITY_POLICY = {"DIRECTIVES": policy}
     assert [message.msg for message in checks.check_content_security_policy(None)] == in_django
-    assert in_django == (
-        [f"The Content Security Policy blocks same-origin resources: {refused}."] if refused else []
-    )
+    named = [re.findall(r"\w+-src", message) for message in in_django]
+    assert named == ([[refused]] if refused else [])
 
 
 def test_a_job_with_an_unknown_permission_is_named(

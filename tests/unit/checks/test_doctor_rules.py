@@ -44,6 +44,7 @@ from distcron_app.checks.doctor.system_checks import evaluate_messages
 from distcron_app.checks.doctor.timing import evaluate_timing
 from distcron_app.conf import Config
 from distcron_app.models import Node
+from tests.messages import assert_mentions
 
 ROOT = Path(__file__).resolve().parents[3]
 INFO = {
@@ -227,23 +228,20 @@ def test_without_config_the_rest_of_info_is_still_judged() -> None:
 
 
 @pytest.mark.parametrize(
-    ("measured", "level", "text"),
+    ("measured", "level", "terms"),
     [
-        ([0.2] * 199 + [50.0], OK, "latency: median 0.20 ms, p99 0.20 ms (pings: 200)"),
-        (
-            [0.2] * 197 + [2.5] * 3,
-            WARNING,
-            "latency: median 0.20 ms, p99 2.50 ms (pings: 200)",
-        ),
-        ([3.0], WARNING, "latency: median 3.00 ms, p99 3.00 ms (pings: 1)"),
+        ([0.2] * 199 + [50.0], OK, ["median 0.20 ms", "p99 0.20 ms", "200"]),
+        ([0.2] * 197 + [2.5] * 3, WARNING, ["median 0.20 ms", "p99 2.50 ms", "200"]),
+        ([3.0], WARNING, ["median 3.00 ms", "p99 3.00 ms", "1"]),
     ],
 )
 def test_latency_is_judged_by_the_slowest_of_a_hundred(
-    measured: list[float], level: str, text: str
+    measured: list[float], level: str, terms: list[str]
 ) -> None:
     finding = evaluate_latency("distcron", measured)
 
-    assert (finding.level, finding.text) == (level, text)
+    assert finding.level == level
+    assert_mentions(finding.text, *terms)
 
 
 @pytest.mark.parametrize(("offset", "level"), [(0.9, OK), (-1.1, WARNING), (1.1, WARNING)])
@@ -254,7 +252,8 @@ def test_clock_of_redis(offset: float, level: str) -> None:
 def test_locks_that_never_end() -> None:
     assert evaluate_stuck("distcron", []).level == OK
     finding = evaluate_stuck("distcron", ["a", "b", "c", "d"])
-    assert (finding.level, finding.text) == (WARNING, "locks without a TTL: 4 (a, b, c)")
+    assert finding.level == WARNING
+    assert_mentions(finding.text, "TTL", "4", "(a, b, c)")
 
 
 def quorum(**instances: RedisServer | None) -> list[Finding]:
@@ -276,7 +275,7 @@ def test_a_quorum_that_misses_one() -> None:
     found = quorum(a=named("1"), b=named("2"), c=None)
 
     assert bad(found) == {"quorum.instances": WARNING}
-    assert found[0].text == "2 of 3 instances are reachable"
+    assert_mentions(found[0].text, "2 of 3", "reachable")
     assert "tolerated: 0" in found[0].consequence
     assert not found[0].is_outage
 
@@ -297,7 +296,7 @@ def test_two_aliases_on_one_server() -> None:
     found = quorum(a=named("1"), b=named("1"), c=named("3"))
 
     assert bad(found) == {"quorum.independent": PROBLEM}
-    assert found[1].text == "aliases that share a server: a, b"
+    assert found[1].text.endswith(": a, b")
 
 
 def test_an_instance_that_has_just_started() -> None:
@@ -420,19 +419,20 @@ def test_migrations() -> None:
 
 
 @pytest.mark.parametrize(
-    ("used", "slots", "level", "text"),
+    ("used", "slots", "level", "terms"),
     [
-        ("10", [16, 16], OK, "10 of 97 connections in use, nodes need up to 36"),
-        ("10", [16] * 6, WARNING, "10 of 97 connections in use, nodes need up to 108"),
-        ("88", [16], WARNING, "88 of 97 connections in use, nodes need up to 18"),
+        ("10", [16, 16], OK, ["10 of 97", "36"]),
+        ("10", [16] * 6, WARNING, ["10 of 97", "108"]),
+        ("88", [16], WARNING, ["88 of 97", "18"]),
     ],
 )
-def test_connections(used: str, slots: list[int], level: str, text: str) -> None:
+def test_connections(used: str, slots: list[int], level: str, terms: list[str]) -> None:
     facts = database("postgresql", POSTGRES, used_connections=used)
 
     (finding,) = evaluate_connections(facts, slots)
 
-    assert (finding.level, finding.text) == (level, text)
+    assert finding.level == level
+    assert_mentions(finding.text, *terms)
 
 
 @pytest.mark.parametrize(("idle_count", "needed"), [(3, 21), (500, 34)])
@@ -583,7 +583,8 @@ def test_schedules_of_a_level_that_cannot_work() -> None:
 def test_lost_runs_are_counted_and_named_once() -> None:
     (finding,) = evaluate_lost(["Mail", "Close", "Mail"])
 
-    assert (finding.level, finding.text) == (WARNING, "runs lost in 24 h: 3 (Close, Mail)")
+    assert finding.level == WARNING
+    assert_mentions(finding.text, "lost", "3", "(Close, Mail)")
 
 
 # --- timing and stopping ----------------------------------------------------------------

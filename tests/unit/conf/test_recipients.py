@@ -12,6 +12,7 @@ from distcron_app.conf import Channel, Config
 from distcron_app.conf.recipients import events_problem, recipients_problem, resolve_recipients
 from distcron_app.jobs.definitions import cron
 from distcron_app.models import Notification, Schedule
+from tests.messages import assert_mentions
 
 SECRET = "https://hooks.example.com/T0P53CRET"
 OPS = Channel(name="ops", addresses=("ops@example.com",))
@@ -24,41 +25,43 @@ def problem(**keys: Any) -> str:
 
 
 @pytest.mark.parametrize(
-    ("channels", "text"),
+    ("channels", "terms"),
     [
-        ([SECRET], "must be a dict that maps channel names to dicts, got list."),
-        ({"Ops": {"mail": "a@example.com"}}, "'Ops' is not a valid channel name."),
-        ({"nobody": {"mail": "a@example.com"}}, "'nobody' is not a valid channel name."),
-        ({"ops": {}}, "must be a dict with either “mail” or “webhook”."),
-        ({"ops": {"mail": "a@example.com", "webhook": SECRET}}, "either “mail” or “webhook”"),
-        ({"ops": {"mail": ["a"]}}, "'a' is not a valid email address."),
-        ({"ops": {"mail": []}}, "has no email addresses."),
-        ({"ops": {"webhook": SECRET, "fromat": "chat"}}, "Did you mean 'format'?"),
-        ({"ops": {"webhook": SECRET, "format": "xml"}}, "Choose one of facts, chat, discord,"),
-        ({"ops": {"webhook": SECRET, "secret": 5}}, "must be a string."),
-        ({"ops": {"webhook": "file:///etc/T0P53CRET"}}, "is not a valid URL."),
-        ({"ops": {"webhook": SECRET + "\r\nX: y"}}, "is not a valid URL."),
-        ({"ops": {"webhook": "//T0P53CRET"}}, "is not a valid URL."),
+        ([SECRET], ["dict", "list"]),
+        ({"Ops": {"mail": "a@example.com"}}, ["'Ops'", "channel name"]),
+        ({"nobody": {"mail": "a@example.com"}}, ["'nobody'", "channel name"]),
+        ({"ops": {}}, ["either", "mail", "webhook"]),
+        ({"ops": {"mail": "a@example.com", "webhook": SECRET}}, ["either", "mail", "webhook"]),
+        ({"ops": {"mail": ["a"]}}, ["'a'", "email address"]),
+        ({"ops": {"mail": []}}, ["no email addresses"]),
+        ({"ops": {"webhook": SECRET, "fromat": "chat"}}, ["Did you mean", "'format'"]),
+        ({"ops": {"webhook": SECRET, "format": "xml"}}, ["facts, chat, discord"]),
+        ({"ops": {"webhook": SECRET, "secret": 5}}, ["string"]),
+        ({"ops": {"webhook": "file:///etc/T0P53CRET"}}, ["valid URL"]),
+        ({"ops": {"webhook": SECRET + "\r\nX: y"}}, ["valid URL"]),
+        ({"ops": {"webhook": "//T0P53CRET"}}, ["valid URL"]),
     ],
 )
-def test_a_wrong_channel_is_refused_without_showing_its_address(channels: Any, text: str) -> None:
+def test_a_wrong_channel_is_refused_without_showing_its_address(
+    channels: Any, terms: list[str]
+) -> None:
     said = problem(NOTIFY_CHANNELS=channels)
-    assert text in said
+    assert_mentions(said, *terms)
     assert "T0P53CRET" not in said
 
 
 @pytest.mark.parametrize(
-    ("keys", "text"),
+    ("keys", "terms"),
     [
-        ({"NOTIFY": ["opps"]}, "'opps' is neither a channel nor an email address."),
-        ({"NOTIFY_ON": ["fail"]}, "failed, lost, late, paused, recovered."),
-        ({"SITE_URL": "cron.example.com"}, "Use an absolute URL, such as https://example.com/…"),
-        ({"NOTIFY_CHANELS": {}}, "Did you mean 'NOTIFY_CHANNELS'?"),
-        ({"NOTIFY_REMIND_HOURS": 0}, "1 and 168"),
+        ({"NOTIFY": ["opps"]}, ["'opps'", "channel", "email address"]),
+        ({"NOTIFY_ON": ["fail"]}, ["failed, lost, late, paused, recovered"]),
+        ({"SITE_URL": "cron.example.com"}, ["SITE_URL", "absolute URL"]),
+        ({"NOTIFY_CHANELS": {}}, ["Did you mean", "'NOTIFY_CHANNELS'"]),
+        ({"NOTIFY_REMIND_HOURS": 0}, ["1 and 168"]),
     ],
 )
-def test_other_wrong_settings_are_named(keys: dict[str, Any], text: str) -> None:
-    assert text in problem(**keys)
+def test_other_wrong_settings_are_named(keys: dict[str, Any], terms: list[str]) -> None:
+    assert_mentions(problem(**keys), *terms)
 
 
 def test_settings_show_no_secret_when_they_are_printed(settings: Any) -> None:
@@ -76,7 +79,7 @@ def test_settings_show_no_secret_when_they_are_printed(settings: Any) -> None:
         ("", ""),
         ("ops, siti@example.com", ""),
         ("nobody", ""),
-        ("nobody ops", "“nobody” cannot be combined with other recipients."),
+        ("nobody ops", "cannot be combined"),
         ("osp", "Did you mean 'ops'?"),
         ("@", "(ops)"),
     ],

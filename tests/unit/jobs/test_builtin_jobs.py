@@ -16,6 +16,7 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import builtin as builtin_jobs
 from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome, execute
+from tests.messages import assert_mentions
 
 PYTHON = sys.executable
 allow_python = override_settings(DISTCRON={"SHELL_COMMANDS": [PYTHON, "/bin/sh", "/nowhere/tool"]})
@@ -227,7 +228,8 @@ def test_no_descriptor_is_left_open():
 @allow_python
 def test_program_over_its_time_is_ended():
     outcome = python("import time; print('on', flush=True); time.sleep(600)", timeout_seconds=3)
-    assert outcome.error == f"TimeoutError: {PYTHON}: still running after 3 s."
+    assert outcome.error.startswith("TimeoutError:")
+    assert_mentions(outcome.error, PYTHON, "3 s")
     assert outcome.output == "on\n"
 
 

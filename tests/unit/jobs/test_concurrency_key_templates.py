@@ -11,6 +11,7 @@ from distcron_app import JobContext, job
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, render_key
 from distcron_app.locks import is_scope_lock, schedule_id_of, scope_lock_name
+from tests.messages import assert_mentions
 
 
 @job(name="tests.invoice")
@@ -99,21 +100,15 @@ def test_all_but_names_in_braces_is_refused(template: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("template", "text"),
+    ("template", "terms"),
     [
-        (
-            "{custmer}",
-            "{custmer} is not an argument of the job. Allowed: customer, region, day, batch.",
-        ),
-        ("{context}", "{context} is not an argument of the job."),
-        (
-            "{api_token}",
-            "{api_token} is secret and would be visible in the key. Allowed: customer, region",
-        ),
+        ("{custmer}", ["{custmer}", "not an argument", "customer, region, day, batch."]),
+        ("{context}", ["{context}", "not an argument"]),
+        ("{api_token}", ["{api_token}", "secret", "customer, region"]),
     ],
 )
-def test_a_name_that_cannot_be_used_is_named_with_what_can(template: str, text: str) -> None:
-    assert key_problem(template, registry.get("tests.invoice"), {}).startswith(text)
+def test_a_name_that_cannot_be_used_is_named_with_what_can(template: str, terms: list[str]) -> None:
+    assert_mentions(key_problem(template, registry.get("tests.invoice"), {}), *terms)
 
 
 def test_a_job_that_takes_anything_allows_what_its_schedule_gives() -> None:

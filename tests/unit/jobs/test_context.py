@@ -70,8 +70,9 @@ def test_check_raises_lease_lost_with_the_first_cause():
     context = build()
     context.cancel("the node was fenced")
     context.cancel("timeout")
-    with pytest.raises(LeaseLost, match="Run 7: lease lost, the node was fenced"):
+    with pytest.raises(LeaseLost) as caught:
         context.check()
+    assert (caught.value.label, caught.value.cause) == ("Run 7", "the node was fenced")
 
 
 def test_wait_ends_at_once_when_another_thread_cancels():

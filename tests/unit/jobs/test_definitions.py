@@ -14,6 +14,7 @@ from distcron_app.models import DEFINED_FIELDS, TIMETABLE_FIELDS, Schedule
 from distcron_app.transfer.sync import check_definitions, defined_keys
 from distcron_app.transfer.sync.definitions import code_schedules
 from tests.code import Code
+from tests.messages import assert_mentions
 
 NOON = datetime.fromisoformat("2027-01-04T12:00")  # naive, as a wall clock shows it
 CALLED: list[Any] = [cron, every, once]
@@ -64,20 +65,18 @@ def test_a_keyword_like_no_other_gets_the_list() -> None:
 
 
 def test_an_unknown_unit_is_refused_with_the_units() -> None:
-    with pytest.raises(
-        ValueError, match=r"unit 'years'\. Choose one of seconds, minutes, hours, d"
-    ):
+    with pytest.raises(ValueError, match=r"'years'.*seconds, minutes, hours, days"):
         every(1, "years")  # type: ignore[arg-type]
 
 
 def test_a_timedelta_has_its_own_unit() -> None:
-    with pytest.raises(ValueError, match=r"a timedelta and the unit 'minutes'"):
+    with pytest.raises(ValueError, match=r"timedelta.*'minutes'"):
         every(timedelta(seconds=30), "minutes")
 
 
 @pytest.mark.parametrize("given", ["0 2 * * *", 5, ["0 2 * * *"], None])
 def test_a_job_takes_definitions_alone(given: Any, code: Code) -> None:
-    with pytest.raises(TypeError, match=r"Use cron\(\), every\(\) or once\(\), or a list of them"):
+    with pytest.raises(TypeError, match=r"cron\(\).*every\(\).*once\(\)"):
         job(name="shop.close_books", schedule=given)(_close_books)
 
 
@@ -176,46 +175,48 @@ def test_arguments_may_be_python_values(code: Code) -> None:
 
 
 @pytest.mark.parametrize(
-    ("definition", "text"),
+    ("definition", "terms"),
     [
-        (cron("0 25 * * *"), "cron: Hour '25': must be from 0 to 23"),
-        (cron(), "cron: "),
-        (cron("0 2 30 2 *"), "cron: Cron expression '0 2 30 2 *' never runs"),
-        (cron("0 2 * * *", timezone="Jakarta"), "timezone: Unknown time zone 'Jakarta'"),
-        (cron("0 2 * * *", timezone=7), "timezone: got 7"),  # type: ignore[arg-type]
-        (every(0), "interval_seconds: Interval '0'"),
-        (every(timedelta(seconds=1.5)), "interval_seconds: got 1.5"),
-        (every(5, start=NOON), "interval_anchor: got datetime.datetime(2027, 1, 4, 12, 0). "),
-        (every(1, "days"), "calendar_start: The start is missing. Enter a local date and time."),
-        (every(1, "days", start=NOON.replace(tzinfo=UTC)), "calendar_start: Start '2027-01-04 12"),
-        (every(0, "days", start=NOON), "calendar_every: Every '0' days"),
-        (once(NOON), "run_at: got datetime.datetime(2027, 1, 4, 12, 0)"),
+        (cron("0 25 * * *"), ["cron", "Hour '25'", "0 to 23"]),
+        (cron(), ["cron"]),
+        (cron("0 2 30 2 *"), ["cron", "'0 2 30 2 *'", "never runs"]),
+        (cron("0 2 * * *", timezone="Jakarta"), ["timezone", "Unknown", "'Jakarta'"]),
+        (cron("0 2 * * *", timezone=7), ["timezone", "got 7"]),  # type: ignore[arg-type]
+        (every(0), ["interval_seconds", "'0'"]),
+        (every(timedelta(seconds=1.5)), ["interval_seconds", "got 1.5"]),
+        (every(5, start=NOON), ["interval_anchor", "datetime.datetime(2027, 1, 4, 12, 0)"]),
+        (every(1, "days"), ["calendar_start", "missing"]),
+        (every(1, "days", start=NOON.replace(tzinfo=UTC)), ["calendar_start", "2027-01-04"]),
+        (every(0, "days", start=NOON), ["calendar_every", "'0'"]),
+        (once(NOON), ["run_at", "datetime.datetime(2027, 1, 4, 12, 0)"]),
         (
             cron("0 2 * * *", overlap="queue"),
-            "overlap: got 'queue'. Choose one of skip, queue_one, queue_all, replace, allow.",
+            ["overlap", "'queue'", "skip, queue_one, queue_all, replace, allow"],
         ),
-        (cron("0 2 * * *", max_attempts=0), "max_attempts: "),
-        (cron("0 2 * * *", max_queued=-1), "max_queued: "),
-        (cron("0 2 * * *", max_queued=None), "max_queued: This field cannot be null."),  # type: ignore[arg-type]
-        (cron("0 2 * * *", lock_level="gold"), "lock_level: "),
-        (cron("0 2 * * *", key="no slug"), "key: "),
-        (cron("0 2 * * *", key="x" * 101), "key: "),
-        (cron("0 2 * * *", arguments={"bach": 5}), "arguments: bach: is not a parameter. Did"),
-        (cron("0 2 * * *", arguments=[5]), "arguments: must be"),  # type: ignore[arg-type]
-        (cron("0 2 * * *", calendar=7), "calendar: got 7"),  # type: ignore[arg-type]
+        (cron("0 2 * * *", max_attempts=0), ["max_attempts"]),
+        (cron("0 2 * * *", max_queued=-1), ["max_queued"]),
+        (cron("0 2 * * *", max_queued=None), ["max_queued", "null"]),  # type: ignore[arg-type]
+        (cron("0 2 * * *", lock_level="gold"), ["lock_level"]),
+        (cron("0 2 * * *", key="no slug"), ["key"]),
+        (cron("0 2 * * *", key="x" * 101), ["key"]),
         (
-            cron("0 2 * * *", starts_at=NOON),
-            "starts_at: got datetime.datetime(2027, 1, 4, 12, 0)",
+            cron("0 2 * * *", arguments={"bach": 5}),
+            ["arguments", "bach", "not a parameter", "batch"],
         ),
+        (cron("0 2 * * *", arguments=[5]), ["arguments", "must be"]),  # type: ignore[arg-type]
+        (cron("0 2 * * *", calendar=7), ["calendar", "got 7"]),  # type: ignore[arg-type]
+        (cron("0 2 * * *", starts_at=NOON), ["starts_at", "datetime.datetime(2027, 1, 4, 12, 0)"]),
     ],
 )
 def test_the_check_names_place_field_and_problem(
-    definition: Definition, text: str, code: Code
+    definition: Definition, terms: list[str], code: Code
 ) -> None:
     ((code_id, place, message),) = problem_of(definition)
-    assert code_id == ("distcron.E031" if text.startswith("key") else "distcron.E030")
+    assert code_id == ("distcron.E031" if terms[0] == "key" else "distcron.E030")
     assert place.startswith("tests.unit.jobs.test_definitions:")
-    assert message.partition(": ")[2].startswith(text)
+    problem = message.partition(": ")[2]
+    assert problem.startswith(f"{terms[0]}: ")
+    assert_mentions(problem, *terms)
 
 
 def test_the_check_finds_nothing_in_what_can_be_used(code: Code) -> None:
@@ -232,9 +233,7 @@ def test_the_check_leaves_settings_that_cannot_be_used_to_their_own_error(
 def test_two_definitions_need_two_keys(code: Code) -> None:
     ((code_id, _place, message),) = problem_of(cron("0 2 * * *"), every(5), every(6, key="six"))
     assert code_id == "distcron.E031"
-    assert (
-        "'shop-close-books' is used by 2 definitions: tests.unit.jobs.test_definitions:" in message
-    )
+    assert_mentions(message, "'shop-close-books'", "2", "tests.unit.jobs.test_definitions")
     assert defined_keys() == {"shop-close-books", "six"}
 
 

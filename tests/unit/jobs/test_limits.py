@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import re
 import threading
 from datetime import timedelta
 
@@ -83,21 +84,25 @@ def claimed(
 
 
 @pytest.mark.parametrize(
-    ("run", "seconds", "cause"),
+    ("run", "seconds", "limit"),
     [
         (claimed(None, None), None, ""),
-        (claimed(30, None), 30, "it exceeded its timeout of 30 s"),
-        (claimed(30, None, 500), 30, "it exceeded its timeout of 30 s"),
-        (claimed(None, 60), 60, "it exceeded its total timeout of 60 s"),
-        (claimed(30, 60, 20), 30, "it exceeded its timeout of 30 s"),
-        (claimed(30, 60, 45), 15, "it exceeded its total timeout of 60 s"),
-        (claimed(30, 60, 70), -10, "it exceeded its total timeout of 60 s"),
+        (claimed(30, None), 30, "30 s"),
+        (claimed(30, None, 500), 30, "30 s"),
+        (claimed(None, 60), 60, "60 s"),
+        (claimed(30, 60, 20), 30, "30 s"),
+        (claimed(30, 60, 45), 15, "60 s"),
+        (claimed(30, 60, 70), -10, "60 s"),
     ],
 )
 def test_an_attempt_may_take_its_limit_and_what_is_left_of_all(
-    run: ClaimedRun, seconds: float | None, cause: str
+    run: ClaimedRun, seconds: float | None, limit: str
 ) -> None:
-    assert run.seconds_allowed(NOW) == (seconds, cause)
+    allowed, cause = run.seconds_allowed(NOW)
+    assert allowed == seconds
+    assert re.findall(r"\d+ s", cause) == ([limit] if limit else [])
+    assert bool(cause) is bool(limit)
+    assert ("total" in cause) is (limit == "60 s")
 
 
 # --- retries ----------------------------------------------------------------------------

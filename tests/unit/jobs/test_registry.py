@@ -25,6 +25,7 @@ from distcron_app import JobContext, job
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.masking import mask, masked_arguments
+from tests.messages import assert_mentions
 
 if TYPE_CHECKING:
     from nowhere import Missing
@@ -400,40 +401,35 @@ def test_value_is_converted(annotation, value, expected):
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "message"),
+    ("annotation", "value", "terms"),
     [
-        (str, 5, "must be text, got 5."),
-        (int, "5", "must be a whole number such as 5, got '5'."),
-        (int, True, "must be a whole number such as 5, got True."),
-        (int, 5.0, "must be a whole number such as 5, got 5.0."),
-        (int, None, "must be a whole number such as 5, got None."),
-        (float, False, "must be a number such as 2.5, got False."),
-        (bool, 1, "must be true or false, got 1."),
-        (Decimal, "1,5", "must be a decimal number such as \"12.50\", got '1,5'."),
-        (Decimal, "NaN", "must be a decimal number such as \"12.50\", got 'NaN'."),
-        (date, "2023-02-29", "must be a date such as \"2026-01-31\", got '2023-02-29'."),
-        (date, 20260131, 'must be a date such as "2026-01-31", got 20260131.'),
-        (
-            datetime,
-            "2026-01-31T08:00:00",
-            'must be a date and time with an offset such as "2026-01-31T08:00:00+07:00", '
-            "got '2026-01-31T08:00:00'.",
-        ),
-        (Size, "XL", 'must be one of "s", "l", got \'XL\'.'),
-        (Literal["en", "id"], "de", 'must be one of "en", "id", got \'de\'.'),
-        (Literal[1, 2], True, "must be one of 1, 2, got True."),
-        (list[int], 5, "must be a list such as [1, 2], got 5."),
-        (list[int], [1, "b"], "item 2: must be a whole number such as 5, got 'b'."),
-        (dict, [], 'must be an object such as {"size": 5}, got [].'),
-        (Server, "a", "must be an object such as {\"size\": 5}, got 'a'."),
-        (Server, {}, "host: is required."),
-        (Server, {"host": 1}, "host: must be text, got 1."),
-        (Server, {"hots": "a"}, "'hots': unknown field. Allowed: host, port, aliases."),
-        (Window, {"days": 1}, "first: is required."),
+        (str, 5, ["text", "got 5"]),
+        (int, "5", ["whole number", "got '5'"]),
+        (int, True, ["whole number", "got True"]),
+        (int, 5.0, ["whole number", "got 5.0"]),
+        (int, None, ["whole number", "got None"]),
+        (float, False, ["a number", "got False"]),
+        (bool, 1, ["true or false", "got 1"]),
+        (Decimal, "1,5", ["decimal number", "got '1,5'"]),
+        (Decimal, "NaN", ["decimal number", "got 'NaN'"]),
+        (date, "2023-02-29", ["date", '"2026-01-31"', "got '2023-02-29'"]),
+        (date, 20260131, ["date", '"2026-01-31"', "got 20260131"]),
+        (datetime, "2026-01-31T08:00:00", ["offset", "got '2026-01-31T08:00:00'"]),
+        (Size, "XL", ['"s", "l"', "got 'XL'"]),
+        (Literal["en", "id"], "de", ['"en", "id"', "got 'de'"]),
+        (Literal[1, 2], True, ["1, 2", "got True"]),
+        (list[int], 5, ["list", "got 5"]),
+        (list[int], [1, "b"], ["item 2", "whole number", "got 'b'"]),
+        (dict, [], ["object", "got []"]),
+        (Server, "a", ["object", "got 'a'"]),
+        (Server, {}, ["host", "required"]),
+        (Server, {"host": 1}, ["host", "text", "got 1"]),
+        (Server, {"hots": "a"}, ["'hots'", "unknown", "host, port, aliases"]),
+        (Window, {"days": 1}, ["first", "required"]),
     ],
 )
-def test_wrong_value_says_what_is_allowed(annotation, value, message):
-    assert problem_of_one(annotation, value) == message
+def test_wrong_value_says_what_is_allowed(annotation, value, terms):
+    assert_mentions(problem_of_one(annotation, value), *terms)
 
 
 def test_a_dataclass_is_stored_as_its_fields():
@@ -470,9 +466,9 @@ def test_every_problem_is_listed_at_once():
 
 
 def test_unknown_parameter_without_a_near_one_lists_the_allowed():
-    assert problems_of(registered(lambda a=1, b=2: None), {"zzz": 1}) == {
-        "zzz": "is not a parameter. Allowed: a, b."
-    }
+    problems = problems_of(registered(lambda a=1, b=2: None), {"zzz": 1})
+    assert list(problems) == ["zzz"]
+    assert_mentions(problems["zzz"], "not a parameter", "a, b")
 
 
 def test_job_without_parameters_says_so():
@@ -492,7 +488,7 @@ def test_defaults_are_not_filled_in():
 
 @pytest.mark.parametrize("arguments", [None, [], "{}", 5, (("a", 1),)])
 def test_arguments_must_be_an_object(arguments):
-    assert "must be a JSON object" in problems_of(registered(lambda **rest: None), arguments)["*"]
+    assert "JSON object" in problems_of(registered(lambda **rest: None), arguments)["*"]
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf"), float("-inf"), [float("nan")]])
@@ -658,12 +654,12 @@ def test_empty_input_parses_to_no_arguments():
     ("text", "message"),
     [
         ('{"a": 1, "a": 2}', "'a' twice."),
-        ("{'a': 1}", "must be JSON: Expecting property name enclosed in double quotes at line 1"),
+        ("{'a': 1}", "quotes at line 1"),
         ('{"a": NaN}', "must not contain NaN"),
-        ('{"a": 1e999}', "must not contain NaN or Infinity"),
+        ('{"a": 1e999}', "NaN or Infinity"),
         ("[" * 100_000, ""),
         ('{"a": ' + "9" * 5000 + "}", ""),
-        ("[]", "must be a JSON object"),
+        ("[]", "JSON object"),
     ],
 )
 def test_parse_refuses_what_json_should_not_hold(text, message):

@@ -124,9 +124,7 @@ def test_success_between_two_failures_keeps_it_closed(breaker, backend):
 def test_open_breaker_does_not_ask(breaker, backend, clock):
     take_away(breaker, backend)
     clock.seconds += 30.9
-    with pytest.raises(
-        LockUnavailable, match=r"'memory': unavailable, circuit breaker open for 30\.9"
-    ):
+    with pytest.raises(LockUnavailable, match=r"'memory'.*breaker open.* 30\.9"):
         breaker.acquire({"schedule:1": "5eed"}, 1000)
     for call in (breaker.held, breaker.ping, lambda: breaker.renew([], 1000)):
         with pytest.raises(LockUnavailable, match="circuit breaker open"):

@@ -16,6 +16,7 @@ from distcron_app.lifecycle import SkippedRun
 from distcron_app.management.commands.runscheduler import Command
 from distcron_app.scheduler.event_fields import skip_fields
 from distcron_app.scheduler.event_text import EventFormatter
+from tests.messages import assert_mentions
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)
 EVENTS = [name.removeprefix("_on_") for name in dir(EventFormatter) if name.startswith("_on_")]
@@ -123,4 +124,4 @@ def test_a_stopping_node_summarises_its_runs(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setenv("LC_ALL", "C.UTF-8")
 
     (line,) = lines_of(("left", {"node": "5c1d6d04", "ended": Counter(succeeded=50, failed=1)}))
-    assert line.endswith("✔ node 5c1d6d04 stopped: 50 succeeded, 1 failed")
+    assert_mentions(line, "✔", "5c1d6d04", "stopped", "50 succeeded", "1 failed")

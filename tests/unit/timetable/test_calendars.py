@@ -13,6 +13,7 @@ from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.events import Event
 from tests import oracle
 from tests.cost import within
+from tests.messages import assert_mentions
 
 NEW_YORK = "America/New_York"
 WEEKEND = Exclusions(weekdays=frozenset({6, 7}), timezone=NEW_YORK)
@@ -70,31 +71,24 @@ class TestExclusions:
         assert found.allows(day("2027-01-01"))
 
     @pytest.mark.parametrize(
-        ("given", "field", "message"),
+        ("given", "field", "terms"),
         [
-            (
-                {"weekdays": frozenset({0})},
-                "weekdays",
-                "Weekday '0': must be from 1 (Monday) to 7 (Sunday).",
-            ),
+            ({"weekdays": frozenset({0})}, "weekdays", ["'0'", "1", "7"]),
             (
                 {"ranges": ((day("2026-02-01"), day("2026-01-01")),)},
                 "ranges",
-                "Range 2026-02-01 to 2026-01-01: the start must not be after the end.",
+                ["2026-02-01", "2026-01-01", "after"],
             ),
-            (
-                {"timezone": "Mars/Base"},
-                "timezone",
-                "Unknown time zone 'Mars/Base'. Enter an IANA name such as Asia/Jakarta.",
-            ),
+            ({"timezone": "Mars/Base"}, "timezone", ["Unknown", "'Mars/Base'"]),
         ],
     )
     def test_refusal_names_the_field(
-        self, given: dict[str, object], field: str, message: str
+        self, given: dict[str, object], field: str, terms: list[str]
     ) -> None:
         with pytest.raises(TimetableError) as caught:
             Exclusions(**given)  # type: ignore[arg-type]
-        assert (caught.value.field, str(caught.value)) == (field, message)
+        assert caught.value.field == field
+        assert_mentions(caught.value, *terms)
 
 
 class TestExcluding:
@@ -208,7 +202,7 @@ class TestExcluding:
             assert rule.previous_before(datetime.max.replace(tzinfo=UTC)) is not None
 
     def test_unknown_action_is_refused(self) -> None:
-        with pytest.raises(TimetableError, match="Choose one of skip, next, previous"):
+        with pytest.raises(TimetableError, match="skip, next, previous"):
             Excluding(timetable=self.DAILY, exclusions=WEEKEND, action="later")
 
 

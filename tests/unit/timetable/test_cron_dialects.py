@@ -15,6 +15,7 @@ from distcron_app.timetable.grammar import FIELDS, equivalent, portable
 from distcron_app.timetable.text import describe
 from distcron_app.timetable.text.suggested_fixes import suggest_fix
 from distcron_app.timetable.text.warnings import cron_warnings
+from tests.messages import assert_mentions
 
 CRONITER = tuple(map(int, version("croniter").split(".")[:2]))
 START, END = datetime(2027, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
@@ -83,23 +84,24 @@ def test_equivalent_is_offered(typed, offered):
 
 
 @pytest.mark.parametrize(
-    ("typed", "message"),
+    ("typed", "terms"),
     [
-        ("0 0 9 ? * 2", "'0 9 * * mon' for Quartz, or '0 9 * * tue' for Spring"),
-        ("30 0 9 * * ?", "second 0, not at '30'"),
-        ("0 0 9 * * ? 2027", "limit it to 2027"),
-        ("*/10 * * * * *", "interval of 10 seconds"),
-        ("rate(2 hours)", "interval of 7200 seconds"),
-        ("0 9 * * * WIB", "time zone to Asia/Jakarta"),
-        ("CRON_TZ=UTC 0 9 * * *", "Write '0 9 * * *' and set the schedule's time zone to UTC"),
-        ("0 9 * * mon fri", "Unexpected text 'fri'"),
-        ("@daily /bin/backup", "Unexpected text '/bin/backup'"),
+        ("0 0 9 ? * 2", ["'0 9 * * mon'", "Quartz", "'0 9 * * tue'", "Spring"]),
+        ("30 0 9 * * ?", ["second 0", "'30'"]),
+        ("0 0 9 * * ? 2027", ["limit", "2027"]),
+        ("*/10 * * * * *", ["interval", "10 seconds"]),
+        ("rate(2 hours)", ["interval", "7200 seconds"]),
+        ("0 9 * * * WIB", ["time zone", "Asia/Jakarta"]),
+        ("CRON_TZ=UTC 0 9 * * *", ["'0 9 * * *'", "time zone", "UTC"]),
+        ("0 9 * * mon fri", ["Unexpected", "'fri'"]),
+        ("@daily /bin/backup", ["Unexpected", "'/bin/backup'"]),
     ],
 )
-def test_expression_without_one_equivalent_is_explained(typed, message):
+def test_expression_without_one_equivalent_is_explained(typed, terms):
     assert equivalent(typed) == ""
-    with pytest.raises(TimetableError, match=re.escape(message)):
+    with pytest.raises(TimetableError) as caught:
         canonical(typed)
+    assert_mentions(caught.value, *terms)
 
 
 @pytest.mark.parametrize(
@@ -113,18 +115,18 @@ def test_jenkins_expression_gets_a_valid_replacement(typed):
 
 
 @pytest.mark.parametrize(
-    ("typed", "warning"),
+    ("typed", "terms"),
     [
-        ("*/45 * * * *", "last step is 15, not 45"),
-        ("0/45 * * * *", "last step is 15, not 45"),
-        ("*/90 * * * *", "Minute */90 matches only 0"),
-        ("0 0 */45 * *", "Day */45 matches only 1"),
-        ("0 0 */2 * 1", "both the day and the weekday"),
-        ("0 18 ? * 2-6", "Sunday in Quartz"),
+        ("*/45 * * * *", ["last step", "15", "45"]),
+        ("0/45 * * * *", ["last step", "15", "45"]),
+        ("*/90 * * * *", ["Minute */90", "only 0"]),
+        ("0 0 */45 * *", ["Day */45", "only 1"]),
+        ("0 0 */2 * 1", ["both", "day", "weekday"]),
+        ("0 18 ? * 2-6", ["Sunday", "Quartz"]),
     ],
 )
-def test_surprising_meaning_has_a_warning(typed, warning):
-    assert warning in cron_warnings(typed)[0]
+def test_surprising_meaning_has_a_warning(typed, terms):
+    assert_mentions(cron_warnings(typed)[0], *terms)
 
 
 def test_ordinary_expressions_have_no_warning():

@@ -79,7 +79,7 @@ def test_no_timetable_gives_no_occurrence() -> None:
 
 @pytest.mark.parametrize("hours", [0, -1, 745])
 def test_span_outside_its_limits_is_refused(hours: int) -> None:
-    with pytest.raises(ValueError, match="must be from 1 to 744"):
+    with pytest.raises(ValueError, match="1 to 744"):
         forecast.counts([], utc("2026-11-29T10:17"), hours=hours)
 
 

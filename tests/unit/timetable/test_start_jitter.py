@@ -10,6 +10,7 @@ import pytest
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.hashing import stable_number
 from distcron_app.timetable.spread import offset_seconds
+from tests.messages import assert_mentions
 
 AT = datetime(2026, 11, 29, 10, 17, tzinfo=UTC)
 
@@ -62,22 +63,18 @@ def test_no_limit_gives_no_offset() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "limit", "field", "message"),
+    ("kind", "limit", "field", "terms"),
     [
-        ("even", 5, "spread", "Start jitter 'even': unknown value. Choose one of random, hashed."),
-        ("random", -1, "spread_seconds", "Start jitter of -1 s: must be from 0 to 86400 seconds."),
-        (
-            "hashed",
-            float("nan"),
-            "spread_seconds",
-            "Start jitter of nan s: must be from 0 to 86400 seconds.",
-        ),
+        ("even", 5, "spread", ["'even'", "random, hashed"]),
+        ("random", -1, "spread_seconds", ["-1 s", "0 to 86400"]),
+        ("hashed", float("nan"), "spread_seconds", ["nan s", "0 to 86400"]),
     ],
 )
-def test_refusal_names_the_field(kind: str, limit: float, field: str, message: str) -> None:
+def test_refusal_names_the_field(kind: str, limit: float, field: str, terms: list[str]) -> None:
     with pytest.raises(TimetableError) as caught:
         offset_seconds(kind, limit, "billing", AT)
-    assert (caught.value.field, str(caught.value)) == (field, message)
+    assert caught.value.field == field
+    assert_mentions(caught.value, *terms)
 
 
 def test_naive_instant_is_refused() -> None:

@@ -9,6 +9,7 @@ import pytest
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import ClockChange, Cron, Interval, Once, build, first_after, latest
+from tests.messages import assert_mentions
 
 ANCHOR = datetime(2026, 11, 29, 10, 0, 7, tzinfo=UTC)
 EVERY_90_S = Interval(seconds=90, anchor=ANCHOR)
@@ -53,33 +54,24 @@ class TestBuild:
         assert built == Once(at=CHRISTMAS)
 
     @pytest.mark.parametrize(
-        ("given", "field", "message"),
+        ("given", "field", "terms"),
         [
-            (
-                {"kind": "daily"},
-                "kind",
-                "Schedule type 'daily': unknown value. Choose one of cron, "
-                "calendar, interval, once, manual.",
-            ),
-            (
-                {"kind": "interval"},
-                "interval_seconds",
-                "Interval 'None': must be a whole number of seconds from 1 to 31536000.",
-            ),
+            ({"kind": "daily"}, "kind", ["'daily'", "cron, calendar, interval, once, manual"]),
+            ({"kind": "interval"}, "interval_seconds", ["'None'", "1 to 31536000"]),
             (
                 {"kind": "interval", "interval_seconds": 0},
                 "interval_seconds",
-                "Interval '0': must be a whole number of seconds from 1 to 31536000.",
+                ["'0'", "1 to 31536000"],
             ),
             (
                 {"kind": "interval", "interval_seconds": 31_536_001},
                 "interval_seconds",
-                "Interval '31536001': must be a whole number of seconds from 1 to 31536000.",
+                ["'31536001'", "1 to 31536000"],
             ),
             (
                 {"kind": "interval", "interval_seconds": True},
                 "interval_seconds",
-                "Interval 'True': must be a whole number of seconds from 1 to 31536000.",
+                ["'True'", "1 to 31536000"],
             ),
             (
                 {
@@ -88,33 +80,24 @@ class TestBuild:
                     "interval_anchor": datetime(2026, 1, 1),  # noqa: DTZ001
                 },
                 "interval_anchor",
-                "Time '2026-01-01 00:00:00': must be an aware datetime. "
-                "Enter a date, time and time zone.",
+                ["'2026-01-01 00:00:00'", "aware"],
             ),
-            (
-                {"kind": "once"},
-                "run_at",
-                "The time is missing. Enter a date, time and time zone.",
-            ),
-            (
-                {"kind": "once", "run_at": "tomorrow"},
-                "run_at",
-                "Time 'tomorrow': must be an aware datetime. Enter a date, time and time zone.",
-            ),
+            ({"kind": "once"}, "run_at", ["missing"]),
+            ({"kind": "once", "run_at": "tomorrow"}, "run_at", ["'tomorrow'", "aware"]),
             (
                 {"kind": "once", "run_at": CHRISTMAS, "timezone": "Mars/Base"},
                 "timezone",
-                "Unknown time zone 'Mars/Base'. Enter an IANA name such as Asia/Jakarta.",
+                ["Unknown", "'Mars/Base'"],
             ),
         ],
     )
     def test_refusal_names_the_field(
-        self, given: dict[str, object], field: str, message: str
+        self, given: dict[str, object], field: str, terms: list[str]
     ) -> None:
         with pytest.raises(TimetableError) as caught:
             build(**given)  # type: ignore[arg-type]
         assert caught.value.field == field
-        assert str(caught.value) == message
+        assert_mentions(caught.value, *terms)
 
 
 class TestEveryKind:

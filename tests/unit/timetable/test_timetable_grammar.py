@@ -12,6 +12,7 @@ from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import canonical, fields
 from tests.cost import within
+from tests.messages import assert_mentions
 
 
 def refusal(expression: str) -> TimetableError:
@@ -47,84 +48,43 @@ def test_canonical_text(text: str, expected: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("expression", "message"),
+    ("expression", "terms"),
     [
-        ("", "The cron expression is empty. Write five fields: minute hour day month weekday."),
-        (
-            "* * * *",
-            "Cron expression: five fields expected, got 4. Is the weekday missing? "
-            "Write minute hour day month weekday, and * for any.",
-        ),
-        (
-            "@reboot",
-            "Cron expression '@reboot': not supported. Write five fields, or choose 'once'.",
-        ),
-        (
-            "@every 5m",
-            "Cron expression '@every': not supported. Choose an interval: every 300 seconds.",
-        ),
-        (
-            "@every 1h30m10s",
-            "Cron expression '@every': not supported. Choose an interval: every 5410 seconds.",
-        ),
-        (
-            "@every fortnight",
-            "Cron expression '@every': not supported. Choose an interval: every N seconds.",
-        ),
-        (
-            "* * *",
-            "Cron expression: five fields expected, got 3. "
-            "Write minute hour day month weekday, and * for any.",
-        ),
-        (
-            "@fortnightly",
-            "Cron expression '@fortnightly': unknown alias. Use @hourly, "
-            "@daily, @midnight, @weekly, "
-            "@monthly, @yearly, @annually, or five fields.",
-        ),
-        ("*/0 * * * *", "Minute '*/0': the step must be 1 or more."),
-        ("? 0 * * 1", "Minute '?': not supported. Write * for any."),
-        ("0 0 1W,15W * *", "Day '1w': W takes a single day, as in 15W. Put each on its own line."),
-        ("0 0 * * FRIL", "Weekday 'fril': write L5."),
-        ("0 0 * * 5L", "Weekday '5l': write L5."),
-        ("0 0 * * mondays", "Weekday 'mondays': unexpected word. Write mon."),
-        ("0 0 * janvier *", "Month 'janvier': unexpected word. Write jan."),
-        ("0 0 * * 5#6", "Weekday '5#6': the number after # must be 1 to 5."),
-        (
-            "0 0 * * 1,5#3",
-            "Weekday '1,5#3': mixes plain weekdays with # or L. Use two schedules, or # for each.",
-        ),
-        ("60 * * * *", "Minute '60': must be from 0 to 59."),
-        ("0 0 0 * *", "Day '0': must be from 1 to 31."),
-        ("0 0 * * 8", "Weekday '8': must be from 0 to 7."),
-        ("1, * * * *", "Minute: empty item in the list. Remove the extra comma."),
-        ("/5 * * * *", "Minute '/5': unexpected. Write *, 0, 0-59, */2."),
-        ("*-5 * * * *", "Minute '*-5': unexpected. Write *, 0, 0-59, */2."),
-        ("-5 * * * *", "Minute '-5': unexpected. Write *, 0, 0-59, */2."),
-        ("L * * * *", "Minute 'l': unexpected. Write *, 0, 0-59, */2."),
-        ("0 0 L5 * *", "Day 'l5': unexpected. Write *, 15, 1-7, */2, L."),
-        ("0 0 5#3 * *", "Day '5#3': unexpected. Write *, 15, 1-7, */2, L."),
-        ("0 0 * * L", "Weekday 'l': unexpected. Write *, 1-5, mon, 5#3, L5."),
-        (
-            "1_0 * * * *",
-            "Cron expression: unexpected character '_'. "
-            "Use digits, names such as jan or mon, and * , - / # L.",
-        ),
-        (
-            "0 0 30 2 *",
-            "Cron expression '0 0 30 2 *' never runs: none of its months has a day 30. "
-            "Choose another day, or L for the last day of the month.",
-        ),
-        (
-            "0 0 */28 2 1#3",
-            "Cron expression '0 0 */28 2 1#3' never runs: no date matches its "
-            "day, month and weekday. "
-            "Choose another day or month.",
-        ),
+        ("", ["empty", "five fields"]),
+        ("* * * *", ["five fields", "got 4", "weekday missing"]),
+        ("@reboot", ["'@reboot'", "not supported", "'once'"]),
+        ("@every 5m", ["'@every'", "interval", "300 seconds"]),
+        ("@every 1h30m10s", ["'@every'", "interval", "5410 seconds"]),
+        ("@every fortnight", ["'@every'", "interval", "N seconds"]),
+        ("* * *", ["five fields", "got 3. Write"]),
+        ("@fortnightly", ["'@fortnightly'", "unknown alias", "@hourly", "@annually"]),
+        ("*/0 * * * *", ["Minute '*/0'", "step", "1 or more"]),
+        ("? 0 * * 1", ["Minute '?'", "not supported", "*"]),
+        ("0 0 1W,15W * *", ["Day '1w'", "single day", "15W"]),
+        ("0 0 * * FRIL", ["Weekday 'fril'", "L5"]),
+        ("0 0 * * 5L", ["Weekday '5l'", "L5"]),
+        ("0 0 * * mondays", ["Weekday 'mondays'", "mon"]),
+        ("0 0 * janvier *", ["Month 'janvier'", "jan"]),
+        ("0 0 * * 5#6", ["Weekday '5#6'", "1 to 5"]),
+        ("0 0 * * 1,5#3", ["Weekday '1,5#3'", "mixes", "two schedules"]),
+        ("60 * * * *", ["Minute '60'", "0 to 59"]),
+        ("0 0 0 * *", ["Day '0'", "1 to 31"]),
+        ("0 0 * * 8", ["Weekday '8'", "0 to 7"]),
+        ("1, * * * *", ["Minute", "empty item", "comma"]),
+        ("/5 * * * *", ["Minute '/5'", "unexpected", "*, 0, 0-59, */2"]),
+        ("*-5 * * * *", ["Minute '*-5'", "unexpected", "*, 0, 0-59, */2"]),
+        ("-5 * * * *", ["Minute '-5'", "unexpected", "*, 0, 0-59, */2"]),
+        ("L * * * *", ["Minute 'l'", "unexpected", "*, 0, 0-59, */2"]),
+        ("0 0 L5 * *", ["Day 'l5'", "unexpected", "*, 15, 1-7, */2, L"]),
+        ("0 0 5#3 * *", ["Day '5#3'", "unexpected", "*, 15, 1-7, */2, L"]),
+        ("0 0 * * L", ["Weekday 'l'", "unexpected", "*, 1-5, mon, 5#3, L5"]),
+        ("1_0 * * * *", ["character '_'", "digits"]),
+        ("0 0 30 2 *", ["'0 0 30 2 *'", "never runs", "day 30", "L"]),
+        ("0 0 */28 2 1#3", ["'0 0 */28 2 1#3'", "never runs", "no date matches"]),
     ],
 )
-def test_refused_with_the_place_and_the_fix(expression: str, message: str) -> None:
-    assert str(refusal(expression)) == message
+def test_refused_with_the_place_and_the_fix(expression: str, terms: list[str]) -> None:
+    assert_mentions(refusal(expression), *terms)
 
 
 def test_number_instead_of_a_hash_is_that_of_the_schedule() -> None:

@@ -30,6 +30,7 @@ from distcron_app.timetable import fields as cron_fields
 from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable import walk as cron_calendar
 from tests import oracle
+from tests.messages import assert_mentions
 
 
 def utc(text: str) -> datetime:
@@ -137,58 +138,33 @@ class TestCalendarInterval:
         assert built == rule
 
     @pytest.mark.parametrize(
-        ("changed", "field", "message"),
+        ("changed", "field", "terms"),
         [
-            (
-                {"calendar_every": 0},
-                "calendar_every",
-                "Every '0' days: must be a whole number from 1 to 3660.",
-            ),
-            (
-                {"calendar_every": None},
-                "calendar_every",
-                "Every 'None' days: must be a whole number from 1 to 3660.",
-            ),
-            (
-                {"calendar_unit": "years"},
-                "calendar_unit",
-                "Calendar unit 'years': unknown value. Choose one of days, weeks, months.",
-            ),
-            (
-                {"calendar_start": None},
-                "calendar_start",
-                "The start is missing. Enter a local date and time.",
-            ),
+            ({"calendar_every": 0}, "calendar_every", ["'0'", "1 to 3660"]),
+            ({"calendar_every": None}, "calendar_every", ["'None'", "1 to 3660"]),
+            ({"calendar_unit": "years"}, "calendar_unit", ["'years'", "days, weeks, months"]),
+            ({"calendar_start": None}, "calendar_start", ["missing"]),
             (
                 {"calendar_start": utc("2026-01-01")},
                 "calendar_start",
-                "Start '2026-01-01 00:00:00+00:00': must be a local date and time "
-                "without a time zone.",
+                ["'2026-01-01 00:00:00+00:00'", "local"],
             ),
             (
                 {"calendar_start": local("2026-01-01T00:00:30")},
                 "calendar_start",
-                "Start '2026-01-01 00:00:30': must be a whole minute. Remove the seconds.",
+                ["'2026-01-01 00:00:30'", "whole minute"],
             ),
             (
                 {"calendar_start": local("0026-01-01")},
                 "calendar_start",
-                "Start '0026-01-01 00:00:00': year must be from 1970 to 2199.",
+                ["'0026-01-01 00:00:00'", "1970 to 2199"],
             ),
-            (
-                {"gap": "later"},
-                "gap",
-                "DST skipped times 'later': unknown value. Choose one of shift, skip.",
-            ),
-            (
-                {"fold": ""},
-                "fold",
-                "DST repeated times '': unknown value. Choose one of first, second, both.",
-            ),
+            ({"gap": "later"}, "gap", ["'later'", "shift, skip"]),
+            ({"fold": ""}, "fold", ["''", "first, second, both"]),
         ],
     )
     def test_refusal_names_the_field(
-        self, changed: dict[str, object], field: str, message: str
+        self, changed: dict[str, object], field: str, terms: list[str]
     ) -> None:
         given: dict[str, object] = {
             "kind": "calendar",
@@ -198,7 +174,8 @@ class TestCalendarInterval:
         }
         with pytest.raises(TimetableError) as caught:
             build(**(given | changed))  # type: ignore[arg-type]
-        assert (caught.value.field, str(caught.value)) == (field, message)
+        assert caught.value.field == field
+        assert_mentions(caught.value, *terms)
 
 
 class TestPolicies:

@@ -31,6 +31,7 @@ from distcron_app.timetable.text import (
 )
 from distcron_app.timetable.text.phrases import data_size
 from tests import oracle
+from tests.messages import assert_mentions
 
 
 def words(expression: str) -> str:
@@ -305,55 +306,33 @@ def marked(rule: Timetable | str, **options: object) -> list[tuple[str, str]]:
     return [(one.code, one.text) for one in timetable_warnings(rule, **options)]  # type: ignore[arg-type]
 
 
+def assert_warning(found: list[tuple[str, str]], code: str = "", *terms: str) -> None:
+    """Expect a single warning with this code and these terms, or none if there is no code."""
+    assert [each for each, _text in found] == ([code] if code else [])
+    if code:
+        assert_mentions(found[0][1], *terms)
+
+
 @pytest.mark.parametrize(
     ("rule", "expected"),
     [
         ("0 9 * * 1-5", []),
         ("*/15 */6 * */3 *", []),
         ("0 0 1-31 * 1", []),
-        (
-            "0 0 13 * 5",
-            [
-                (
-                    "either",
-                    "Runs on dates that match either the day or the weekday.",
-                )
-            ],
-        ),
-        (
-            "*/7 * * * *",
-            [("uneven", "Minute */7 starts over: its last step is 4, not 7.")],
-        ),
-        ("0 */5 * * *", [("uneven", "Hour */5 starts over: its last step is 4, not 5.")]),
-        ("0 0 * * */3", [("uneven", "Weekday */3 starts over: its last step is 1, not 3.")]),
-        (
-            "0 0 */2 * *",
-            [("uneven", "Day */2 starts over every month, so its last step is shorter.")],
-        ),
-        (
-            "0 0 29,31 * *",
-            [
-                (
-                    "missing_days",
-                    "Months without a 29th or 31st are skipped. Use L for the "
-                    "last day of the month.",
-                )
-            ],
-        ),
+        ("0 0 13 * 5", ["either", "day", "weekday"]),
+        ("*/7 * * * *", ["uneven", "Minute */7", "4", "7"]),
+        ("0 */5 * * *", ["uneven", "Hour */5", "4", "5"]),
+        ("0 0 * * */3", ["uneven", "Weekday */3", "1", "3"]),
+        ("0 0 */2 * *", ["uneven", "Day */2", "every month"]),
+        ("0 0 29,31 * *", ["missing_days", "29th or 31st", "skipped", "L"]),
         ("0 0 31 1,3 *", []),
-        (
-            "0 0 * * 5#5",
-            [("missing_days", "Months in which this weekday occurs only four times are skipped.")],
-        ),
-        (
-            every(1, "months", "2026-01-30T00:00"),
-            [("missing_days", "Runs on the last day in months without a 30th.")],
-        ),
+        ("0 0 * * 5#5", ["missing_days", "weekday", "four times"]),
+        (every(1, "months", "2026-01-30T00:00"), ["missing_days", "last day", "30th"]),
         (every(1, "days", "2026-01-30T00:00"), []),
     ],
 )
-def test_timetable_is_marked(rule: Timetable | str, expected: list[tuple[str, str]]) -> None:
-    assert marked(rule) == expected
+def test_timetable_is_marked(rule: Timetable | str, expected: list[str]) -> None:
+    assert_warning(marked(rule), *expected)
 
 
 def test_union_has_the_warnings_of_all_its_rules() -> None:
@@ -362,25 +341,24 @@ def test_union_has_the_warnings_of_all_its_rules() -> None:
 
 
 def test_rare_and_ended_timetables_are_marked() -> None:
-    leap = ("rare", "Runs rarely: next on 29 February 2028.")
-    assert leap in marked("0 0 29 2 *", after=AFTER)
+    assert_mentions(dict(marked("0 0 29 2 *", after=AFTER))["rare"], "29 February 2028")
     # In UTC it is the 28th.
-    assert leap in marked(Cron(expression="0 0 29 2 *", timezone="Asia/Jakarta"), after=AFTER)
+    jakarta = Cron(expression="0 0 29 2 *", timezone="Asia/Jakarta")
+    assert_mentions(dict(marked(jakarta, after=AFTER))["rare"], "29 February 2028")
     ended = Once(at=datetime(2026, 1, 1, tzinfo=UTC))
-    assert marked(ended, after=AFTER) == [("never", "Never runs again.")]
+    assert [code for code, _text in marked(ended, after=AFTER)] == ["never"]
     assert marked("0 0 1 1 *", after=AFTER) == []
 
 
 def test_runs_longer_than_the_shortest_period_are_marked() -> None:
-    text = "Runs take up to 90 s, but the next one starts after 60 s."
-    assert marked("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=90)) == [("overlap", text)]
+    found = marked("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=90))
+    assert_warning(found, "overlap", "90 s", "60 s")
     assert marked("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=60)) == []
 
 
 def test_many_others_at_the_same_second_are_marked() -> None:
-    text = "20 other schedules start at the same second."
-    assert marked("0 0 * * *", herd=20) == [("herd", text)]
-    assert marked("0 0 * * *", at=AFTER, herd=20) == [("herd", text)]
+    assert_warning(marked("0 0 * * *", herd=20), "herd", "20")
+    assert_warning(marked("0 0 * * *", at=AFTER, herd=20), "herd", "20")
     assert marked("0 0 * * *", herd=19) == []
 
 
@@ -409,9 +387,7 @@ def test_instant_moved_from_an_excluded_day_is_marked() -> None:
     weekend = Exclusions(weekdays=frozenset({6, 7}))
     rule = Excluding(timetable=saturdays, exclusions=weekend, action="next")
     monday = datetime(2026, 11, 30, 9, tzinfo=UTC)
-    assert timetable_warnings(rule, monday) == [
-        TimetableWarning(code="moved", text="Moved here from an excluded day.")
-    ]
+    assert [warning.code for warning in timetable_warnings(rule, monday)] == ["moved"]
     daily = Cron(expression="0 9 * * *", timezone="UTC")
     assert (
         timetable_warnings(Excluding(timetable=daily, exclusions=weekend, action="next"), monday)

@@ -1,0 +1,13 @@
+"""Check the values and key terms in a message without depending on its wording."""
+
+from __future__ import annotations
+
+import re
+
+
+def assert_mentions(message: object, *terms: str) -> None:
+    """Fail unless ``message`` contains the terms in this order, each as whole words."""
+    __tracebackhide__ = True
+    assert terms, "no terms were given"
+    pattern = ".*".join(rf"(?<!\w){re.escape(term)}(?!\w)" for term in terms)
+    assert re.search(pattern, str(message), re.DOTALL), f"{terms} not found in {str(message)!r}"

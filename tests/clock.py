@@ -1,4 +1,4 @@
-"""A clock that stands still until the test advances it."""
+"""A clock that is frozen until the test advances it."""
 
 import re
 from datetime import UTC, datetime, timedelta

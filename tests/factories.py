@@ -52,7 +52,7 @@ def make_node(**values: Any) -> Node:
 
 
 def make_run(**values: Any) -> Run:
-    """Return a run that succeeded, of the schedule given or of a new one."""
+    """Return a successful run of the given schedule, or of a new one."""
     now = database_now()
     schedule = values.pop("schedule", None) or make_schedule()
     state = values.get("state", "succeeded")

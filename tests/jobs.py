@@ -47,7 +47,7 @@ def kill_own_process() -> None:
 
 @job(name="tests.exit_process")
 def exit_process() -> None:
-    """End the worker from inside."""
+    """Exit the worker process."""
     os._exit(42)
 
 
@@ -80,7 +80,7 @@ def deaf(ctx: JobContext, gate: str) -> str:
 
 @job(name="tests.await")
 async def await_for_ever(stubborn: bool = False) -> str:
-    """Await for an hour; a stubborn one ignores that it is cancelled."""
+    """Await for an hour; if ``stubborn``, ignore cancellation."""
     context = current_context()
     assert context is not None
     context.progress(1, "waits")

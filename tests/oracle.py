@@ -98,7 +98,7 @@ def plain(field: str, low: int, high: int) -> set[int]:
 
 
 class Every:
-    """Every N days, weeks or months from a wall minute on, asked minute by minute."""
+    """Every N days, weeks or months from a wall minute, tested minute by minute."""
 
     wildcard = False
 
@@ -153,8 +153,8 @@ def policed(rule: Rule | Every, walls: list[int], *, gap: str, fold: str) -> lis
 def _debian(rule: Rule | Every, walls: list[int]) -> list[int]:
     """Return the indexes of the minutes at which Debian's cron runs the rule.
 
-    ``walls`` is the wall clock read once a minute; a jump of less than 3 h forward is made
-    up for, one of up to 3 h back is sat out by fixed rules, and a larger one is a
+    ``walls`` is the wall clock read once a minute; a jump of less than 3 h forward is caught
+    up, fixed rules do not repeat after one of up to 3 h back, and a larger one is a
     correction. Several runs within one minute count once.
     """
     found = []
@@ -175,7 +175,7 @@ def _debian(rule: Rule | Every, walls: list[int]) -> list[int]:
 
 @lru_cache(maxsize=64)
 def zone(name: str) -> ZoneInfo:
-    """Return the zone from the tzdata package, whatever the system has."""
+    """Return the zone from the tzdata package, ignoring the system's data."""
     with resources.files("tzdata.zoneinfo").joinpath(*name.split("/")).open("rb") as file:
         return ZoneInfo.from_file(file, key=name)
 

@@ -42,7 +42,7 @@ def samples_of(text: str) -> Samples:
 
 
 def names_in(text: str) -> set[str]:
-    """Return the names under which Prometheus stores what ``text`` has."""
+    """Return the names under which Prometheus stores the metrics in ``text``."""
     return {sample.partition("{")[0] for sample in samples_of(text)}
 
 

@@ -108,13 +108,13 @@ def five_valkeys() -> Iterator[list[ClockedValkey]]:
 
 @pytest.fixture
 def make_farm(five_valkeys: list[ClockedValkey], settings: Any) -> Iterator[Callable[[int], Farm]]:
-    """Makes a farm of that many empty instances, which have been up for an hour."""
+    """Return a factory for farms of empty instances with an hour of uptime."""
 
     with ExitStack() as stack:
 
         def make(count: int) -> Farm:
             for server in five_valkeys[:count]:
-                server.make_good()
+                server.reset_faults()
                 with server.client(LOCK_DATABASE) as client:
                     client.flushall()
                     client.set(MARKER, 1)

@@ -91,14 +91,14 @@ class Fuzz:
                 self._is_over.wait(0.02)
                 continue
             self._note(number, won["schedule:1"], start)
-            self._let_go(backend, won)
+            self._release_lock(backend, won)
 
     def _note(self, number: int, lease: Any, start: float) -> None:
         end = min(Clock().monotonic(), lease.expires_at)
         if end > start:
             self.spans.append(Held(start, end, number))
 
-    def _let_go(self, backend: Any, won: Any) -> None:
+    def _release_lock(self, backend: Any, won: Any) -> None:
         # One in thirty does not release, like a killed process.
         if random.random() < 0.97:
             try:

@@ -75,7 +75,7 @@ def wait_for(condition: Callable[[], T], timeout: float = 30.0, what: str = "the
         if value:
             return value
         if time.monotonic() > deadline:
-            raise AssertionError(f"Waited {timeout:g} s in vain for {what}.")
+            raise AssertionError(f"Timed out after {timeout:g} s waiting for {what}.")
         time.sleep(0.01)
 
 
@@ -130,7 +130,7 @@ class _Server:
         return self._process is not None
 
     def start(self) -> None:
-        """Start, and wait until it answers. The port stays the same over restarts."""
+        """Start the server and wait until it responds. Restarts keep the port."""
         assert self._process is None, "The server is running already."
         with open(self.folder / "log", "ab") as log:
             self._process = subprocess.Popen(
@@ -149,7 +149,7 @@ class _Server:
             raise AssertionError(f"{where} ended at once: {(self.folder / 'log').read_text()}")
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
-        """Send ``how`` and wait for the end; does nothing when it is not running."""
+        """Send the signal ``how`` and wait for the exit, if the server is running."""
         if self._process is None:
             return
         self._process.send_signal(how)
@@ -175,7 +175,7 @@ class _Server:
         os.kill(self.pid, signal.SIGCONT)
 
     def close(self) -> None:
-        """Stop it and remove its folder."""
+        """Stop the server and remove its directory."""
         self.stop()
         shutil.rmtree(self.folder, ignore_errors=True)
         atexit.unregister(self.close)
@@ -230,7 +230,7 @@ class RedisServer(_Server):
         return [self._binary, *where, "--save", "", "--daemonize", "no", *self._options]
 
     def answers(self) -> bool:
-        """Return whether PING is answered."""
+        """Return whether the server responds to PING."""
         with self.client() as client:
             try:
                 return bool(client.ping())
@@ -251,7 +251,7 @@ def valkey_server(*options: str, appendonly: bool = False) -> RedisServer:
 
 
 class RabbitServer(_Server):
-    """A RabbitMQ with one user, guest. Its start takes some 15 seconds."""
+    """A RabbitMQ with one user, guest. It takes about 15 seconds to start."""
 
     def __init__(self) -> None:
         super().__init__("rabbitmq")
@@ -295,7 +295,7 @@ class RabbitServer(_Server):
         return False
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
-        """End it with the port mapper that Erlang has started for it."""
+        """Stop the server and its Erlang port mapper."""
         super().stop(how)
         ours = f"\0ERL_EPMD_PORT={self._ports['epmd']}\0".encode()
         for entry in Path("/proc").glob("[0-9]*/environ"):
@@ -367,7 +367,7 @@ class ClockedValkey(RedisServer):
         self.start_aged()
         return self
 
-    def make_good(self) -> None:
+    def reset_faults(self) -> None:
         """Undo any faults that a test injected. Data may remain."""
         if not self._is_good:
             self.kill9()
@@ -377,20 +377,20 @@ class ClockedValkey(RedisServer):
     def set_clock(self, seconds: int) -> None:
         """Set the server's clock offset in seconds."""
         self._is_good = False
-        # Replaced at once: the server reads the file whenever it needs the time.
+        # Replace it atomically: the server reads the file whenever it needs the time.
         new = self.folder / "clock.new"
         new.write_text(f"{seconds:+d}")
         new.rename(self._clock_file)
 
     def configure(self, **options: object) -> None:
-        """Change its configuration while it runs."""
+        """Change the running server's configuration."""
         self._is_good = False
         with self.client() as client:
             for name, value in options.items():
                 client.config_set(name.replace("_", "-"), str(value))
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
-        """Stop it."""
+        """Stop the server."""
         self._is_good = False
         super().stop(how)
 
@@ -401,7 +401,7 @@ class ClockedValkey(RedisServer):
 
     def refuse_writes(self) -> None:
         """Make it respond with MISCONF, as after a failed snapshot."""
-        # A folder in the place of the file, which cannot be replaced by one.
+        # Put a directory in the file's place, so that it cannot be written.
         (self._snapshot / "full").mkdir(parents=True)
         self.configure(save="99999 1")
         with self.client() as client:
@@ -420,7 +420,7 @@ class ClockedValkey(RedisServer):
         return self.folder / "clock"
 
     def environment(self) -> dict[str, str]:
-        """Return what makes libfaketime read the clock from our file."""
+        """Return the variables that make libfaketime read the clock file."""
         return faketime(self._clock_file)
 
 
@@ -504,7 +504,7 @@ class SentinelTrio:
         return [s for s in self.servers if s is not primary and s.is_running]
 
     def wait_for_new_primary(self, old: RedisServer) -> RedisServer:
-        """Return the primary that takes writes after ``old``."""
+        """Return the writable primary that replaces ``old``."""
         return wait_for(lambda: self._successor(old), 20, "the failover")
 
     def _successor(self, old: RedisServer) -> RedisServer | None:
@@ -585,7 +585,7 @@ class RedisCluster:
         return wait_for(successor, 20, "the failover")
 
     def is_complete(self) -> bool:
-        """Return whether all servers know each other and who serves each slot."""
+        """Return whether all servers know each other and the owner of each slot."""
         return all(map(self._knows_all, self.servers))
 
     def _owner(self, slot: int) -> RedisServer:
@@ -669,7 +669,7 @@ class PostgresCluster(_Server):
         )
 
     def start(self) -> None:
-        """Create the cluster at the first start, run it, and wait until it answers."""
+        """Initialise the cluster if needed, start it and wait until it responds."""
         is_new = not self._data.exists()
         if is_new:
             self._initialise()
@@ -769,7 +769,7 @@ class PgBouncer(_Server):
         return f"postgres://postgres@{HOST}:{self.port}/distcron"
 
     def start(self) -> None:
-        """Let the user that it runs as read its files, and start it."""
+        """Make the files readable by PgBouncer's user, and start it."""
         if os.geteuid() == 0:
             owner = pwd.getpwnam("postgres")
             for path in (self.folder, *self.folder.iterdir()):
@@ -821,7 +821,7 @@ class MariaServer(_Server):
             yield cursor
 
     def start(self) -> None:
-        """Create the data folder at the first start, run it, and wait until it answers."""
+        """Initialise the data directory if needed, start and wait for a response."""
         is_new = not self._data.exists()
         if is_new:
             self._initialise()
@@ -924,7 +924,7 @@ class TcpProxy:
         self.close()
 
     def accept(self) -> None:
-        """Listen, at first and again after ``refuse()``."""
+        """Start listening, or resume after ``refuse()``."""
         self._listener = socket.create_server((HOST, self.port))
         threading.Thread(target=self._serve, args=(self._listener,), daemon=True).start()
 
@@ -939,7 +939,7 @@ class TcpProxy:
         self.cut()
 
     def partition(self) -> None:
-        """Let nothing through in either direction, and keep every connection open."""
+        """Block traffic in both directions, but keep every connection open."""
         self._open.clear()
 
     def silence(self) -> None:

@@ -1,4 +1,4 @@
-"""Settings of the tests. TEST_DATABASE picks sqlite (default), postgresql, mariadb or mysql.
+"""Test settings. TEST_DATABASE picks sqlite (default), postgresql, mariadb or mysql.
 
 For mysql, a private server of TEST_MYSQL_VERSION (8.4 or 9) is started unless
 TEST_MYSQL_URL is set.
@@ -16,7 +16,7 @@ import pymysql
 from project.service_urls import cache_settings, database_settings
 from project.settings import *  # noqa: F403
 
-# Django asks for a mysqlclient version; PyMySQL speaks the same protocol.
+# Django requires a mysqlclient version; PyMySQL speaks the same protocol.
 pymysql.version_info = (2, 2, 7, "final", 0)
 pymysql.install_as_MySQLdb()
 
@@ -43,7 +43,7 @@ if "TEST_DATA_DIR" not in os.environ:
 
 DATABASES = {"default": database_settings(TEST_URLS[TEST_DATABASE], DATA_DIR)}
 if TEST_DATABASE == "sqlite":
-    # A file, since worker threads each open a connection of their own.
+    # Use a file, because each worker thread opens a separate connection.
     DATABASES["default"]["TEST"] = {"NAME": str(DATA_DIR / "test.sqlite3")}
 if TEST_DATABASE == "mariadb":
     DATABASES["default"]["OPTIONS"] = {
@@ -52,14 +52,14 @@ if TEST_DATABASE == "mariadb":
     }
 CACHES = cache_settings(os.environ.get("TEST_REDIS_URL", "redis://127.0.0.1:6379/13"))
 if django.VERSION >= (6, 1):
-    # Without it Django 6.1 warns of each message.
+    # Without this, Django 6.1 warns about every email.
     MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 INSTALLED_APPS = [*INSTALLED_APPS, "tests"]  # noqa: F405
 SECRET_KEY = "tests-only"
 DISTCRON = {
     **DISTCRON,  # noqa: F405
-    # The demo's schedule in code must not be in the database of every test.
+    # Keep the demo's code-defined schedule out of the test databases.
     "SYNC_ON_MIGRATE": False,
     # Parallel test processes share a Redis, but not their databases.
     "NAMESPACE": f"test-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}",

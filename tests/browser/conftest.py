@@ -78,7 +78,7 @@ OpenContext = SignIn = Callable[..., BrowserContext]
 def browser() -> Iterator[Browser]:
     # Playwright keeps an event loop in this thread, where Django then refuses its ORM.
     os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"
-    expect.set_options(timeout=30_000)  # as long as for actions; the default is 5 s
+    expect.set_options(timeout=30_000)  # The same timeout as for actions; the default is 5 s.
     with sync_playwright() as playwright:
         started = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
         yield started
@@ -87,7 +87,7 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(autouse=True)
-def _nothing_seen_yet() -> None:
+def _clear_view_caches() -> None:
     """Clear the view caches, which may hold another test's data."""
     clear_caches()
 
@@ -147,7 +147,7 @@ def sign_in(open_context: OpenContext, live_server: Any) -> SignIn:
 
 @pytest.fixture
 def page(sign_in: SignIn, rows: dict[str, Any]) -> Page:
-    """Return a page whose clock the test moves."""
+    """Return a page with a clock that the test controls."""
     opened = sign_in().new_page()
     opened.clock.install()
     return opened
@@ -220,7 +220,7 @@ class _Visits:
         context.on("weberror", lambda error: problems.append(str(error.error)))
 
     def finish(self) -> None:
-        """Inspect the pages that clicks led to."""
+        """Inspect the pages reached by clicks."""
         left = [path for path, is_seen in self._seen.items() if not is_seen]
         page = self._context.new_page() if left else None
         for path in left:

@@ -25,7 +25,7 @@ MOST_BYTES = 150_000
 
 
 def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
-    make_up_totals(rows["nodes"][0], rows["now"])
+    create_sample_totals(rows["nodes"][0], rows["now"])
     schedule, running = rows["schedule"], rows["running"]
     # The failure must be the schedule's latest outcome.
     schedule.runs.filter(state="succeeded", due_at__gt=rows["failed"].due_at).delete()
@@ -78,7 +78,7 @@ def save(page: Any, name: str, **options: Any) -> None:
     assert len(picture) < MOST_BYTES, f"{name}.png has {len(picture):,} bytes"
 
 
-def make_up_totals(node: Node, now: datetime) -> None:
+def create_sample_totals(node: Node, now: datetime) -> None:
     """Create daily totals for a year and per-minute totals for the last hour."""
     draw = random.Random(7)
     totals = NodeTotals(Clock())

@@ -35,7 +35,7 @@ CUT_OFF = """() => [...document.querySelectorAll('.results, .inline-related, .di
 # Omit forced colours, which Django's own header does not support.
 @pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
-def test_the_lists_and_questions_are_fit_for_every_reader(
+def test_lists_and_confirmation_pages_are_accessible(
     look: dict[str, Any], rows: dict[str, Any], sign_in: SignIn
 ) -> None:
     page = sign_in(**look).new_page()
@@ -49,7 +49,7 @@ def test_the_lists_and_questions_are_fit_for_every_reader(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
-def test_what_is_known_of_one_row_is_fit_for_every_reader(
+def test_detail_pages_are_accessible(
     look: dict[str, Any], rows: dict[str, Any], sign_in: SignIn
 ) -> None:
     page = sign_in(**look).new_page()
@@ -81,7 +81,7 @@ def test_a_new_token_is_copied_by_a_button(sign_in: SignIn) -> None:
 
 
 @pytest.mark.slow
-def test_chosen_rows_and_then_all_that_match_are_paused_without_javascript(
+def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     sign_in: SignIn,
 ) -> None:
     for number in range(87):

@@ -62,7 +62,7 @@ def test_from_the_login_to_the_overview(open_context: OpenContext, live_server: 
     page.get_by_role("button", name="Log in").click()
     links = page.locator("#content-main").get_by_role("link", name="Dashboard", exact=True)
     expect(links).to_have_count(1)
-    page.wait_for_load_state()  # what the admin still loads is not counted
+    page.wait_for_load_state()  # exclude the admin's pending requests
     answers: list[Response] = []
     page.on("response", answers.append)
     links.click()
@@ -77,7 +77,9 @@ def test_from_the_login_to_the_overview(open_context: OpenContext, live_server: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS)
-def test_pages_of_time_are_clean_readable_and_fit(sign_in: SignIn, look: dict[str, Any]) -> None:
+def test_chart_pages_are_accessible_and_fit_the_viewport(
+    sign_in: SignIn, look: dict[str, Any]
+) -> None:
     page = sign_in(**look).new_page()
     for path in TIME_PAGES:
         page.goto(path)
@@ -87,9 +89,7 @@ def test_pages_of_time_are_clean_readable_and_fit(sign_in: SignIn, look: dict[st
 
 
 @pytest.mark.slow
-def test_charts_are_drawn_again_with_their_region_and_with_the_theme(
-    page: Page, rows: dict[str, Any]
-) -> None:
+def test_charts_are_redrawn_on_refresh_and_theme_change(page: Page, rows: dict[str, Any]) -> None:
     page.goto("/cron/")
     charts = page.locator("[data-dc-plot]")
     for chart in charts.all():
@@ -119,9 +119,7 @@ def test_the_last_hour_can_be_read_without_javascript(sign_in: SignIn) -> None:
 
 
 @pytest.mark.slow
-def test_timeline_draws_no_more_bars_than_a_browser_can_bear(
-    page: Page, rows: dict[str, Any]
-) -> None:
+def test_timeline_limits_the_number_of_bars(page: Page, rows: dict[str, Any]) -> None:
     template: Run = rows["recovered"]
     now = database_now()
     values = {each.attname: getattr(template, each.attname) for each in Run._meta.fields}
@@ -142,7 +140,7 @@ def test_timeline_draws_no_more_bars_than_a_browser_can_bear(
 
 
 @pytest.mark.slow
-def test_keyboard_goes_from_a_bad_day_to_its_runs(page: Page) -> None:
+def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     page.goto("/cron/")
     page.keyboard.press("g")
     page.keyboard.press("c")

@@ -70,7 +70,7 @@ def test_copying_works_without_tls_as_well(
 
 
 @pytest.mark.slow
-def test_links_forms_cookies_and_files_stay_below_the_path_of_the_site(
+def test_links_forms_cookies_and_files_respect_the_url_prefix(
     site: str, open_context: OpenContext
 ) -> None:
     context = open_context(ignore_https_errors=True, permissions=["clipboard-write"])

@@ -71,7 +71,7 @@ def choose_cron(page: Page, rule: str = "") -> None:
     page.fill("#id_cron", rule)
 
 
-def test_a_newcomer_makes_weekdays_at_nine_with_the_keyboard_in_four_steps(page: Page) -> None:
+def test_weekday_schedule_is_created_by_keyboard_in_four_steps(page: Page) -> None:
     page.goto(reverse(ADD))
     keys = page.keyboard
     keys.type("Morning report")  # the name has the focus
@@ -104,9 +104,7 @@ BAD_RULES = [
 ]
 
 
-def test_the_preview_follows_a_rule_typed_letter_by_letter_and_names_what_is_wrong(
-    page: Page, asked: list[str]
-) -> None:
+def test_preview_updates_while_typing_and_shows_errors(page: Page, asked: list[str]) -> None:
     page.clock.install()
     page.goto(reverse(ADD))
     region = preview(page)
@@ -135,7 +133,7 @@ def test_the_preview_follows_a_rule_typed_letter_by_letter_and_names_what_is_wro
     assert Schedule.objects.count() == 0
 
 
-def test_both_clock_changes_of_new_york_are_marked_as_the_policy_says(sign_in: SignIn) -> None:
+def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: SignIn) -> None:
     page = sign_in(locale="en-GB", timezone_id="Europe/Berlin").new_page()
     page.goto(reverse(ADD))
     region = preview(page)
@@ -161,7 +159,7 @@ def test_both_clock_changes_of_new_york_are_marked_as_the_policy_says(sign_in: S
     expect(region.locator("tbody tr").nth(1)).to_contain_text("Sun 7 Nov 2055 01:30 EST")
 
 
-def test_a_job_is_found_by_a_word_and_its_arguments_are_asked_from_its_signature(
+def test_job_search_and_argument_inputs_from_the_signature(
     page: Page,
 ) -> None:
     page.goto(reverse(ADD))
@@ -196,7 +194,7 @@ def test_a_job_is_found_by_a_word_and_its_arguments_are_asked_from_its_signature
 
 
 @pytest.mark.slow
-def test_what_was_typed_for_one_job_is_back_when_it_is_chosen_again(page: Page) -> None:
+def test_arguments_are_restored_when_a_job_is_selected_again(page: Page) -> None:
     page.goto(reverse(ADD))
     job = page.get_by_role("combobox", name="Job")
     job.fill("greet")
@@ -236,7 +234,7 @@ def test_edit_conflict_shows_the_other_users_changes(
 
 
 @pytest.mark.slow
-def test_a_change_says_which_next_run_it_moves(page: Page) -> None:
+def test_editing_shows_how_the_next_run_moves(page: Page) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
     page.goto(reverse("admin:distcron_schedule_change", args=[schedule.pk]))
     expect(preview(page).locator("tbody tr")).to_have_count(10)
@@ -286,7 +284,7 @@ def test_without_javascript_every_button_works(sign_in: SignIn) -> None:
 # Omit forced colours, in which axe reports low contrast in Django's own header.
 @pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
-def test_the_form_is_clean_readable_and_fits_with_everything_open(
+def test_expanded_form_is_accessible_and_fits_the_viewport(
     sign_in: SignIn, problems: list[str], look: dict[str, Any]
 ) -> None:
     page = sign_in(**look).new_page()
@@ -300,7 +298,7 @@ def test_the_form_is_clean_readable_and_fits_with_everything_open(
 
 
 @pytest.mark.slow
-def test_the_form_can_be_read_and_filled_in_with_the_colours_of_the_system(
+def test_form_is_usable_with_forced_colours(
     browser: Browser, sign_in: SignIn, live_server: Any
 ) -> None:
     """Includes 320 px, but not Django's own header, which does not adapt."""
@@ -323,9 +321,7 @@ def test_the_form_can_be_read_and_filled_in_with_the_colours_of_the_system(
 
 
 @pytest.mark.slow
-def test_a_strict_policy_refuses_nothing_of_the_form(
-    browser: Browser, sign_in: SignIn, live_server: Any
-) -> None:
+def test_form_works_under_a_strict_csp(browser: Browser, sign_in: SignIn, live_server: Any) -> None:
     # Skip axe, because the CSP blocks its injected styles.
     context = browser.new_context(base_url=live_server.url, locale="en-GB")
     context.add_cookies(sign_in(java_script_enabled=False).cookies())  # type: ignore[arg-type]

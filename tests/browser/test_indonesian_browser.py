@@ -37,7 +37,7 @@ def press(page: Page, name: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_schedule_is_made_paused_and_resumed_in_indonesian(sign_in: SignIn) -> None:
+def test_schedule_is_created_paused_and_resumed_in_indonesian(sign_in: SignIn) -> None:
     """No page has English text, and dates and numbers use Indonesian formats."""
     page = sign_in(locale="id").new_page()
     page.goto(reverse("admin:distcron_schedule_add"))

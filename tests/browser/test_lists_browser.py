@@ -89,7 +89,7 @@ def test_a_menu_closes_by_a_click_elsewhere_and_by_escape(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_a_pause_says_who_why_and_until_when_and_the_resume_runs_the_latest(page: Page) -> None:
+def test_pause_shows_user_reason_and_end_and_resume_runs_the_latest(page: Page) -> None:
     orders = Schedule.objects.get(key="sync-orders")
     Run.objects.filter(schedule=orders).delete()
     page.goto("/cron/schedules/")
@@ -123,7 +123,7 @@ def test_a_pause_says_who_why_and_until_when_and_the_resume_runs_the_latest(page
 
 
 @pytest.mark.slow
-def test_chosen_rows_and_then_all_that_match_are_paused_without_javascript(
+def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
     for number in range(87):
@@ -146,7 +146,7 @@ def test_chosen_rows_and_then_all_that_match_are_paused_without_javascript(
 
 
 @pytest.mark.slow
-def test_more_schedules_than_one_request_changes_follow_by_themselves(
+def test_bulk_action_continues_automatically_across_batches(
     page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batches, "_BATCH_SIZE", 10)
@@ -155,12 +155,12 @@ def test_more_schedules_than_one_request_changes_follow_by_themselves(
     page.goto("/cron/schedules/chosen/pause/?q=mailing&all=yes")
     page.get_by_label("Reason").fill("new mail server")
     page.get_by_role("button", name="Pause").click()
-    expect(page.get_by_text("All 25 schedules")).to_be_visible()
+    expect(page.get_by_text(re.compile(r"All 25 .*processed"))).to_be_visible()
     assert Schedule.objects.filter(state="paused", state_reason="new mail server").count() == 25
 
 
 @pytest.mark.slow
-def test_a_ticked_row_holds_the_list_still(sign_in: SignIn, rows: dict[str, Any]) -> None:
+def test_selecting_a_row_suspends_auto_refresh(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in().new_page()
     page.clock.install()
     page.goto("/cron/schedules/")
@@ -215,7 +215,7 @@ def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
 
 
 @pytest.mark.slow
-def test_five_instants_have_five_true_explanations(page: Page, rows: dict[str, Any]) -> None:
+def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]) -> None:
     now = database_now().replace(second=0, microsecond=0)
     hourly = {"kind": "interval", "cron": "", "interval_seconds": 3600}
     late = pages_rows.schedule("late", interval_anchor=now - timedelta(days=9), **hourly)

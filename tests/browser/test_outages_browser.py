@@ -108,7 +108,7 @@ def page(site: Site, open_context: OpenContext) -> Page:
 
 
 @pytest.mark.slow
-def test_without_redis_locks_are_unknown_and_come_back_without_a_reload(
+def test_locks_are_unknown_without_redis_and_recover_without_a_reload(
     site: Site, page: Page
 ) -> None:
     page.goto("/cron/locks/")
@@ -128,7 +128,7 @@ def test_without_redis_locks_are_unknown_and_come_back_without_a_reload(
 
 
 @pytest.mark.slow
-def test_without_the_database_pages_say_so_and_show_what_they_knew_last(
+def test_pages_report_a_database_outage_and_keep_the_last_data(
     site: Site, page: Page, problems: list[str]
 ) -> None:
     page.goto("/cron/nodes/")

@@ -39,7 +39,7 @@ def polls(page: Page) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS)
-def test_every_page_is_clean_readable_and_fits(
+def test_every_page_is_accessible_and_fits_the_viewport(
     sign_in: SignIn, rows: dict[str, Any], look: dict[str, Any]
 ) -> None:
     """Covers each theme, 320 px, forced colours and 200% zoom."""
@@ -52,7 +52,7 @@ def test_every_page_is_clean_readable_and_fits(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("locale", ["en", "id"])
-def test_no_column_of_names_is_squeezed_to_a_few_letters(
+def test_name_columns_keep_a_readable_width(
     sign_in: SignIn, rows: dict[str, Any], locale: str
 ) -> None:
     page = sign_in(viewport={"width": 1280, "height": 800}, locale=locale).new_page()
@@ -76,7 +76,7 @@ def test_mobile_navigation_shows_the_current_page(sign_in: SignIn, has_scripts: 
 
 
 @pytest.mark.slow
-def test_the_names_of_the_languages_fit_into_the_menu(sign_in: SignIn) -> None:
+def test_language_names_fit_in_the_menu(sign_in: SignIn) -> None:
     page = sign_in(locale="id").new_page()
     page.goto("/cron/")
     page.get_by_text("Tampilan").click()
@@ -85,9 +85,7 @@ def test_the_names_of_the_languages_fit_into_the_menu(sign_in: SignIn) -> None:
 
 
 @pytest.mark.slow
-def test_the_colours_of_the_system_show_what_is_chosen_and_how_far_a_run_is(
-    sign_in: SignIn, rows: dict[str, Any]
-) -> None:
+def test_forced_colours_show_selection_and_progress(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(forced_colors="active").new_page()
     page.goto("/cron/timeline/")
     line = "each => getComputedStyle(each).borderBottomColor"
@@ -114,7 +112,7 @@ def test_overview_follows_a_run_without_a_reload(page: Page, rows: dict[str, Any
 
 
 @pytest.mark.slow
-def test_run_page_ends_its_polling_with_the_run(page: Page, rows: dict[str, Any]) -> None:
+def test_run_page_stops_polling_when_the_run_ends(page: Page, rows: dict[str, Any]) -> None:
     page.goto(rows["running"].get_absolute_url())
     Run.objects.filter(pk=rows["running"].pk).update(state="succeeded", finished_at=rows["now"])
     page.clock.run_for(3_000)
@@ -128,7 +126,7 @@ def test_run_page_ends_its_polling_with_the_run(page: Page, rows: dict[str, Any]
 
 
 @pytest.mark.slow
-def test_hidden_tab_asks_for_nothing(page: Page) -> None:
+def test_hidden_tab_does_not_poll(page: Page) -> None:
     page.goto("/cron/")
     asked = polls(page)
     page.evaluate("""() => {
@@ -145,7 +143,7 @@ def test_hidden_tab_asks_for_nothing(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_region_is_held_while_details_are_open(page: Page, rows: dict[str, Any]) -> None:
+def test_refresh_is_suspended_while_details_are_open(page: Page, rows: dict[str, Any]) -> None:
     Run.objects.filter(pk=rows["failed"].pk).update(state="lost")
     RunOutput.objects.filter(pk=rows["failed"].pk).update(output="")  # its log would be polled
     page.goto(rows["failed"].get_absolute_url())
@@ -162,7 +160,7 @@ def test_region_is_held_while_details_are_open(page: Page, rows: dict[str, Any])
 
 
 @pytest.mark.slow
-def test_region_is_held_while_a_link_in_it_has_focus(page: Page) -> None:
+def test_refresh_is_suspended_while_a_link_has_focus(page: Page) -> None:
     page.goto("/cron/")
     page.locator(".dc-numbers a").first.focus()
     asked = polls(page)
@@ -172,7 +170,7 @@ def test_region_is_held_while_a_link_in_it_has_focus(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_region_with_selected_text_is_held_and_an_idle_one_costs_no_page(page: Page) -> None:
+def test_text_selection_suspends_refresh_and_idle_polls_render_no_page(page: Page) -> None:
     page.goto("/cron/schedules/")
     words = page.locator("tbody .dc-sub").first
     words.select_text()
@@ -190,7 +188,7 @@ def test_region_with_selected_text_is_held_and_an_idle_one_costs_no_page(page: P
 
 
 @pytest.mark.slow
-def test_region_says_how_old_it_is_while_the_server_fails(page: Page, problems: list[str]) -> None:
+def test_region_shows_its_age_while_the_server_fails(page: Page, problems: list[str]) -> None:
 
     def refuse(route: Route) -> None:
         route.fulfill(status=503, body="")
@@ -211,7 +209,7 @@ def test_region_says_how_old_it_is_while_the_server_fails(page: Page, problems: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["overview", "schedules", "runs", "nodes", "failures"])
-def test_a_narrow_window_loses_no_word(sign_in: SignIn, rows: dict[str, Any], name: str) -> None:
+def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], name: str) -> None:
     """All text shown at 1280 px is also shown at 320 px, where tables become cards."""
     page = sign_in(reduced_motion="reduce").new_page()
     page.set_viewport_size({"width": 1280, "height": 800})
@@ -229,7 +227,7 @@ def test_a_narrow_window_loses_no_word(sign_in: SignIn, rows: dict[str, Any], na
 
 @pytest.mark.slow
 @pytest.mark.parametrize("width", [820, 1100, 1170])
-def test_no_table_makes_the_page_scroll_sideways_in_a_window_of_a_middle_width(
+def test_tables_do_not_overflow_a_medium_viewport(
     sign_in: SignIn, rows: dict[str, Any], width: int
 ) -> None:
     page = sign_in(viewport={"width": width, "height": 800}, locale="id").new_page()
@@ -239,7 +237,7 @@ def test_no_table_makes_the_page_scroll_sideways_in_a_window_of_a_middle_width(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["schedules", "runs", "audit"])
-def test_filters_leave_a_narrow_screen_to_the_list_until_one_is_set(
+def test_filters_are_collapsed_on_mobile_until_one_is_set(
     sign_in: SignIn, rows: dict[str, Any], name: str
 ) -> None:
     page = sign_in(java_script_enabled=False, viewport={"width": 360, "height": 800}).new_page()
@@ -261,7 +259,7 @@ def test_filters_leave_a_narrow_screen_to_the_list_until_one_is_set(
 
 
 @pytest.mark.slow
-def test_the_search_key_opens_folded_filters(sign_in: SignIn, rows: dict[str, Any]) -> None:
+def test_search_shortcut_expands_collapsed_filters(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(viewport={"width": 360, "height": 800}).new_page()
     page.goto("/cron/schedules/")
     page.keyboard.press("/")
@@ -270,7 +268,7 @@ def test_the_search_key_opens_folded_filters(sign_in: SignIn, rows: dict[str, An
 
 
 @pytest.mark.slow
-def test_a_reader_s_theme_wins_over_that_of_the_system(page: Page) -> None:
+def test_user_theme_overrides_the_system_theme(page: Page) -> None:
     paper = "getComputedStyle(document.body).backgroundColor"
     page.goto("/cron/")
     light = page.evaluate(paper)
@@ -287,7 +285,7 @@ def test_a_reader_s_theme_wins_over_that_of_the_system(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_the_theme_of_the_admin_is_that_of_the_pages(page: Page) -> None:
+def test_admin_and_dashboard_share_the_theme(page: Page) -> None:
     page.goto("/admin/")
     page.locator("button.theme-toggle").first.click()
     chosen = page.evaluate("localStorage.getItem('theme')")
@@ -297,7 +295,7 @@ def test_the_theme_of_the_admin_is_that_of_the_pages(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_everything_can_be_done_without_scripts(sign_in: SignIn, rows: dict[str, Any]) -> None:
+def test_dashboard_works_without_javascript(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/schedules/")
     page.get_by_role("link", name="Sync orders", exact=True).click()

@@ -32,7 +32,7 @@ def test_no_page_cuts_off_longer_words(
     sign_in: SignIn, rows: dict[str, Any], monkeypatch: pytest.MonkeyPatch, width: int
 ) -> None:
     speak_pseudo(monkeypatch)
-    # Without scripts nothing moves while it is measured.
+    # Disable JavaScript, so that the layout is stable while it is measured.
     context = sign_in(java_script_enabled=False, viewport={"width": width, "height": 800})
     page = context.new_page()
     found = {}

@@ -32,7 +32,7 @@ MEMORY_MB = "performance.memory.usedJSHeapSize / 1e6"
 
 @contextmanager
 def served(cluster: Cluster) -> Iterator[str]:
-    """Run a web server on the database of the nodes; yield its address."""
+    """Run a web server on the nodes' database and yield its URL."""
     create = f"User.objects.create_superuser('ratna', password={PASSWORD!r})"
     manage(cluster.env, "shell", "-c", f"from django.contrib.auth.models import User; {create}")
     address = f"127.0.0.1:{free_port()}"
@@ -61,7 +61,7 @@ def answers(url: str) -> bool:
 
 @contextmanager
 def opened(browser: Browser, url: str, path: str, problems: list[str]) -> Iterator[Page]:
-    """Sign in and open a page, whose console writes into ``problems``."""
+    """Sign in and open a page, collecting its console messages in ``problems``."""
     context = browser.new_context(base_url=url)
     page = context.new_page()
     page.on("console", lambda said: said.type == "error" and problems.append(said.text))

@@ -28,7 +28,7 @@ ACTIONS = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", [roles.VIEWER, roles.OPERATOR])
-def test_a_role_decides_which_buttons_are_there_and_which_forms_are_taken(
+def test_role_determines_visible_buttons_and_accepted_forms(
     sign_in: SignIn, rows: dict[str, Any], role: str
 ) -> None:
     """A user without the permission sees no button, and the server rejects the POST."""
@@ -53,7 +53,7 @@ def test_a_role_decides_which_buttons_are_there_and_which_forms_are_taken(
 
 
 @pytest.mark.slow
-def test_secrets_stay_masked_for_the_highest_admin_in_each_format(
+def test_secrets_are_masked_for_superusers_in_every_format(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
     """Covers the run page, the admin, and the JSON and CSV exports."""
@@ -70,9 +70,7 @@ def test_secrets_stay_masked_for_the_highest_admin_in_each_format(
 
 
 @pytest.mark.slow
-def test_keys_lead_to_pages_through_rows_and_into_the_help_and_back(
-    page: Page, rows: dict[str, Any]
-) -> None:
+def test_shortcuts_navigate_pages_rows_and_help(page: Page, rows: dict[str, Any]) -> None:
     """The focus stays in the help while it is open, and returns to where it was."""
     page.goto("/cron/")
     for key, name in (("h", "health"), ("a", "audit"), ("l", "locks"), ("n", "nodes")):
@@ -97,7 +95,7 @@ def test_keys_lead_to_pages_through_rows_and_into_the_help_and_back(
 
 
 @pytest.mark.slow
-def test_the_help_lists_every_key_and_each_does_what_it_says(page: Page) -> None:
+def test_help_lists_every_shortcut_and_each_works(page: Page) -> None:
     """Covers search, row selection, pausing auto-refresh, and each page's shortcut."""
     page.goto("/cron/schedules/")
     pages = page.locator("a[data-dc-key]").evaluate_all("all => all.map((e) => e.dataset.dcKey)")
@@ -123,7 +121,7 @@ def test_the_help_lists_every_key_and_each_does_what_it_says(page: Page) -> None
 
 
 @pytest.mark.slow
-def test_a_reader_chooses_how_often_a_page_asks_and_it_is_remembered(page: Page) -> None:
+def test_refresh_interval_is_configurable_and_remembered(page: Page) -> None:
     page.goto("/cron/nodes/")
     page.get_by_text("Display", exact=True).click()
     page.get_by_label("Auto-refresh", exact=True).select_option("15")
@@ -136,9 +134,7 @@ def test_a_reader_chooses_how_often_a_page_asks_and_it_is_remembered(page: Page)
 
 
 @pytest.mark.slow
-def test_a_drain_is_asked_for_by_a_form_that_says_what_follows(
-    page: Page, rows: dict[str, Any]
-) -> None:
+def test_drain_form_explains_the_consequences(page: Page, rows: dict[str, Any]) -> None:
     page.goto("/cron/nodes/")
     page.get_by_role("link", name="Drain…").first.click()
     page.get_by_text("The node stops claiming runs.").wait_for()

@@ -140,7 +140,7 @@ def signed_in(browser: Browser, site: str) -> Page:
 
 
 @pytest.mark.slow
-def test_every_page_of_ours_can_be_read_and_filled_in(browser: Browser, site: str) -> None:
+def test_every_page_is_readable_and_usable(browser: Browser, site: str) -> None:
     page = signed_in(browser, site)
     refused: list[str] = []
     page.on("console", lambda message: refused.append(message.text))
@@ -162,9 +162,7 @@ def test_every_page_of_ours_can_be_read_and_filled_in(browser: Browser, site: st
 
 
 @pytest.mark.slow
-def test_a_button_of_the_list_leads_to_a_page_that_pauses_without_our_scripts(
-    browser: Browser, site: str
-) -> None:
+def test_list_button_pauses_a_schedule_without_javascript(browser: Browser, site: str) -> None:
     signed = signed_in(browser, site)
     # unfold shows nothing at all without its own scripts.
     needs_scripts = "x-cloak" in signed.request.get(LIST).text()

@@ -150,7 +150,7 @@ def own_postgres() -> Iterator[PostgresCluster]:
 
 @pytest.fixture
 def use_database() -> Iterator[Callable[..., str]]:
-    """Give the alias ``locks`` a URL; return the alias."""
+    """Point the ``locks`` alias at a URL and return the alias."""
 
     def use(url: str, **options: Any) -> str:
         given = {**connections.settings["default"], **database_settings(url, Path())}
@@ -167,7 +167,7 @@ def use_database() -> Iterator[Callable[..., str]]:
 
 @pytest.fixture
 def start() -> Iterator[Callable[..., DatabaseLockBackend]]:
-    """Make database backends that are closed after the test."""
+    """Create database backends that are closed after the test."""
     started = []
 
     def start(

@@ -30,7 +30,7 @@ def count(backend: Any, counter: Path, times: int) -> None:
     for _ in range(times):
         while not (won := backend.acquire({NAME: new_owner_token()}, TTL_MS)):
             time.sleep(0.0002)
-        # Read, then write: two at once lose an increment.
+        # Not atomic, so concurrent callers would lose an increment.
         counter.write_text(str(int(counter.read_text()) + 1))
         assert backend.release(won.values()) == {NAME}
 

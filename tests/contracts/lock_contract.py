@@ -161,7 +161,7 @@ class LockContract:
         assert backend.release([late]) == set()
         assert take(backend, "schedule:1") == {}
 
-    def test_renew_moves_the_end(self, backend):
+    def test_renew_extends_the_expiry(self, backend):
         lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
         renewed = backend.renew([lease], LONG)["schedule:1"]
         assert renewed.owner_token == lease.owner_token
@@ -191,7 +191,7 @@ class LockContract:
         self.wait_until_expired(lease, backend)
         assert backend.renew([lease], LONG) == {}
 
-    def test_renew_returns_only_what_is_still_ours(self, backend):
+    def test_renew_returns_only_leases_still_owned(self, backend):
         won = take(backend, "schedule:1", "schedule:2")
         backend.force_release("schedule:1")
         assert set(backend.renew(won.values(), LONG)) == {"schedule:2"}
@@ -257,7 +257,7 @@ class LockContract:
         self.wait_until_expired(short, backend)
         assert other.held() == []
 
-    def test_force_release_frees_a_lock_of_another(self, backend, other):
+    def test_force_release_frees_another_holders_lock(self, backend, other):
         take(backend, "schedule:1")
         assert other.force_release("schedule:1") is True
         assert set(take(other, "schedule:1")) == {"schedule:1"}

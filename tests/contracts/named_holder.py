@@ -1,4 +1,4 @@
-"""One more process that uses ``lock()``: ``python -m tests.contracts.named_holder '{...}'``.
+"""A subprocess that uses ``lock()``: ``python -m tests.contracts.named_holder '{...}'``.
 
 ``{"settings": {...}, "do": "check"}`` takes the lock "export", prints ``held``, waits for a
 line of its input, and prints what ``check()`` then raises. ``"fork"`` does the same in a
@@ -24,7 +24,7 @@ def count(counter: Path, times: int) -> None:
 
     for _ in range(times):
         with lock(NAME, ttl=30, wait=120):
-            # Read, then write: two at once lose an increment.
+            # Not atomic, so concurrent callers would lose an increment.
             counter.write_text(str(int(counter.read_text()) + 1))
 
 

@@ -97,33 +97,33 @@ def names(backend):
     return [info.name for info in backend.held()]
 
 
-def test_loser_at_the_database_gives_the_gate_back(both, gate, stranger):
+def test_database_conflict_releases_the_first_lock(both, gate, stranger):
     take(stranger, "schedule:1")
     assert take(both, "schedule:1") == {}
     assert names(gate) == []
 
 
-def test_only_what_was_lost_at_the_database_is_given_back(both, gate, database, stranger):
+def test_only_names_lost_at_the_database_are_released(both, gate, database, stranger):
     take(stranger, "schedule:2")
     assert set(take(both, "schedule:1", "schedule:2", "schedule:3")) == {"schedule:1", "schedule:3"}
     assert names(gate) == ["schedule:1", "schedule:3"]
     assert names(database) == ["schedule:1", "schedule:2", "schedule:3"]
 
 
-def test_loser_at_the_gate_does_not_ask_the_database(gate, breakable, own_postgres):
+def test_first_lock_conflict_skips_the_database(gate, breakable, own_postgres):
     take(gate, "schedule:1")
     own_postgres.stop()
     assert take(CombinedLockBackend([gate, breakable]), "schedule:1") == {}
 
 
-def test_lease_lost_at_the_database_ends_at_the_gate(both, gate, stranger):
+def test_losing_the_database_lock_releases_the_first_lock(both, gate, stranger):
     won = take(both, "schedule:1")
     stranger.force_release("schedule:1")
     assert both.renew(won.values(), LONG) == {}
     assert names(gate) == []
 
 
-def test_lease_lost_at_the_gate_ends_at_the_database(both, gate, stranger):
+def test_losing_the_first_lock_releases_the_database_lock(both, gate, stranger):
     won = take(both, "schedule:1", "schedule:2")
     gate.force_release("schedule:1")
     assert set(both.renew(won.values(), LONG)) == {"schedule:2"}
@@ -157,7 +157,7 @@ def test_lease_is_the_one_that_ends_first(both, gate, database):
     assert lease.expires_at < renewed.expires_at < first.expires_at
 
 
-def test_lock_that_only_the_database_knows_is_shown(both, stranger):
+def test_lock_held_only_in_the_database_is_listed(both, stranger):
     take(both, "schedule:1")
     take(stranger, "schedule:2")
     assert [info.note for info in both.held()] == ["gate", "node-b"]
@@ -175,12 +175,12 @@ def test_force_release_ends_the_lock_in_every_part(both, gate, stranger):
     assert set(take(both, "schedule:1")) == {"schedule:1"}
 
 
-def test_level_critical_is_made_of_the_gate_and_the_database(own_postgres, use_database, settings):
+def test_critical_level_combines_a_fast_lock_and_the_database(own_postgres, use_database, settings):
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "LOCK_DATABASE": use_database(own_postgres.url)}
     level = get_level("critical", note="node-a")
     assert (level.backend.name, level.is_strict) == ("memory+database", True)
     assert set(take(level.backend, "schedule:1")) == {"schedule:1"}
-    # Forgets the backends of the level, which ends their session.
+    # Discards the level's backends, which closes their session.
     settings.DISTCRON = {}
     query = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"
     with own_postgres.connect() as link:

@@ -129,7 +129,7 @@ class SessionContract(LockContract):
         os.kill(node.pid, signal.SIGKILL)
         node.wait()
         assert wait_for(lambda: take(other, "schedule:1"), what="the lock of a dead parent")
-        # Ends the child, which waits for the end of its input.
+        # Ends the child, which waits for EOF.
         node.communicate()
 
     def test_end_of_a_forked_child_leaves_the_lock_to_its_parent(self, backend, other):
@@ -221,7 +221,7 @@ class SessionContract(LockContract):
         wait_for(lambda: set(take(other, "schedule:2")) == {"schedule:2"}, 10, "the other lock")
         assert backend.renew(won.values(), LONG) == {}
 
-    def test_force_release_of_an_own_lock_leaves_the_others(self, backend):
+    def test_force_release_of_a_local_lock_keeps_the_others(self, backend):
         won = take(backend, "schedule:1", "schedule:2")
         assert backend.force_release("schedule:1") is True
         assert set(backend.renew(won.values(), LONG)) == {"schedule:2"}
@@ -292,7 +292,7 @@ class TestPostgresLocks(SessionContract):
         info = found["schedule:1"]
         assert (info.owner_token, info.ttl_ms, info.age_ms) == (None, None, None)
 
-    def test_name_that_this_process_never_asked_for_is_a_number(self, backend, start, namespace):
+    def test_unknown_lock_name_is_listed_as_a_number(self, backend, start, namespace):
         take(backend, "name:export", "schedule:1")
         stranger = start("locks", namespace, note="node-b")
         names = [info.name for info in stranger.held()]
@@ -427,7 +427,7 @@ class TestMariaLocks(SessionContract):
         assert key.lower() != other.lower()
         assert len(key) <= 64
 
-    def test_idle_session_is_kept_for_as_long_as_the_server_can(self, backend):
+    def test_idle_session_uses_the_maximum_server_timeout(self, backend):
         backend.ping()
         assert backend._session.query("SELECT @@SESSION.wait_timeout") == [(31_536_000,)]
 
@@ -455,13 +455,13 @@ def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start
 
 
 def test_unavailable_database_is_retried_once_a_second(own_postgres, use_database, start):
-    class HandClock(Clock):
+    class ManualClock(Clock):
         seconds = 100.0
 
         def monotonic(self) -> float:
             return self.seconds
 
-    clock = HandClock()
+    clock = ManualClock()
     backend = start(use_database(own_postgres.url), clock=clock)
     own_postgres.stop()
     with pytest.raises(LockUnavailable, match=r"'database'.*Operational"):
@@ -478,9 +478,7 @@ def test_unavailable_database_is_retried_once_a_second(own_postgres, use_databas
 
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["acquire", "renew", "ping"])
-def test_postgresql_that_does_not_answer_is_left_after_one_timeout(
-    own_postgres, use_database, start, call
-):
+def test_unresponsive_postgresql_fails_after_one_timeout(own_postgres, use_database, start, call):
     with tcp_proxy(own_postgres.port) as proxy:
         backend = start(
             use_database(own_postgres.url.replace(str(own_postgres.port), str(proxy.port)))
@@ -498,7 +496,7 @@ def test_postgresql_that_does_not_answer_is_left_after_one_timeout(
 
 
 @pytest.mark.slow
-def test_mariadb_that_does_not_answer_is_left_after_one_timeout(shared_maria, use_database, start):
+def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database, start):
     with tcp_proxy(shared_maria.port) as proxy:
         backend = start(use_database(through(proxy, shared_maria)))
         won = take(backend, "schedule:1")
@@ -523,7 +521,7 @@ def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database
         assert (time.monotonic() - started) // proxy.delay_seconds == 3
 
 
-def test_batch_that_the_lock_table_cannot_hold_takes_nothing(use_database, start):
+def test_batch_that_overflows_the_lock_table_acquires_nothing(use_database, start):
     with postgres_cluster("max_locks_per_transaction = 10", "max_connections = 20") as server:
         alias = use_database(server.url)
         backend, other = start(alias), start(alias)
@@ -534,7 +532,7 @@ def test_batch_that_the_lock_table_cannot_hold_takes_nothing(use_database, start
         assert len(take(other, *(f"schedule:{number}" for number in range(200)))) == 199
 
 
-def test_refused_question_keeps_the_leases(own_postgres, use_database, start):
+def test_rejected_query_keeps_the_leases(own_postgres, use_database, start):
     alias = use_database(own_postgres.url)
     backend, other = start(alias), start(alias)
     won = take(backend, "schedule:1")
@@ -600,7 +598,7 @@ class TestPgBouncer:
             host=where["HOST"], port=where["PORT"], user=where["USER"], dbname=where["NAME"]
         )
 
-    def test_pool_whose_sessions_take_turns_is_refused(self, behind):
+    def test_pool_that_rotates_sessions_is_rejected(self, behind):
         alias = behind("transaction", "server_round_robin = 1")
         with contextlib.ExitStack() as links:
             for _ in range(3):

@@ -21,7 +21,7 @@ from tests.services import redis_cluster, wait_for
 
 KEY = "{test:lock}:schedule:1"
 TAG = "{test:lock}"
-# Two socket timeouts of 0.5 s, and room for a busy machine.
+# Two socket timeouts of 0.5 s, plus a margin for a busy machine.
 ONE_CALL_SECONDS = 3
 
 
@@ -85,7 +85,7 @@ def test_sentinel_failover_keeps_a_replicated_lock(trio):
     assert take(other, "schedule:1") == {}
 
 
-def test_primary_promoted_without_the_key_gives_the_lock_to_another_and_not_to_two(trio):
+def test_promoted_primary_without_the_key_grants_the_lock_to_one_new_holder(trio):
     """The old holder's renewal fails, and the key keeps the other's token."""
     backend, other = lock_backend(), lock_backend("node-b")
     won = take(backend, "schedule:1")
@@ -114,7 +114,7 @@ def test_after_a_failover_any_node_can_lock_within_the_ttl(trio):
 
 
 @pytest.mark.slow
-def test_breaker_closes_by_itself_after_a_failover(trio):
+def test_breaker_closes_automatically_after_a_failover(trio):
     guarded = get_backend()
     won = take(guarded, "schedule:1")
     trio.primary.kill9()
@@ -135,7 +135,7 @@ def test_planned_failover_is_followed_while_the_old_primary_still_takes_writes(t
     with trio.sentinels[0].client() as client:
         client.execute_command("SENTINEL FAILOVER", trio.SERVICE)
     started = time.monotonic()
-    # The sentinels demote the old one some eight seconds later.
+    # The sentinels demote the old primary about eight seconds later.
     with trio.wait_for_new_primary(old).client(LOCK_DATABASE) as client:
 
         def is_locked_there() -> bool:
@@ -148,7 +148,7 @@ def test_planned_failover_is_followed_while_the_old_primary_still_takes_writes(t
     assert time.monotonic() - started < 5
 
 
-def test_locks_go_on_while_all_sentinels_are_gone(trio):
+def test_locks_work_while_all_sentinels_are_down(trio):
     backend = lock_backend()
     won = take(backend, "schedule:1")
     for sentinel in trio.sentinels:
@@ -158,7 +158,7 @@ def test_locks_go_on_while_all_sentinels_are_gone(trio):
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
 
-def test_sentinel_that_hangs_costs_one_time_limit(shared_trio, use_caches):
+def test_hung_sentinel_costs_one_timeout(shared_trio, use_caches):
     use_caches(sentinel_caches(shared_trio))
     shared_trio.sentinels[0].pause()
     backend = lock_backend()
@@ -168,7 +168,7 @@ def test_sentinel_that_hangs_costs_one_time_limit(shared_trio, use_caches):
     shared_trio.sentinels[0].resume()
 
 
-def test_sentinels_that_are_all_gone_are_no_answer(trio):
+def test_backend_is_unavailable_if_no_sentinel_responds(trio):
     for sentinel in trio.sentinels:
         sentinel.kill9()
     backend = lock_backend()

@@ -74,10 +74,10 @@ class RedisContract(LockContract):
         assert 30 <= info.age_ms <= elapsed_ms(started)
         assert 60_000 - elapsed_ms(started) <= info.ttl_ms <= 60_000
 
-    def test_holder_that_wakes_after_its_ttl_cannot_extend_the_next_one_s_lock(
+    def test_resumed_holder_cannot_extend_the_next_holders_lock(
         self, backend, other, server, database
     ):
-        """No extension without comparing the token."""
+        """Renewal compares the owner token."""
         late = take(backend, "schedule:1", ttl_ms=SHORT)["schedule:1"]
         self.wait_until_expired(late, backend)
         lease = take(other, "schedule:1", ttl_ms=10_000)["schedule:1"]
@@ -87,7 +87,7 @@ class RedisContract(LockContract):
             assert client.get(key).startswith(lease.owner_token.encode())
             assert client.pttl(key) <= 10_000
 
-    def test_index_drops_what_expired(self, backend, server, database):
+    def test_index_drops_expired_locks(self, backend, server, database):
         lease = take(backend, "schedule:1", ttl_ms=SHORT)["schedule:1"]
         self.wait_until_expired(lease, backend)
         with server.client(database) as client:
@@ -182,7 +182,7 @@ class QuorumContract(LockContract):
             with server.client(LOCK_DATABASE) as client:
                 assert client.keys() == [b"{test:lock}-born"]
 
-    def test_ttl_longer_than_restarted_instances_are_kept_out_is_refused(self, backend):
+    def test_ttl_longer_than_the_restart_quarantine_is_rejected(self, backend):
         with pytest.raises(ValueError, match="Lock TTL: got 60001 ms"):
             take(backend, "schedule:1", ttl_ms=60_001)
 
@@ -205,13 +205,13 @@ class TestMemoryLocks(LockContract):
         return backend
 
     def test_ttl_follows_the_given_clock(self):
-        class HandClock(Clock):
+        class ManualClock(Clock):
             seconds = 100.0
 
             def monotonic(self) -> float:
                 return self.seconds
 
-        clock = HandClock()
+        clock = ManualClock()
         backend = MemoryLockBackend(clock=clock)
         lease = take(backend, "schedule:1", ttl_ms=5000)["schedule:1"]
         clock.seconds = 104.999
@@ -289,7 +289,7 @@ class TestFileLocks(LockContract):
             # The child closes it when first scheduled, which may be after its parent exits.
             wait_for(lambda: take(other, "schedule:1"), what="the lock")
         finally:
-            # Ends the child, which waits for the end of its input.
+            # Ends the child, which waits for EOF.
             node.communicate()
 
     def test_deleted_file_loses_the_lease(self, backend, other, folder):

@@ -21,7 +21,7 @@ SESSION_BOUND = ["database", "file+database"]
 
 @pytest.fixture
 def backend(request, settings, farm, shared_postgres, use_database, tmp_path, django_db_blocker):
-    """The backend of the level "tested", which is made of the parts in the parameter."""
+    """The backend of the level "tested", built from the backends in the parameter."""
     settings.CACHES = patient(settings.CACHES)
     settings.DISTCRON = {
         **settings.DISTCRON,

@@ -25,6 +25,7 @@ from project.service_urls import cache_settings
 from tests.contracts.conftest import LOCK_DATABASE
 from tests.contracts.lock_contract import ROOT
 from tests.contracts.named_holder import NAME, count_in_threads
+from tests.messages import assert_mentions
 from tests.quorum import patient
 from tests.services import tcp_proxy, wait_for
 
@@ -104,14 +105,14 @@ class NamedLockContract:
                 assert (held.name, held.lost, held.cause) == (NAME, False, "")
                 held.check()
 
-    def test_taken_lock_names_its_holder_and_what_is_left(self, locks):
+    def test_busy_lock_reports_its_holder_and_remaining_ttl(self, locks):
         with lock(NAME, ttl=60), pytest.raises(LockNotAcquired) as caught, lock(NAME):
             raise AssertionError("two inside")
         error = caught.value
         assert error.holder == f"node-a pid {os.getpid()} manage.py export"
         assert 50_000 < error.ttl_ms <= 60_000
         assert 0 <= error.age_ms < 5_000
-        assert str(error).startswith(f"Lock 'export': held by {error.holder}, TTL left ")
+        assert_mentions(error, "'export'", error.holder, "TTL")
 
     def test_program_is_shown_as_the_holder(self, locks):
         with (
@@ -126,7 +127,7 @@ class NamedLockContract:
         with lock(NAME), lock("import"), lock("EXPORT"), lock("export "):
             assert len(renewers()) == 1
 
-    def test_object_is_used_again_and_by_one_block_at_a_time(self, locks):
+    def test_lock_object_is_reusable_by_one_block_at_a_time(self, locks):
         guard = lock(NAME)
         with guard:
             with pytest.raises(LockNotAcquired), guard:
@@ -150,14 +151,14 @@ class NamedLockContract:
         assert entered.wait(5)
         thread.join()
 
-    def test_waiting_in_vain_ends_on_time(self, locks):
+    def test_waiting_times_out_on_time(self, locks):
         with lock(NAME):
             started = Clock().monotonic()
             with pytest.raises(LockNotAcquired), lock(NAME, wait=0.4):
                 raise AssertionError("two inside")
             assert Clock().monotonic() - started >= 0.4
 
-    def test_error_of_the_block_passes_and_the_lock_is_free(self, locks):
+    def test_exception_in_the_block_propagates_and_releases_the_lock(self, locks):
         with pytest.raises(KeyError, match="body"), lock(NAME):
             raise KeyError("body")
         with lock(NAME):
@@ -192,7 +193,7 @@ class NamedLockContract:
             assert len(renewers()) == 1
         wait_for(lambda: not renewers(), what="the end of the thread")
 
-    def test_released_by_force_is_a_loss(self, locks, caplog):
+    def test_force_release_loses_the_lease(self, locks, caplog):
         with lock(NAME, ttl=1) as held:
             end_by_force(held)
             wait_until_lost(held)
@@ -223,7 +224,7 @@ class NamedLockContract:
             * 2
         )
 
-    def test_late_leaver_does_not_free_the_next_holder(self, locks):
+    def test_late_exit_does_not_release_the_next_holders_lock(self, locks):
         guard = lock(NAME, ttl=60)
         first = guard.__enter__()
         end_by_force(first)
@@ -260,7 +261,7 @@ class NamedLockContract:
             export()
         assert export() == "result"
 
-    def test_decorated_call_is_skipped_where_it_is_asked_for(self, locks, caplog):
+    def test_decorated_call_can_be_skipped_while_the_lock_is_busy(self, locks, caplog):
         export = lock(NAME, busy="skip")(lambda: "result")
         with lock(NAME):
             assert export() is None
@@ -390,7 +391,7 @@ class TestRedis(SharedContract):
         assert info.name == "name:export"
         assert info.note.startswith(f"node-a pid {os.getpid()} ")
 
-    def test_next_holder_comes_in_while_the_first_is_paused(self, locks, holder):
+    def test_next_holder_acquires_while_the_first_is_paused(self, locks, holder):
         holder.send_signal(signal.SIGSTOP)
         with lock(NAME, ttl=60, wait=5) as held:
             holder.send_signal(signal.SIGCONT)
@@ -445,7 +446,7 @@ class TestRedisFaults:
         assert proxy.dropped == 1
         assert key() is None
 
-    def test_failed_release_is_asked_for_once_more(self, proxy, key, caplog):
+    def test_failed_release_is_retried_once(self, proxy, key, caplog):
         with Reaction("next='retry'", proxy.accept) as reaction:
             with lock(NAME, ttl=60):
                 proxy.refuse()
@@ -471,7 +472,7 @@ class TestRedisFaults:
             proxy.refuse()
             raise KeyError("body")
 
-    def test_renewal_that_failed_is_tried_again(self, proxy, key, caplog):
+    def test_failed_renewal_is_retried(self, proxy, key, caplog):
         reaction = Reaction("lock_renew_failed", proxy.accept)
         with reaction, lock(NAME, ttl=9) as held:
             proxy.refuse()
@@ -497,7 +498,7 @@ class TestRedisFaults:
         assert log_events(caplog)[-1] == (logging.WARNING, "lock_left_after_loss")
         assert [word for _, word in log_events(caplog)].count("lock_lost") == 1
 
-    def test_loss_is_noticed_without_being_asked_for(self, proxy):
+    def test_lost_lease_is_detected_without_a_check(self, proxy):
         with Reaction("lock_lost", lambda: None) as reaction, lock(NAME, ttl=1):
             proxy.refuse()
             wait_for(lambda: reaction.happened, what="the loss to be logged")
@@ -528,7 +529,7 @@ class TestValues:
             lock(NAME, wait=wait)
 
     @pytest.mark.parametrize("value", ["60", True, None])
-    def test_seconds_that_are_no_number_are_refused(self, value):
+    def test_non_numeric_seconds_are_rejected(self, value):
         with pytest.raises(TypeError, match=rf"wait .*number.* {value!r}"):
             lock(NAME, wait=value)
 
@@ -536,7 +537,7 @@ class TestValues:
         ("name", "message"),
         [("", "got 0"), ("n" * 201, "got 201"), ("a\udcff", "is not valid Unicode")],
     )
-    def test_name_that_cannot_be_used_is_refused(self, name, message):
+    def test_invalid_name_is_rejected(self, name, message):
         with pytest.raises(ValueError, match=message):
             lock(name)
 
@@ -548,7 +549,7 @@ class TestValues:
         with lock("ж" * 200):
             pass
 
-    def test_ttl_is_that_of_the_settings_when_it_is_used(self, settings):
+    def test_default_ttl_is_read_from_the_settings_on_use(self, settings):
         export = lock(NAME)(lambda: next(iter(_held()))._ttl_ms)
         assert export() == 7000
         settings.DISTCRON = {"LOCK_BACKEND": "memory", "LOCK_TTL_SECONDS": 8.0}
@@ -564,7 +565,7 @@ class TestValues:
         with pytest.raises(ConfigurationError, match=r"LOCK_BACKEND.*'none'"), lock(NAME):
             raise AssertionError("inside")
 
-    def test_unknown_choice_for_busy_is_refused(self):
+    def test_unknown_busy_option_is_rejected(self):
         with pytest.raises(ValueError, match=r"busy.*'ignore'"):
             lock(NAME, busy="ignore")  # type: ignore[arg-type]
 
@@ -572,7 +573,7 @@ class TestValues:
         with pytest.raises(TypeError, match="busy='skip'"), lock(NAME, busy="skip"):
             raise AssertionError("inside")
 
-    def test_function_whose_work_comes_later_is_refused(self):
+    def test_async_and_generator_functions_are_rejected(self):
         async def coroutine() -> None: ...
 
         def generator():

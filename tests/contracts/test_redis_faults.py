@@ -52,7 +52,7 @@ def proxied(proxy, use_caches):
 
 
 @pytest.fixture
-def hasty(proxy, use_caches):
+def short_timeout_backend(proxy, use_caches):
     """A backend behind the proxy that waits half a second."""
 
     class TimeoutClock(Clock):
@@ -69,7 +69,7 @@ def _behind(proxy, use_caches, *, seconds, clock=None):
     caches["distcron"]["OPTIONS"]["SOCKET_TIMEOUT"] = seconds
     use_caches(caches)
     backend = RedisLockBackend("distcron", "test", note="node-a", clock=clock)
-    # Redis knows the scripts from here on: the next reply is that of a script that ran.
+    # The scripts are now cached, so the next reply comes from a script that ran.
     won = take(backend, "schedule:0")
     backend.renew(won.values(), LONG)
     backend.release(won.values())
@@ -92,7 +92,7 @@ def test_renew_whose_reply_is_lost_still_renews(proxied, proxy):
 
 
 def test_release_whose_reply_is_lost_still_releases(proxied, proxy, client):
-    """Within the call."""
+    """The retry happens within the same call."""
     won = take(proxied, "schedule:1")
     proxy.drop_next_reply(b"EVAL")
     proxied.release(won.values())
@@ -106,7 +106,7 @@ def test_renew_over_a_connection_that_was_cut_still_renews(proxied, proxy):
     assert set(proxied.renew(won.values(), LONG)) == {"schedule:1"}
 
 
-def test_release_that_failed_can_be_tried_again_with_the_same_lease(proxied, proxy, client):
+def test_failed_release_can_be_retried_with_the_same_lease(proxied, proxy, client):
     """The error reports that Redis is unreachable, and the token is kept."""
     won = take(proxied, "schedule:1")
     proxy.refuse()
@@ -118,7 +118,7 @@ def test_release_that_failed_can_be_tried_again_with_the_same_lease(proxied, pro
     assert not client.exists(KEY)
 
 
-def test_call_that_is_interrupted_does_not_answer_the_next_one(proxied, proxy):
+def test_reply_to_an_interrupted_call_is_not_read_by_the_next(proxied, proxy):
     class Interrupted(BaseException):
         pass
 
@@ -138,20 +138,22 @@ def test_call_that_is_interrupted_does_not_answer_the_next_one(proxied, proxy):
     assert set(proxied.inspect(["schedule:1"])) == {"schedule:1"}
 
 
-def test_reply_that_never_comes_is_asked_for_once_more(hasty, proxy):
+def test_request_without_a_reply_is_retried_once(short_timeout_backend, proxy):
     proxy.drop_next_reply(b"EVAL", hang=True)
-    assert set(take(hasty, "schedule:1")) == {"schedule:1"}
+    assert set(take(short_timeout_backend, "schedule:1")) == {"schedule:1"}
     assert proxy.dropped == 1
 
 
-def test_tokens_of_a_failed_acquire_are_released_at_the_next_contact(hasty, proxy, client):
+def test_tokens_of_a_failed_acquire_are_released_at_the_next_contact(
+    short_timeout_backend, proxy, client
+):
     proxy.delay_seconds = 1.5
     with pytest.raises(LockUnavailable):
-        take(hasty, "schedule:1")
-    wait_for(lambda: client.get(KEY), what="the lock that nobody knows of")
+        take(short_timeout_backend, "schedule:1")
+    wait_for(lambda: client.get(KEY), what="the orphaned lock")
     proxy.delay_seconds = 0
     proxy.cut()
-    take(hasty, "schedule:2")
+    take(short_timeout_backend, "schedule:2")
     assert client.get(KEY) is None
 
 
@@ -223,7 +225,7 @@ def test_restart_with_append_only_file_keeps_the_lock(use_redis):
 
 
 @pytest.mark.parametrize("call", ["acquire", "renew", "release"])
-def test_hung_redis_is_unavailable_after_two_time_limits(backend, own_redis, call):
+def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, call):
     leases = take(backend, "schedule:1").values()
     own_redis.pause()
     started = time.monotonic()
@@ -257,7 +259,7 @@ def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis):
     assert set(guarded.renew(leases, LONG)) == {"schedule:1"}
 
 
-def test_breaker_opens_and_heals(backend, own_redis):
+def test_breaker_opens_and_recovers(backend, own_redis):
     guarded = get_backend()
     guarded.ping()
     own_redis.pause()
@@ -404,12 +406,12 @@ def test_full_redis_behind_the_breaker_still_renews_and_releases(backend, fill):
 
 
 @pytest.fixture
-def spoil(client, own_redis, fill):
+def make_unwritable(client, own_redis, fill):
     """Make Redis reject writes while it still responds."""
 
     def misconf() -> None:
         client.config_set("save", "3600 1")
-        # A folder in the place of the file: even root cannot rename a file onto it.
+        # Replace the file with a directory: even root cannot rename a file onto it.
         (own_redis.folder / "dump.rdb").mkdir()
         (own_redis.folder / "dump.rdb" / "in-the-way").touch()
         client.config_set("shutdown-on-sigterm", "nosave force")
@@ -434,11 +436,11 @@ def spoil(client, own_redis, fill):
 @pytest.mark.parametrize(
     "error", ["MISCONF", "OutOfMemoryError", "ReadOnlyError", "NoPermissionError"]
 )
-def test_redis_that_refuses_is_an_alarm_and_a_lost_race_is_none(backend, spoil, error):
+def test_redis_error_raises_an_alert_but_a_lost_race_does_not(backend, make_unwritable, error):
     """A busy lock and a Redis error are distinct results."""
     take(backend, "schedule:1")
     assert take(backend, "schedule:1") == {}
-    spoil[error]()
+    make_unwritable[error]()
     with pytest.raises(LockUnavailable, match=error) as caught:
         take(backend, "schedule:2")
     assert caught.value.refused is True
@@ -446,7 +448,7 @@ def test_redis_that_refuses_is_an_alarm_and_a_lost_race_is_none(backend, spoil, 
         backend.ping()
 
 
-def test_redis_that_wants_a_password_is_unavailable(backend, client):
+def test_redis_that_requires_a_password_is_unavailable(backend, client):
     take(backend, "schedule:1")
     client.config_set("requirepass", "secret")
     client.client_kill_filter(_type="normal", skipme=True)
@@ -492,7 +494,7 @@ def test_lock_that_redis_evicted_is_noticed_as_lost(backend, client):
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-def test_kept_connection_is_one_and_goes_back_to_the_pool(backend):
+def test_single_connection_is_reused_and_returned_to_the_pool(backend):
     pool = get_client("distcron").connection_pool
     take(backend, "schedule:1")
     take(backend, "schedule:2")
@@ -506,7 +508,7 @@ def test_kept_connection_is_one_and_goes_back_to_the_pool(backend):
     assert len(pool._in_use_connections) == 0
 
 
-def test_connection_that_broke_is_given_back_once(proxied, proxy):
+def test_broken_connection_is_returned_to_the_pool_once(proxied, proxy):
     """Otherwise another thread could take it from the pool and read the first one's replies."""
     take(proxied, "schedule:1")
     proxy.cut()
@@ -516,11 +518,11 @@ def test_connection_that_broke_is_given_back_once(proxied, proxy):
     assert (len(pool._in_use_connections), pool._available_connections) == (1, [])
 
 
-def test_forked_child_does_not_use_its_parent_s_connection(backend):
+def test_forked_child_does_not_use_the_parents_connection(backend):
     won = take(backend, "schedule:1")
     child = os.fork()
     if child == 0:
-        # Ends a child that waits for a lock of its parent.
+        # Ends the child if it deadlocks on an inherited lock.
         signal.alarm(20)
         try:
             for number in range(200):

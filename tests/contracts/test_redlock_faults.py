@@ -172,13 +172,13 @@ class TestMinority:
             get_client(alias).connection_pool.disconnect()
         assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
-    def test_lost_reply_is_asked_for_once_more(self, farm, proxies):
+    def test_request_with_a_lost_reply_is_retried_once(self, farm, proxies):
         backend = farm.backend()
         backend.ping()
         for proxy in proxies:
             proxy.drop_next_reply(b"EVAL")
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
-        # The call returns once a quorum has voted, possibly before the third instance is asked.
+        # The call returns once a quorum has voted, possibly before the third instance is called.
         assert sum(proxy.dropped for proxy in proxies) >= backend.quorum
 
     def test_script_flush_changes_nothing(self, farm, backend):
@@ -330,7 +330,7 @@ class TestMajority:
         # The proxies first deliver the failed acquire and then its release.
         assert set(wait_for(lambda: take(backend, "schedule:1"))) == {"schedule:1"}
 
-    def test_same_token_may_be_asked_for_again(self, farm, proxies):
+    def test_acquire_can_be_retried_with_the_same_token(self, farm, proxies):
         backend = farm.backend()
         backend.ping()
         for proxy in proxies:
@@ -370,13 +370,13 @@ class TestVotes:
                 client.delete(KEY)
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
-    def test_loss_to_a_quorum_is_not_tried_again(self, farm, rival):
+    def test_vote_lost_to_a_quorum_is_not_retried(self, farm, rival):
         clock = RecordingClock()
         take_everywhere(farm, rival)
         assert take(farm.backend(clock=clock), "schedule:1") == {}
         assert clock.waits == []
 
-    def test_split_vote_is_tried_again_after_a_pause(self, farm):
+    def test_split_vote_is_retried_after_a_delay(self, farm):
         clock = RecordingClock()
         for server, token in zip(farm.servers, "ab", strict=False):
             set_lock_key(server, token)
@@ -424,7 +424,7 @@ class TestVotes:
         backend = farm.backend(clock=LateClock())
         assert set(take(backend, "schedule:1", ttl_ms=ttl_ms)) == won
 
-    def test_time_that_the_votes_took_is_off_the_lease(self, farm, proxies):
+    def test_voting_time_is_subtracted_from_the_lease(self, farm, proxies):
         farm.use_long_timeouts()
         backend = farm.backend()
         backend.ping()
@@ -433,7 +433,7 @@ class TestVotes:
         lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
         assert lease.expires_at - Clock().monotonic() < 9.6
 
-    def test_jitter_of_50_ms_costs_time_alone(self, farm, proxies):
+    def test_jitter_of_50_ms_only_adds_latency(self, farm, proxies):
         farm.use_long_timeouts()
         backend, rival = farm.backend(), farm.backend(retries=0)
         for proxy in proxies:
@@ -538,7 +538,7 @@ class TestMemory:
             expected = [won["schedule:1"].owner_token, None, None]
             wait_for(lambda: farm.values("schedule:1") == expected, what="the release")
 
-    def test_kept_out_instance_votes_again_after_a_ttl(self, farm):
+    def test_quarantined_instance_votes_again_after_a_ttl(self, farm):
         with farm.servers[0].client() as client:
             client.flushall()
         farm.servers[1].kill9()
@@ -618,7 +618,7 @@ class TestMembers:
         assert second.cause.startswith("ConnectionError: Error 111")
         assert (third.alias, third.state) == ("r3", "kept out")
 
-    def test_level_is_made_of_the_settings(self, farm):
+    def test_level_is_built_from_the_settings(self, farm):
         level = get_level("quorum")
         won = take(level.backend, "schedule:1")
         assert level.backend.name == "redlock"
@@ -635,7 +635,7 @@ class TestFuzz:
         assert fuzz.overlaps == []
         assert len(fuzz.spans) > 30
 
-    def test_quorum_of_one_would_be_found_out(self, farm):
+    def test_fuzzer_detects_a_quorum_of_one(self, farm):
         fuzz = Fuzz(farm, jitter_seconds=0.005, quorum=1)
         fuzz.run(60, until_it_overlaps=True)
         assert fuzz.overlaps != []

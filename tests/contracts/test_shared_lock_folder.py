@@ -47,7 +47,7 @@ def folder() -> Iterator[Path]:
 
 @pytest.fixture
 def spawn(folder: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    """Start processes of a user; those that are left are killed after the test."""
+    """Start processes as a given user, and kill any that remain after the test."""
     nodes: list[subprocess.Popen[str]] = []
 
     def start(user: tuple[int, int], **given: object) -> subprocess.Popen[str]:
@@ -108,7 +108,7 @@ def test_lock_of_another_users_dead_process_is_free(folder, spawn):
     (folder / "schedule:1.lock").unlink()
 
 
-def test_listing_deletes_what_dead_makers_left(folder):
+def test_listing_deletes_files_left_by_dead_processes(folder):
     (folder / "schedule:1.lock.0123456789abcdef.new").touch()
     (folder / "schedule:2.lock").touch()
     assert FileLockBackend(str(folder)).held() == []
@@ -160,7 +160,7 @@ def test_shared_folder_is_not_a_problem(folder, mode):
     assert directory_problem(str(folder)) is None
 
 
-def test_folder_of_a_stranger_to_the_group_is_refused(folder, spawn):
+def test_directory_owned_by_a_non_member_is_rejected(folder, spawn):
     if IS_ROOT:
         os.chown(folder, STRANGER[0], GROUP)
     said = answer(spawn(USERS[0], hold="schedule:1"))

@@ -103,7 +103,7 @@ def test_announcement_without_redis_is_silent(redis_of_one):
     wakeup.wake_nodes()
 
 
-def test_nothing_listens_where_locks_are_files(settings, listen):
+def test_file_locks_start_no_listener(settings, listen):
     settings.DISTCRON = {"LOCK_BACKEND": "file"}
     listener, _ = listen()
     wakeup.wake_nodes()

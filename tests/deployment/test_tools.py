@@ -52,7 +52,7 @@ def test_systemd_accepts_the_units(units: list[Path]) -> None:
     assert [line for line in done.stderr.splitlines() if "distcron" in line] == []
 
 
-def test_the_services_may_do_little(units: list[Path]) -> None:
+def test_services_are_sandboxed(units: list[Path]) -> None:
     for path in units:
         if path.suffix == ".service":
             command = ("systemd-analyze", "security", "--offline=true", "--threshold=35", path)
@@ -62,11 +62,11 @@ def test_the_services_may_do_little(units: list[Path]) -> None:
 # --- containers -------------------------------------------------------------------------
 
 
-def test_the_dockerfile_is_as_hadolint_wants_it() -> None:
+def test_dockerfile_passes_hadolint() -> None:
     assert_accepted(run("hadolint", DEPLOY / "docker" / "Dockerfile"))
 
 
-def test_the_image_has_all_that_its_commands_need(tmp_path: Path) -> None:
+def test_image_contains_the_files_its_commands_need(tmp_path: Path) -> None:
     ignored = (DEPLOY / "docker" / "Dockerfile.dockerignore").read_text().split("\n")
     for name in (line[1:] for line in ignored if line.startswith("!")):
         copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
@@ -82,7 +82,7 @@ def test_the_image_has_all_that_its_commands_need(tmp_path: Path) -> None:
     assert (tmp_path / "static" / "distcron_app" / "distcron.css").exists()
 
 
-def test_compose_knows_each_key() -> None:
+def test_compose_file_matches_the_schema() -> None:
     path = DEPLOY / "docker" / "compose.yaml"
     assert_accepted(run("check-jsonschema", "--builtin-schema", "vendor.compose-spec", path))
 
@@ -106,12 +106,12 @@ def test_compose_mounts_files_that_exist() -> None:
 @pytest.mark.parametrize(
     "name", sorted({*MANIFESTS, "monitoring/network.yaml"} - {"login-limit.yaml"})
 )
-def test_kubernetes_knows_each_key(name: str) -> None:
+def test_kubernetes_manifests_match_the_schema(name: str) -> None:
     assert_accepted(run("kubernetes-validate", "--strict", KUBERNETES / name))
 
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="kubectl is not installed")
-def test_kubectl_builds_them_once_there_are_secrets(tmp_path: Path) -> None:
+def test_kubectl_builds_the_manifests_with_secrets(tmp_path: Path) -> None:
     folder = shutil.copytree(KUBERNETES, tmp_path / "kubernetes")
     assert "secret.env" in run("kubectl", "kustomize", folder).stderr
     (folder / "secret.env.example").rename(folder / "secret.env")

@@ -84,7 +84,7 @@ def host(make_module_host):
     return host
 
 
-def test_imported_rows_fire_when_their_own_libraries_say(host):
+def test_imported_schedules_fire_at_the_same_times_as_the_originals(host):
     assert "enabled: 0 0" in host.shell(COMPARE)
 
 

@@ -1,4 +1,4 @@
-"""Jobs behave as in a management command, beside Sentry, OpenTelemetry and Django's pool."""
+"""Jobs behave as in a management command, with Sentry, OpenTelemetry and Django's pool."""
 
 import json
 from pathlib import Path
@@ -202,7 +202,7 @@ STARTUP = {
 
 
 @pytest.mark.parametrize("key", STARTUP)
-def test_start_method_follows_what_the_project_does_on_import(plain_host, key):
+def test_start_method_depends_on_import_side_effects(plain_host, key):
     code, event = STARTUP[key]
     own = {"job": "shop.check", "isolation": "own", "priority": 1}
     plain_host.create_schedules(**{f"{key}-first": own, key: "shop.check"})

@@ -91,6 +91,6 @@ def test_windows_serves_pages_and_refuses_to_run_a_node(make_host, quorum, redis
 
     take_lock = "from distcron_app.locks import lock; lock('export')(print)('locked')"
     refused = host.manage("shell", "-c", take_lock, check=False)
-    assert_mentions(refused.stderr.splitlines()[-1], "file locks", "Windows")
+    assert_mentions(refused.stderr, "LockUnavailable", "file locks", "Windows")
     host.add_settings(f'DISTCRON["REDIS_URL"] = "{redis.url}"')
     assert host.shell(take_lock) == "locked"

@@ -60,12 +60,12 @@ def explore(
     parents: list[int] = [0]
     labels: list[str] = [""]
     depths: list[int] = [0]
-    # For each state, those that lead to it without a fault.
+    # Each state's predecessors, excluding faults.
     sources: list[list[int]] = [[]]
     ends: list[int] = []
     transitions = 0
     frontier = [initial]
-    for state in frontier:  # grows while it is walked
+    for state in frontier:  # grows during iteration
         number = numbers[state]
         if is_end(state):
             ends.append(number)

@@ -147,7 +147,7 @@ class Protocol:
         )
 
     def steps(self, world: World) -> Iterator[Step[World]]:
-        """Yield what may happen next."""
+        """Yield the possible next steps."""
         if world.now < self.occurrences:
             yield Step(f"instant {world.now} comes", False, world._replace(now=world.now + 1))
         for number, process in enumerate(world.processes):
@@ -187,7 +187,7 @@ class Protocol:
         elif plan.stage == "unanswered":
             yield self._settle_claim(world, number, process, plan)
         else:
-            for how, after in self._let_go(world, plan.schedule, plan.token, plan.lease):
+            for how, after in self._release_lock(world, plan.schedule, plan.token, plan.lease):
                 yield Step(
                     f"{node_name(number)} lets its lock go{how}",
                     False,
@@ -468,7 +468,7 @@ class Protocol:
                 )
         else:
             rest = tuple(each for each in process.owned if each != owned)
-            for how, after in self._let_go(world, owned.schedule, owned.token, owned.lease):
+            for how, after in self._release_lock(world, owned.schedule, owned.token, owned.lease):
                 yield Step(
                     f"{name} forgets {run}{how}",
                     False,
@@ -610,7 +610,7 @@ class Protocol:
                         adopted, owned[:3], row._replace(owner=(number, rejoined.life))
                     )
             yield Step(
-                f"{name} goes on under a new id", False, with_process(adopted, number, rejoined)
+                f"{name} continues under a new id", False, with_process(adopted, number, rejoined)
             )
         if self._may(world, "crash") and self._has_other(world, number):
             yield from self._crash(world._replace(faults=world.faults - 1), number, process)
@@ -748,7 +748,7 @@ class Protocol:
         # TTL, eviction or FLUSHALL. A lock that is not renewed always expires eventually.
         yield Step("the lock vanishes", is_held, unlock(world, place))
 
-    def _let_go(
+    def _release_lock(
         self, world: World, place: int, token: int, lease: str
     ) -> Iterator[tuple[str, World]]:
         """Release a lock by owner token, or let it expire if Redis is down."""
@@ -855,7 +855,7 @@ class Protocol:
     # --- invariants ----------------------------------------------------------------------------
 
     def broken(self, world: World) -> str:
-        """Return which invariant does not hold, or ""."""
+        """Return the violated invariant, or ""."""
         for problem in self._problems(world):
             if self.only in ("", problem):
                 return problem

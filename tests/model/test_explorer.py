@@ -34,12 +34,12 @@ def search(*, broken: int | None = None, end: int = 5, **options: int) -> Explor
     )
 
 
-def test_the_trace_to_a_broken_state_is_the_shortest() -> None:
+def test_counterexample_trace_is_the_shortest() -> None:
     found = search(broken=3)
     assert (found.broken, found.trace, found.last) == ("wrong", ("a", "c"), 3)
 
 
-def test_a_state_that_leads_to_no_end_is_stuck() -> None:
+def test_state_without_a_path_to_a_final_state_is_stuck() -> None:
     found = search()
     assert (found.broken, found.trace) == ("stuck", ("a", "c", "FAULT"))
 
@@ -49,7 +49,7 @@ def test_a_fault_does_not_count_as_progress() -> None:
     assert search(end=6).broken == "stuck"
 
 
-def test_what_was_explored_is_counted() -> None:
+def test_explored_states_are_counted() -> None:
     found = search(broken=99, end=5)
     assert (found.states, found.transitions, found.depth) == (7, 9, 3)
 
@@ -59,7 +59,7 @@ def test_more_states_than_the_bound_are_an_error() -> None:
         search(most=3)
 
 
-def test_of_twins_one_is_explored() -> None:
+def test_symmetric_states_are_explored_once() -> None:
     def steps(state: tuple[int, int]) -> Iterator[Step[tuple[int, int]]]:
         for after in ((state[0] + 1, state[1]), (state[0], state[1] + 1)):
             if max(after) <= 3:

@@ -17,7 +17,7 @@ def run(model):
     )
 
 
-def test_job_never_runs_beside_its_successor():
+def test_job_never_overlaps_its_successor():
     found = run(Partition(COVERED))
     print(f"\npartitions: {found}")
     assert not found.broken, str(found)

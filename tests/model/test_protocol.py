@@ -197,31 +197,33 @@ def run(protocol: Protocol, *, with_twins: bool = True) -> Explored[World]:
 
 
 @pytest.mark.parametrize("name", [*CONFIGURATIONS, *(DEEP if IS_DEEP else [])])
-def test_the_protocol_as_built_holds(name: str) -> None:
+def test_protocol_satisfies_its_invariants(name: str) -> None:
     found = run(Protocol(**(CONFIGURATIONS | DEEP)[name]))
     print(f"\n{name}: {found}")
     assert not found.broken, str(found)
 
 
 @pytest.mark.parametrize(("guard", "broken", "setting"), WITHOUT, ids=[row[0] for row in WITHOUT])
-def test_without_a_guard_something_breaks(guard: str, broken: str, setting: dict[str, Any]) -> None:
+def test_removing_a_guard_violates_an_invariant(
+    guard: str, broken: str, setting: dict[str, Any]
+) -> None:
     setting = {"redis": "away"} | setting | {"kinds": frozenset(setting.get("kinds", ()))}
     found = run(Protocol(**setting, without=frozenset({guard})), with_twins=False)
     print(f"\nwithout {guard}, {found}")
     assert found.broken == broken
     assert found.trace
-    # With the guard the same setting breaks nothing: it is the guard that was missing.
+    # The same setting passes with the guard, so its removal caused the violation.
     assert not run(Protocol(**setting)).broken
 
 
-def test_each_guard_is_taken_out_once_and_each_fault_happens() -> None:
+def test_every_guard_and_fault_is_covered() -> None:
     assert {guard for guard, _, _ in WITHOUT} == GUARDS
     default = Protocol().kinds
     happen = (setting.get("kinds", default) for setting in CONFIGURATIONS.values())
     assert frozenset().union(*happen) == FAULTS
 
 
-def test_the_model_changes_states_as_the_code_does() -> None:
+def test_model_transitions_match_the_code() -> None:
     written: set[tuple[str, str]] = set()
     kinds = frozenset({"slow", "worker", "cancel", "again"})
     for occurrences, delivery in ((1, "at_most_once"), (1, AGAIN), (2, "at_most_once")):
@@ -240,5 +242,5 @@ def test_the_model_changes_states_as_the_code_does() -> None:
     assert not written & NOT_MODELLED
 
 
-def test_the_model_knows_the_states_of_the_code() -> None:
+def test_model_states_match_the_code() -> None:
     assert (ACTIVE, OPEN) == (Run.ACTIVE_STATES, Run.OPEN_STATES)

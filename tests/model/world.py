@@ -209,7 +209,7 @@ def with_phase(process: Process, owned: Owned, phase: str) -> Process:
 
 
 def fresh_token(world: World, number: int) -> int:
-    """Return a token that nothing refers to any more: as good as a random one."""
+    """Return an unused token, which is equivalent to a random one."""
     used = {schedule.key for schedule in world.schedules}
     used |= {schedule.claim.token for schedule in world.schedules if schedule.claim}
     used |= {row.token for runs in world.runs for rows in runs for row in rows if row}

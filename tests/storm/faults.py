@@ -198,7 +198,7 @@ class Injector:
         return False
 
     def repair(self):
-        """End the faults whose time is over; return whether none is left."""
+        """Repair the faults that have expired; return whether none is left."""
         for target, (steps, injected) in list(self._active.items()):
             if time.time() >= injected.end:
                 next(steps, None)

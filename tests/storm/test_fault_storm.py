@@ -83,7 +83,7 @@ def inject_faults(fleet):
 
 def wait_for_recovery(fleet, keys):
     """Wait until each schedule has run again, or alerted if it can never succeed."""
-    # Two nodes keep their release and are not restarted: they must recover by themselves.
+    # Two nodes keep their release and are not restarted: they must recover unaided.
     for member in (fleet.nodes[0], fleet.celery):
         if member.release == "old":
             member.release = "new"

@@ -1,4 +1,4 @@
-"""The Celery app of the system tests, as a project's own: ``celery -A tests.system.celery_app``."""
+"""The system tests' Celery app: ``celery -A tests.system.celery_app``."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ class Planned:
 
 @dataclass(frozen=True, kw_only=True)
 class RunRow:
-    """One row of the table of runs."""
+    """One row of the runs table."""
 
     id: int
     schedule_id: int
@@ -71,7 +71,7 @@ class AttemptRow:
 
 @dataclass(frozen=True, kw_only=True)
 class Mark:
-    """A job's trace record: ``begin`` at its start, ``effect`` at its end, ``told`` if cancelled.
+    """A job's trace record: ``begin`` at its start, ``effect`` at its end, ``stop`` if cancelled.
 
     ``began`` and ``ended`` use the host's monotonic clock, which all processes share. They differ
     only in an ``effect``.
@@ -105,7 +105,7 @@ class Transition:
 
 @dataclass(frozen=True, kw_only=True)
 class Evidence:
-    """Everything that is known about one history after its nodes have left."""
+    """All evidence about one history, collected after its nodes have stopped."""
 
     planned: tuple[Planned, ...]
     runs: tuple[RunRow, ...]
@@ -122,7 +122,7 @@ class Evidence:
         return [mark for mark in self.marks if mark.kind == kind]
 
     def retries(self) -> collections.Counter[int]:
-        """Return by run how many of its attempts failed and were followed by another."""
+        """Return the number of retries of each run."""
         return collections.Counter(
             attempt.run_id for attempt in self.attempts if attempt.reason not in CRASHES
         )
@@ -140,9 +140,9 @@ def violations(evidence: Evidence, allowed: Mapping[str, Iterable[str]]) -> list
     """Return the violations. ``allowed`` maps each state to its valid successors."""
     return [
         *_starts_of_at_most_once(evidence),
-        *_one_row_per_instant(evidence),
+        *_one_row_per_occurrence(evidence),
         *_marks_without_a_start(evidence),
-        *_instants_without_an_effect(evidence),
+        *_occurrences_without_an_effect(evidence),
         *_repeats_of_at_least_once(evidence),
         *_ledger_of_transactional(evidence),
         *_fencing_order(evidence),
@@ -165,7 +165,7 @@ def _starts_of_at_most_once(evidence: Evidence) -> Iterator[str]:
                 yield f"I1 schedule {schedule} at {at}: {count} times {kind}, at most {allowed}"
 
 
-def _one_row_per_instant(evidence: Evidence) -> Iterator[str]:
+def _one_row_per_occurrence(evidence: Evidence) -> Iterator[str]:
     rows = collections.Counter[tuple[int, datetime]]()
     planned = {each.schedule_id: each.instants for each in evidence.planned}
     for run in evidence.runs:
@@ -203,7 +203,7 @@ def _marks_without_a_start(evidence: Evidence) -> Iterator[str]:
             yield f"I3 {mark.kind} of {mark.occurrence}: no run started with its fencing token"
 
 
-def _instants_without_an_effect(evidence: Evidence) -> Iterator[str]:
+def _occurrences_without_an_effect(evidence: Evidence) -> Iterator[str]:
     effects = {mark.occurrence for mark in evidence.of_kind("effect")}
     by_token = {(*mark.occurrence, mark.fencing_token) for mark in evidence.of_kind("effect")}
     known = {run.id: run for run in evidence.runs}

@@ -1,4 +1,4 @@
-"""Real nodes on real servers, and the means to break them.
+"""Real nodes on real servers, with fault injection.
 
     with Cluster(postgres) as cluster:
         cluster.add("billing", "touch", every=1)
@@ -62,7 +62,7 @@ _numbers = itertools.count(1)
 def manage(
     environment: Mapping[str, str], *arguments: str, seconds: float = PATIENCE_SECONDS
 ) -> list[str]:
-    """Run a management command to its end; return its lines."""
+    """Run a management command and return its output lines."""
     done = subprocess.run(
         [sys.executable, "manage.py", *arguments],
         cwd=ROOT,
@@ -118,7 +118,7 @@ class Node:
 
     @property
     def text(self) -> str:
-        """Return what the node has printed."""
+        """Return the node's output."""
         return self._log.read_text() + self._errors.read_text()
 
     def members(self) -> list[int]:
@@ -188,7 +188,7 @@ class Node:
         return self.wait()
 
     def wait(self, seconds: float = PATIENCE_SECONDS) -> int:
-        """Return the exit code, waiting for the end."""
+        """Wait for the node to exit and return its exit code."""
         return self._process.wait(seconds)
 
     def close(self) -> None:
@@ -393,7 +393,7 @@ class Cluster:
         return row
 
     def runs(self, key: str = "", **columns: Any) -> list[dict[str, Any]]:
-        """Return runs in their order, of one schedule or all, whose columns are as given."""
+        """Return the matching runs of one schedule or of all, in order."""
         wanted = {**({"s.key": key} if key else {}), **{f"r.{k}": v for k, v in columns.items()}}
         where = " AND ".join(f"{column} = %s" for column in wanted) or "1 = 1"
         return self.database.rows(
@@ -470,7 +470,7 @@ class Cluster:
         )
 
     def evidence(self, planned: tuple[Planned, ...]) -> Evidence:
-        """Return everything that is known now."""
+        """Return the current evidence."""
         transitions = self.database.rows("SELECT * FROM system_transition ORDER BY id")
         return Evidence(
             planned=planned,
@@ -516,7 +516,7 @@ class Cluster:
         )
 
     def _locks_left(self) -> tuple[str, ...]:
-        """Return the locks in Redis that do not end by themselves within their TTL."""
+        """Return the locks in Redis that do not expire within their TTL."""
         with contextlib.suppress(AssertionError):
             wait_for(lambda: not self._locks(), LEASE_SECONDS + 1)
         return self._locks()

@@ -51,7 +51,7 @@ def stack() -> Iterator[ExitStack]:
 def make_cluster(
     postgres: PostgresCluster, stack: ExitStack, request: pytest.FixtureRequest
 ) -> MakeCluster:
-    """Makes clusters on PostgreSQL, with the options of ``Cluster``."""
+    """Return a factory for PostgreSQL clusters that takes ``Cluster``'s options."""
 
     def make(**options: Any) -> Cluster:
         options = _with_lease(request, options)
@@ -64,7 +64,7 @@ def make_cluster(
 def make_sqlite_cluster(
     sqlite_template: Path, stack: ExitStack, request: pytest.FixtureRequest
 ) -> MakeCluster:
-    """Makes clusters on SQLite with file locks."""
+    """Return a factory for SQLite clusters with file locks."""
 
     def make(**options: Any) -> Cluster:
         options = _with_lease(request, options)

@@ -40,7 +40,7 @@ def begin(cluster: Cluster, key: str, *words: str, **values: Any) -> dict[str, A
     return found
 
 
-def test_a_backfill_runs_in_order_and_takes_nothing_from_the_timetable(cluster: Cluster) -> None:
+def test_backfill_runs_in_order_without_affecting_scheduled_runs(cluster: Cluster) -> None:
     cluster.start_nodes(3)
     backfill = begin(cluster, "late")
     wait_for(lambda: is_done(cluster, backfill["id"]), PATIENCE_SECONDS, "the end of the backfill")
@@ -67,7 +67,7 @@ def test_a_backfill_runs_in_order_and_takes_nothing_from_the_timetable(cluster: 
 def test_a_cancelled_backfill_starts_nothing_more(cluster: Cluster) -> None:
     cluster.start_nodes(2)
     gate = cluster.gate()
-    # Its timetable is over, so that nothing but the backfill holds it.
+    # The schedule has ended, so only the backfill creates runs for it.
     over = next_second() - timedelta(seconds=30)
     backfill = begin(cluster, "held", job="hold", ends_at=over, arguments={"gate": str(gate)})
     cluster.wait_for_run("held", trigger="backfill", state="running")

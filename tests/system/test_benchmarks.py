@@ -49,7 +49,7 @@ def test_workloads_reports_the_target_of_the_selected_cases() -> None:
     assert process["runs"] > 0
 
 
-def test_a_target_that_is_not_known_is_refused_by_name() -> None:
+def test_unknown_target_is_rejected_by_name() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "benchmarks.locks", "p7"], cwd=ROOT, capture_output=True, text=True
     )

@@ -130,7 +130,7 @@ def test_each_occurrence_is_executed_once_by_celery_and_none_by_a_node(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
-def test_rabbitmq_carries_them_to_each_pool_of_celery(
+def test_rabbitmq_delivers_runs_to_each_celery_pool(
     make_cluster: Callable[..., Cluster], rabbit: RabbitServer, pool: str
 ) -> None:
     cluster = make_cluster(**settings_for(rabbit.url))
@@ -143,7 +143,7 @@ def test_rabbitmq_carries_them_to_each_pool_of_celery(
 
 
 @pytest.mark.slow
-def test_kafka_carries_them(make_cluster: Callable[..., Cluster]) -> None:
+def test_kafka_delivers_runs(make_cluster: Callable[..., Cluster]) -> None:
     with KafkaServer() as kafka:
         cluster = make_cluster(**settings_for(kafka.url))
         with workers(cluster) as start:
@@ -172,7 +172,7 @@ def test_nodes_recover_the_runs_of_a_worker_that_is_killed(
 
 
 @pytest.mark.slow
-def test_what_the_broker_forgets_is_sent_again(cluster: Cluster, broker: RedisServer) -> None:
+def test_messages_lost_by_the_broker_are_resent(cluster: Cluster, broker: RedisServer) -> None:
     cluster.start_node()
     cluster.add("handed", "touch", every=3600, queue=QUEUE)
     with broker.client() as redis:
@@ -183,7 +183,7 @@ def test_what_the_broker_forgets_is_sent_again(cluster: Cluster, broker: RedisSe
     assert (run["state"], run["node_id"]) == ("claimed", None)
 
 
-def test_without_a_broker_what_is_due_waits_and_nodes_do_their_own(
+def test_celery_runs_wait_during_a_broker_outage_and_node_runs_continue(
     cluster: Cluster, broker: RedisServer, start_worker: StartWorker
 ) -> None:
     broker.kill9()

@@ -109,7 +109,7 @@ def test_duplicate_messages_change_nothing(cluster, broker, start_worker, stack,
         done = cluster.wait_for_run(level, state="succeeded")
         assert (done["attempt"], done["reason"]) == (1, "")
 
-    assert (len(marks(cluster, "begin")), marks(cluster, "told")) == (len(LEVELS), [])
+    assert (len(marks(cluster, "begin")), marks(cluster, "stop")) == (len(LEVELS), [])
     assert cluster.finish_and_check() == []
 
 
@@ -207,7 +207,7 @@ def test_nodes_wait_for_a_worker_that_still_reaches_redis(cluster, start_worker,
     cluster.gate().touch()
 
     done = cluster.wait_for_run("long", state="succeeded")
-    assert (done["attempt"], done["late"], marks(cluster, "told")) == (1, False, [])
+    assert (done["attempt"], done["late"], marks(cluster, "stop")) == (1, False, [])
 
 
 @pytest.mark.parametrize("pool", POOLS)

@@ -17,7 +17,7 @@ PLACES = ("after_effect", "in_finish", IN_CHAIN, "after_finish")
 
 
 def add_chain(cluster: Cluster, number: int, **values: Any) -> None:
-    """Add a parent of each second, and a follower of each of its ends."""
+    """Add an every-second parent, and a follower for each of its outcomes."""
     parent = cluster.add(f"parent-{number}", "touch", every=1, **values)
     for event in ("succeeded", "failed", "skipped"):
         child = cluster.add(
@@ -32,7 +32,7 @@ def add_chain(cluster: Cluster, number: int, **values: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
-def test_each_end_starts_its_follower_once_wherever_nodes_die(
+def test_each_parent_run_triggers_its_follower_once_despite_node_crashes(
     cluster: Cluster, delivery: str
 ) -> None:
     cluster.start_node()

@@ -69,12 +69,12 @@ def found(evidence: Evidence) -> set[str]:
     return {line.split()[0] for line in violations(evidence, TRANSITIONS)}
 
 
-def test_a_right_history_has_no_violations() -> None:
+def test_valid_history_has_no_violations() -> None:
     assert violations(a_history(), TRANSITIONS) == []
     assert violations(a_history("at_least_once"), TRANSITIONS) == []
 
 
-def test_every_lists_the_instants_before_the_end() -> None:
+def test_every_lists_the_occurrences_before_the_end() -> None:
     assert every(1, FIRST, THIRD) == (FIRST, SECOND)
 
 
@@ -88,14 +88,14 @@ def test_a_second_start_without_an_effect_is_found() -> None:
     assert found(a_history(marks=(*a_history().marks, begin))) == {"I1"}
 
 
-def test_an_instant_without_a_row_is_found() -> None:
+def test_an_occurrence_without_a_row_is_found() -> None:
     evidence = a_history(
         runs=(a_run(1, FIRST),), marks=marks(1, FIRST, 10.0), transitions=(*changes(1, *RAN),)
     )
     assert found(evidence) == {"I2"}
 
 
-def test_two_rows_of_one_instant_are_found() -> None:
+def test_two_rows_of_one_occurrence_are_found() -> None:
     doubled = (*a_history().runs, a_run(3, SECOND))
     assert found(a_history(runs=doubled)) == {"I2"}
 
@@ -109,12 +109,12 @@ def test_a_row_for_an_unplanned_time_is_found() -> None:
     assert found(evidence) == {"I2"}
 
 
-def test_a_span_covers_its_instants() -> None:
+def test_a_span_covers_its_occurrences() -> None:
     evidence = a_history(runs=(a_coalesced(count=2), a_run(2, THIRD)), **_after_a_span())
     assert found(evidence) == set()
 
 
-def test_a_span_that_counts_wrong_is_found() -> None:
+def test_span_with_a_wrong_count_is_found() -> None:
     evidence = a_history(runs=(a_coalesced(count=3), a_run(2, THIRD)), **_after_a_span())
     assert found(evidence) == {"I2"}
 
@@ -156,7 +156,7 @@ def test_a_loss_without_a_reason_is_found() -> None:
     assert found(evidence) == {"I4"}
 
 
-def test_a_loss_with_a_reason_is_right() -> None:
+def test_lost_run_with_a_reason_is_valid() -> None:
     evidence = a_history(
         runs=(a_run(1, FIRST), a_run(2, SECOND, "lost", reason="node_died")),
         marks=marks(1, FIRST, 10.0),
@@ -183,13 +183,13 @@ def test_a_skip_for_a_run_that_does_not_exist_is_found() -> None:
 LEDGER = ((7, FIRST), (7, SECOND))
 
 
-def test_a_transactional_run_has_one_row_in_the_ledger_where_it_succeeded() -> None:
+def test_successful_transactional_run_has_one_ledger_row() -> None:
     assert found(a_history("transactional", ledger=LEDGER)) == set()
     assert found(a_history("transactional", ledger=LEDGER[:1])) == {"I6"}
     assert found(a_history("transactional", ledger=(*LEDGER, LEDGER[0]))) == {"I6"}
 
 
-def test_a_transactional_run_that_failed_has_none() -> None:
+def test_failed_transactional_run_has_no_ledger_row() -> None:
     runs = (a_run(1, FIRST), a_run(2, SECOND, "failed", reason="error"))
     changed = (*changes(1, *RAN), *changes(2, "claimed", "running", "failed"))
     history = a_history("transactional", runs=runs, transitions=changed, ledger=LEDGER[:1])
@@ -207,7 +207,7 @@ def test_an_attempt_without_a_recovery_is_found() -> None:
     assert found(evidence) == {"I5"}
 
 
-def test_a_recovered_run_is_right() -> None:
+def test_recovered_run_is_valid() -> None:
     recovered = a_run(1, FIRST, attempt=2, recoveries=1, fencing_token=2)
     second = a_run(2, SECOND, fencing_token=3)
     evidence = a_history(
@@ -247,12 +247,12 @@ def test_a_lost_run_may_be_settled_late(settled: str) -> None:
     assert found(a_history(transitions=late)) == set()
 
 
-def test_two_jobs_of_one_schedule_at_a_time_are_found() -> None:
+def test_overlapping_jobs_of_one_schedule_are_found() -> None:
     beside = (*marks(1, FIRST, 10.0, ended=11.5), *marks(2, SECOND, 11.0))
     assert found(a_history(marks=beside)) == {"I9"}
 
 
-def test_a_job_may_run_on_beside_the_next_after_its_node_was_taken_for_dead() -> None:
+def test_overlap_is_allowed_after_the_node_was_declared_dead() -> None:
     beside = (*marks(1, FIRST, 10.0, ended=11.5), *marks(2, SECOND, 11.0))
     evidence = a_history(
         runs=(a_run(1, FIRST, late=True), a_run(2, SECOND)),
@@ -267,7 +267,7 @@ def test_a_job_may_run_on_beside_the_next_after_its_node_was_taken_for_dead() ->
     [{"lock_keys": ("schedule:7",)}, {"processes": (4242,)}],
     ids=["lock", "process"],
 )
-def test_what_is_left_after_the_drain_is_found(left: dict[str, Any]) -> None:
+def test_leftovers_after_the_drain_are_found(left: dict[str, Any]) -> None:
     assert found(a_history(**left)) == {"I11"}
 
 
@@ -276,6 +276,6 @@ def test_an_open_run_after_the_drain_is_found() -> None:
     assert "I11" in found(evidence)
 
 
-def test_a_change_outside_the_table_is_found() -> None:
+def test_invalid_state_transition_is_found() -> None:
     jumped = (*changes(1, *RAN), *changes(2, "queued", "running", "succeeded"))
     assert found(a_history(transitions=jumped)) == {"I12"}

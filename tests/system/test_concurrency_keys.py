@@ -34,9 +34,7 @@ def started(cluster: Cluster, scope: str) -> list[dict[str, object]]:
 
 
 @pytest.mark.parametrize("redis", [True, False])
-def test_two_schedules_of_a_key_never_run_beside_each_other(
-    make_cluster: MakeCluster, redis: bool
-) -> None:
+def test_schedules_with_the_same_key_never_overlap(make_cluster: MakeCluster, redis: bool) -> None:
     cluster = make_cluster(redis=redis, config={} if redis else {"LOCK_BACKEND": "none"})
     cluster.start_nodes(3)
     cluster.gate("acme").touch()
@@ -48,7 +46,7 @@ def test_two_schedules_of_a_key_never_run_beside_each_other(
             assert earlier["finished_at"] <= later["started_at"]
 
 
-def test_other_arguments_run_beside_it_and_the_blocked_one_names_the_run(
+def test_different_keys_run_concurrently_and_a_blocked_run_names_its_blocker(
     cluster: Cluster,
 ) -> None:
     cluster.start_nodes(3)

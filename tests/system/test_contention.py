@@ -30,7 +30,7 @@ def observed(path: Path) -> dict[int, list[dict[str, Any]]]:
 
 
 def claims_without_a_lock(entries: list[dict[str, Any]]) -> list[int]:
-    """Return the schedules that a node asked the database for without holding their locks."""
+    """Return the schedules that a node tried to claim without holding their locks."""
     held: set[int] = set()
     wrong = []
     for entry in entries:
@@ -43,7 +43,7 @@ def claims_without_a_lock(entries: list[dict[str, Any]]) -> list[int]:
     return wrong
 
 
-def writes_beside_the_claim(entries: list[dict[str, Any]]) -> list[str]:
+def writes_outside_the_claim(entries: list[dict[str, Any]]) -> list[str]:
     """Return statements that changed schedules or inserted runs and were not a claim."""
     tables = ('UPDATE "distcron_schedule"', 'INSERT INTO "distcron_run"')
     return [entry["sql"] for entry in entries if entry["sql"].startswith(tables)]
@@ -67,6 +67,6 @@ def test_ten_nodes_run_each_occurrence_once_and_losers_leave_the_database_alone(
     assert {pid: claims_without_a_lock(entries) for pid, entries in by_pid.items()} == {
         node.pid: [] for node in nodes
     }
-    assert [writes_beside_the_claim(entries) for entries in by_pid.values()] == [[]] * NODES
+    assert [writes_outside_the_claim(entries) for entries in by_pid.values()] == [[]] * NODES
     # The test is only meaningful if nodes lost lock races and logged it.
     assert sum(len(node.events("stood_back")) for node in nodes) > 0

@@ -40,7 +40,7 @@ class Demo:
 
     @property
     def text(self) -> str:
-        """Return what was printed so far."""
+        """Return the output so far."""
         return self._output.read_text()
 
     def wait_for_text(self, text: str, seconds: float) -> None:
@@ -92,7 +92,7 @@ def test_a_variant_ends_with_a_verdict(
 
 
 @pytest.mark.slow
-def test_ten_nodes_run_each_instant_of_a_load_once(folder: Path) -> None:
+def test_ten_nodes_run_each_occurrence_once_under_load(folder: Path) -> None:
     demo = Demo(folder, "--load", "--seconds", "10")
     assert demo.process.wait(240) == 0, demo.text
     assert "✔ passed: " in demo.text
@@ -101,7 +101,7 @@ def test_ten_nodes_run_each_instant_of_a_load_once(folder: Path) -> None:
 
 
 @pytest.mark.slow
-def test_it_has_its_own_postgresql(folder: Path) -> None:
+def test_demo_starts_a_private_postgresql(folder: Path) -> None:
     demo = Demo(folder, "--no-history", DEMO_DB="postgres")
     demo.wait_for_text(" live ", 120)
     assert "PostgreSQL at 127.0.0.1:" in demo.text
@@ -125,7 +125,7 @@ def test_killed_node_is_restarted(folder: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("locks", ["wheel", "file"])
-def test_it_runs_without_a_redis_of_the_machine(folder: Path, locks: str) -> None:
+def test_demo_runs_without_a_system_redis(folder: Path, locks: str) -> None:
     demo = Demo(folder, "--locks", locks)
     # On a busy machine the third node may come a moment later.
     demo.wait_for_text("✔ (1/1 so far)", 120)
@@ -135,7 +135,7 @@ def test_it_runs_without_a_redis_of_the_machine(folder: Path, locks: str) -> Non
     assert processes_of(folder) == []
 
 
-def test_it_has_a_command_line_and_ctrl_c_leaves_no_process_behind(folder: Path) -> None:
+def test_demo_has_a_cli_and_ctrl_c_leaves_no_process_behind(folder: Path) -> None:
     demo = Demo(folder)
     demo.wait_for_text(" live ", 120)
     assert "ctl run greeting --wait" in demo.text
@@ -148,7 +148,7 @@ def test_it_has_a_command_line_and_ctrl_c_leaves_no_process_behind(folder: Path)
 
 
 @pytest.mark.slow
-def test_what_a_killed_demo_leaves_is_stopped_by_demo_stop(folder: Path) -> None:
+def test_demo_stop_cleans_up_after_a_killed_demo(folder: Path) -> None:
     demo = Demo(folder)
     demo.wait_for_text(" live ", 120)
     demo.process.kill()

@@ -153,11 +153,11 @@ class Deployment:
         return self._request("GET", path, tls=tls, headers=headers, client=client)
 
     def post(self, path: str) -> int:
-        """Post nothing and return the status."""
+        """Send an empty POST and return the status."""
         return self._request("POST", path, tls=True, headers={}).status
 
     def tls_version(self, version: ssl.TLSVersion) -> str | None:
-        """Return what is negotiated by a client that speaks ``version`` only."""
+        """Return the TLS version negotiated by a client limited to ``version``."""
         context = self._trusting_context()
         context.minimum_version = context.maximum_version = version
         with (
@@ -286,7 +286,7 @@ def test_probes_are_refused_to_clients_outside_the_allow_list(deployment, path):
     assert deployment.get(path, client="127.0.0.2").status == 403
 
 
-def test_a_page_answers_through_tls_with_each_security_header_once(deployment: Deployment) -> None:
+def test_https_response_has_each_security_header_once(deployment: Deployment) -> None:
     reply = deployment.get("/admin/login/")
     assert reply.status == 200
     found = {name.lower(): reply.headers.get_all(name) for name in reply.headers}
@@ -304,7 +304,7 @@ def test_csp_header_is_set_once_by_django(deployment: Deployment) -> None:
     assert "default-src 'none'" in policies[0]
 
 
-def test_a_reply_and_the_line_of_gunicorn_have_one_id(deployment: Deployment) -> None:
+def test_response_and_gunicorn_log_share_a_request_id(deployment: Deployment) -> None:
     forged = {"X-Request-ID": "forged"}
     (name,) = deployment.get("/login/", **forged).headers.get_all("X-Request-ID") or ()
     assert re.fullmatch("[0-9a-f]{32}", name)
@@ -313,19 +313,19 @@ def test_a_reply_and_the_line_of_gunicorn_have_one_id(deployment: Deployment) ->
     wait_for(lambda: re.search(line, log.read_text(), re.MULTILINE), 10, "the request's line")
 
 
-def test_the_pages_ask_for_a_login_under_https(deployment: Deployment) -> None:
+def test_dashboard_requires_login_over_https(deployment: Deployment) -> None:
     reply = deployment.get("/cron/")
     assert reply.status == 302
     assert reply.headers["Location"] == "/login/?next=/cron/"
 
 
-def test_a_probe_of_this_host_gets_an_answer(deployment: Deployment) -> None:
+def test_probes_respond_to_local_clients(deployment: Deployment) -> None:
     assert deployment.get("/live").status == 200
     assert deployment.get("/ready").status == 200
 
 
 @pytest.mark.usefixtures("running_node")
-def test_the_metrics_are_for_the_token_and_for_this_host_alone(deployment: Deployment) -> None:
+def test_metrics_require_the_token_and_a_local_client(deployment: Deployment) -> None:
     token = {"Authorization": f"Bearer {METRICS_TOKEN}"}
     reply = deployment.get("/metrics", **token)
     assert reply.status == 200
@@ -336,18 +336,18 @@ def test_the_metrics_are_for_the_token_and_for_this_host_alone(deployment: Deplo
     assert deployment.get("/metrics", client="127.0.0.2", **token).status == 403
 
 
-def test_cookies_of_the_login_page_are_for_https_only(deployment: Deployment) -> None:
+def test_login_cookies_are_secure(deployment: Deployment) -> None:
     cookies = deployment.get("/admin/login/").headers.get_all("Set-Cookie")
     assert cookies and all("Secure" in cookie for cookie in cookies)
 
 
-def test_plain_http_is_sent_to_https(deployment: Deployment) -> None:
+def test_http_redirects_to_https(deployment: Deployment) -> None:
     reply = deployment.get("/admin/?next=1", tls=False)
     assert reply.status == 301
     assert reply.headers["Location"] == f"https://{SERVER_NAME}/admin/?next=1"
 
 
-def test_a_request_for_another_name_gets_no_answer(deployment: Deployment) -> None:
+def test_request_for_an_unknown_host_gets_no_response(deployment: Deployment) -> None:
     with pytest.raises(http.client.RemoteDisconnected):
         deployment.get("/admin/login/", Host="evil.example.org")
 
@@ -365,7 +365,7 @@ def test_a_forged_forwarding_header_changes_nothing(deployment: Deployment) -> N
     assert "203.0.113.9" not in log.read_text()
 
 
-def test_tls_1_2_and_1_3_are_spoken(deployment: Deployment) -> None:
+def test_tls_1_2_and_1_3_are_supported(deployment: Deployment) -> None:
     assert deployment.tls_version(ssl.TLSVersion.TLSv1_2) == "TLSv1.2"
     assert deployment.tls_version(ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
 
@@ -380,7 +380,7 @@ def test_static_files_come_from_nginx(deployment: Deployment) -> None:
     assert "/static/admin/css/base.css" not in log
 
 
-def test_a_file_that_a_page_names_is_kept_for_ever(deployment: Deployment) -> None:
+def test_referenced_static_files_are_cached_indefinitely(deployment: Deployment) -> None:
     page = deployment.get("/login/").body.decode()  # type: ignore[attr-defined]
     (name,) = re.findall(r'href="(/static/distcron_app/distcron\.[0-9a-f]{12}\.css)"', page)
     kept = deployment.get(name)
@@ -391,7 +391,7 @@ def test_a_file_that_a_page_names_is_kept_for_ever(deployment: Deployment) -> No
     assert plain.headers.get_all("Cache-Control") == ["max-age=3600"]
 
 
-def test_what_the_api_answers_is_not_compressed(deployment: Deployment) -> None:
+def test_api_responses_are_not_compressed(deployment: Deployment) -> None:
     asked = {"Accept-Encoding": "gzip"}
     assert deployment.get("/login/", **asked).headers["Content-Encoding"] == "gzip"
     answer = deployment.get("/cron/api/schedules", **asked)
@@ -399,7 +399,7 @@ def test_what_the_api_answers_is_not_compressed(deployment: Deployment) -> None:
     assert answer.headers["Content-Encoding"] is None
 
 
-def test_guessing_passwords_is_slowed_down_and_the_page_stays_readable(
+def test_login_is_rate_limited_and_the_page_stays_available(
     deployment: Deployment,
 ) -> None:
     statuses = [deployment.post("/admin/login/") for _ in range(8)]
@@ -408,7 +408,7 @@ def test_guessing_passwords_is_slowed_down_and_the_page_stays_readable(
     assert deployment.get("/admin/login/").status == 200
 
 
-def test_logs_kept_by_days_go_on_in_a_new_file(deployment: Deployment) -> None:
+def test_logging_continues_in_a_new_file_after_daily_rotation(deployment: Deployment) -> None:
     folder = deployment.folder
     text = (ROOT / "deploy" / "logrotate" / "distcron").read_text()
     for there, here in (
@@ -424,16 +424,16 @@ def test_logs_kept_by_days_go_on_in_a_new_file(deployment: Deployment) -> None:
     subprocess.run(command, check=True)
     assert "?before" in (folder / "web.log.1").read_text()
 
-    def goes_on() -> bool:
+    def continues() -> bool:
         deployment.get("/login/?after")
         log = folder / "web.log"
         return log.exists() and "?after" in log.read_text()
 
-    wait_for(goes_on, 10, "a line in the new file")
+    wait_for(continues, 10, "a line in the new file")
 
 
 @pytest.mark.usefixtures("running_node")
-def test_a_killed_node_is_back_under_a_new_id(deployment: Deployment) -> None:
+def test_killed_node_restarts_with_a_new_id(deployment: Deployment) -> None:
     before = deployment.active_node()
     assert before is not None
     os.kill(before[1], signal.SIGKILL)
@@ -461,7 +461,7 @@ def test_a_stop_lets_a_running_job_finish(deployment: Deployment) -> None:
     assert [event["event"] for event in events][-1] == "left"
 
 
-def test_below_a_path_the_rest_of_a_site_stays_as_it_is(tmp_path: Path) -> None:
+def test_url_prefix_leaves_the_rest_of_the_site_unchanged(tmp_path: Path) -> None:
     host = Deployment(tmp_path, "", prefix="/ops")
     try:
         host.start_behind_another_site()
@@ -488,7 +488,7 @@ def test_redis_keeps_locks_with_the_shipped_file() -> None:
     }
 
 
-def test_postgresql_takes_each_line_of_the_shipped_file() -> None:
+def test_postgresql_accepts_the_shipped_configuration() -> None:
     text = (ROOT / "deploy" / "postgresql" / "distcron.conf").read_text()
     names = re.findall(r"^(\w+) = ", text, re.MULTILINE)
     with postgres_cluster(text) as server, server.connect() as connection:

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.system
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill9", "pause"])
-def test_a_failover_under_load_doubles_and_loses_nothing(
+def test_failover_under_load_neither_duplicates_nor_loses_runs(
     make_cluster: MakeCluster, stack: ExitStack, fault: str
 ) -> None:
     """Locking continues on the new primary, and a resumed old primary has no effect."""

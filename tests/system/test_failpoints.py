@@ -36,7 +36,7 @@ JOBS = {"transactional": "enter"}
 def test_a_node_may_die_at_any_step_and_every_occurrence_has_an_outcome(
     cluster: Cluster, delivery: str
 ) -> None:
-    """Also between the lock, the claim and its commit."""
+    """Includes the points between the lock, the claim and its commit."""
     cluster.start_node()
     doomed = {
         place: cluster.launch_node(

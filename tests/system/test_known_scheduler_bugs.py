@@ -76,7 +76,7 @@ def test_four_nodes_on_sqlite_run_five_hundred_occurrences_once(
     assert "database is locked" not in "".join(node.text for node in cluster.nodes)
 
 
-def test_bad_rows_are_marked_and_the_good_ones_among_them_run(cluster: Cluster) -> None:
+def test_invalid_schedules_are_marked_and_valid_ones_run(cluster: Cluster) -> None:
     """On a running node."""
     cluster.start_node()
     manage(cluster.env, "shell", "-c", BULK)
@@ -123,7 +123,7 @@ def test_finished_and_paused_schedules_do_not_block_others(cluster: Cluster) -> 
     assert cluster.runs("spent") == []
 
 
-def test_a_name_and_arguments_beyond_the_basic_plane_run_like_others(cluster: Cluster) -> None:
+def test_non_bmp_names_and_arguments_are_supported(cluster: Cluster) -> None:
     """Saved, run and logged; the lock's key has the id."""
     name = "🚀" + "𝒜𝓁𝓅𝒽𝒶" * 39 + "𝒜𝓁𝓅𝒽"
     assert len(name) == 200
@@ -153,7 +153,7 @@ def test_a_name_and_arguments_beyond_the_basic_plane_run_like_others(cluster: Cl
     node.wait_for_event("run_finished", run=run["id"], state="succeeded")
 
 
-def test_restarts_run_nothing_again(cluster: Cluster) -> None:
+def test_restarts_do_not_repeat_runs(cluster: Cluster) -> None:
     """Neither after a drain nor after a crash."""
     node = cluster.start_node()
     cluster.add("hourly", "touch", every=3600, first=next_second())

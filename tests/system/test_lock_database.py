@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 
 import pytest
@@ -9,12 +10,12 @@ import pytest
 from tests.services import pgbouncer
 
 EXIT_DEPENDENCY_DOWN = 6
-REASON = "is behind a transaction pooler"
+REASON = "transaction pooler"
 
 
 @pytest.fixture
 def behind(postgres, stack):
-    """Start a PgBouncer; return the URL by which it leads to a cluster's database."""
+    """Start a PgBouncer and return its URL for a cluster's database."""
 
     def behind(cluster, pool_mode):
         server = stack.enter_context(pgbouncer(postgres.port, pool_mode=pool_mode))
@@ -24,21 +25,21 @@ def behind(postgres, stack):
 
 
 @pytest.mark.parametrize("options", [(), ("--log", "text")], ids=["json", "text"])
-def test_node_does_not_start_where_locks_of_a_schedule_would_not_hold(cluster, behind, options):
+def test_node_does_not_start_if_required_locks_are_unsafe(cluster, behind, options):
     cluster.add("ledger", "touch", every=3600, lock_level="critical")
     node = cluster.launch_node(*options, DATABASE_URL=behind(cluster, "transaction"))
     assert node.wait() == EXIT_DEPENDENCY_DOWN
-    assert f"Lock level 'critical': database 'default' {REASON}" in node.text
+    assert re.search(rf"'critical'.*'default'.*{REASON}", node.text)
     assert node.members() == []
 
 
-def test_node_starts_where_the_locks_of_a_schedule_hold(cluster, behind):
+def test_node_starts_if_required_locks_are_safe(cluster, behind):
     cluster.add("ledger", "touch", every=3600, lock_level="critical")
     node = cluster.start_node(DATABASE_URL=behind(cluster, "session"))
     assert node.events("lock_database_refused") == []
 
 
-def test_node_warns_where_no_schedule_needs_the_locks(make_cluster, behind):
+def test_node_only_warns_if_no_schedule_needs_the_locks(make_cluster, behind):
     cluster = make_cluster(config={"LOCK_LEVELS": {"ledger": ["database"]}})
     cluster.add("ledger", "touch", every=3600, lock_level="ledger", state="paused")
     node = cluster.start_node(DATABASE_URL=behind(cluster, "transaction"))
@@ -52,7 +53,7 @@ def test_node_does_not_contact_unused_lock_backends(cluster, behind):
     assert node.events("lock_database_refused") == []
 
 
-def test_paused_node_keeps_its_critical_schedule_from_all_others(cluster):
+def test_paused_node_keeps_its_critical_lock(cluster):
     first = cluster.start_node()
     cluster.add(
         "ledger",

@@ -64,7 +64,7 @@ def mark_of(cluster: Cluster, kind: str, run: dict[str, Any]) -> Mark:
 
 
 def votes(servers: list[RedisServer], run: dict[str, Any]) -> int:
-    """Return on how many instances the lock of a run's schedule is that run's."""
+    """Return the number of instances on which the run holds its schedule's lock."""
     count = 0
     for server in servers:
         with server.client() as client:
@@ -109,7 +109,7 @@ def started_between(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "minority"), [(3, 1), (5, 2)])
-def test_a_minority_that_dies_and_comes_back_empty_is_not_noticed(
+def test_minority_restarting_empty_has_no_effect(
     make_cluster: MakeCluster, count: int, minority: int
 ) -> None:
     """A majority keeps working, and an instance that lost its data abstains for one TTL."""
@@ -139,7 +139,7 @@ def test_a_minority_that_dies_and_comes_back_empty_is_not_noticed(
     assert cluster.finish_and_check() == []
 
 
-def test_without_a_majority_what_it_guards_waits_and_the_rest_continues(
+def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     make_cluster: MakeCluster,
 ) -> None:
     """Shown on every node; afterwards the newest occurrence runs."""
@@ -152,7 +152,7 @@ def test_without_a_majority_what_it_guards_waits_and_the_rest_continues(
 
     for server in cluster.quorum[:2]:
         server.kill9()
-    mark_of(cluster, "told", heeding)
+    mark_of(cluster, "stop", heeding)
     wait_for(
         lambda: all(now > then for now, then in zip(waits_of(nodes, "quorum"), said, strict=True)),
         PATIENCE_SECONDS,
@@ -223,7 +223,7 @@ def test_holder_without_a_quorum_is_cancelled_before_its_lease_ends(
     for proxy in proxies:
         cut(proxy)
     held_until = last_held(cluster.quorum, run)
-    stopped = mark_of(cluster, "told", run)
+    stopped = mark_of(cluster, "stop", run)
 
     assert stopped.ended < held_until
     successor = cluster.wait_for_run("heed", state="running", node_id=other.ids()[0])
@@ -260,7 +260,7 @@ backend.release(won.values())
 
 
 @pytest.mark.slow
-def test_instances_that_forgot_a_lock_do_not_grant_it_again_within_its_ttl(
+def test_instances_that_lost_a_lock_do_not_grant_it_again_within_its_ttl(
     make_cluster: MakeCluster, stack: ExitStack
 ) -> None:
     """Even with two of three instances empty, a contender must wait for the holder."""
@@ -274,13 +274,13 @@ def test_instances_that_forgot_a_lock_do_not_grant_it_again_within_its_ttl(
     contender = executor.submit(manage, cluster.env, "shell", "-c", code)
     wait_for(ready.exists, PATIENCE_SECONDS, "a contender")
 
-    # The holder's node cannot give them its lock again, as it would.
+    # Keep the holder's node from restoring its lock on them.
     for proxy in proxies[:2]:
         proxy.refuse()
     for server in cluster.quorum[:2]:
         server.kill9()
         server.start()
-    stopped = mark_of(cluster, "told", run)
+    stopped = mark_of(cluster, "stop", run)
 
     won_at = float(contender.result()[-1])
     assert won_at > stopped.ended
@@ -313,7 +313,7 @@ def test_holder_is_cancelled_without_overlap_when_its_session_ends(
     owner, _ = held_by(cluster, run, nodes)
 
     assert end_lock_session(postgres, cluster, owner) == 1
-    stopped = mark_of(cluster, "told", run)
+    stopped = mark_of(cluster, "stop", run)
     wait_for_begin(cluster, run["schedule_id"], count=2)
     again = cluster.wait_for_run("heed", state="running", id=run["id"])
     (attempt,) = cluster.attempts(run["id"])
@@ -364,7 +364,7 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
     assert end_lock_session(postgres, cluster, owner) == 1
     successor = cluster.wait_for_run("heed", state="running", node_id=other.ids()[0])
     owner.send_group(signal.SIGCONT)
-    mark_of(cluster, "told", run)
+    mark_of(cluster, "stop", run)
     owner.wait_for_event("fenced")
 
     assert successor["fencing_token"] > run["fencing_token"]
@@ -374,7 +374,7 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
     assert cluster.finish_and_check() == []
 
 
-def test_a_killed_node_s_critical_lock_ends_with_it(cluster: Cluster) -> None:
+def test_critical_lock_is_released_when_its_node_is_killed(cluster: Cluster) -> None:
     """Another node takes over within the lease plus five seconds."""
     nodes = cluster.start_nodes(2)
     run = guarded(cluster, "hold", "critical")

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.system
 
 # The wake-up message notifies the holder at once; the sweep is the fallback.
 NOTICE_SECONDS = 3.0
-# Twice a third of the TTL of the system tests.
+# Two renewal intervals, each a third of the system tests' TTL.
 RENEWED_WITHIN_SECONDS = 2.0
 
 
@@ -42,7 +42,7 @@ def _text(value: Any) -> str:
 
 
 def release(cluster: Cluster, key: str) -> dict[str, Any]:
-    """Release the schedule's lock from the command line; return what it did."""
+    """Release the schedule's lock from the command line and return the result."""
     words = ["schedulerctl", "locks", "release", key, "--reason", "test", "--yes", "--json"]
     done = subprocess.run(
         [sys.executable, "manage.py", *words],
@@ -76,7 +76,7 @@ def test_released_job_is_cancelled_and_its_run_is_lost(cluster: Cluster) -> None
     wait_for(
         lambda: cluster.attempts(run["id"])[0]["late_state"],
         PATIENCE_SECONDS,
-        "the report of the job that was told to stop",
+        "the report of the cancelled job",
     )
     noticed_after = time.monotonic() - released_at
 
@@ -141,7 +141,7 @@ def test_a_released_run_that_may_repeat_runs_again_under_a_larger_token(cluster:
     assert cluster.run(run["id"])["state"] == "succeeded"
 
 
-def test_a_node_alone_runs_a_released_run_again_once_its_first_attempt_has_ended(
+def test_single_node_restarts_a_released_run_after_its_first_attempt_ends(
     cluster: Cluster,
 ) -> None:
     node = cluster.start_node()

@@ -34,7 +34,7 @@ def start_long_jobs(cluster):
 
 
 def assert_jobs_finish_undisturbed(cluster, runs):
-    assert (len(marks(cluster, "begin")), marks(cluster, "told")) == (3, [])
+    assert (len(marks(cluster, "begin")), marks(cluster, "stop")) == (3, [])
     cluster.gate().touch()
     for run_id in runs.values():
         done = cluster.wait_for_run(id=run_id, state="succeeded")

@@ -62,7 +62,7 @@ def test_a_killed_node_loses_its_at_most_once_run_and_others_take_the_next_occur
     assert cluster.finish_and_check() == []
 
 
-def test_a_killed_node_s_at_least_once_run_is_attempted_again_elsewhere(cluster: Cluster) -> None:
+def test_at_least_once_run_of_a_killed_node_restarts_elsewhere(cluster: Cluster) -> None:
     nodes = cluster.start_nodes(2)
     schedule = cluster.add(
         "held",
@@ -93,7 +93,7 @@ def test_a_killed_node_s_at_least_once_run_is_attempted_again_elsewhere(cluster:
 
 
 @pytest.mark.slow
-def test_a_node_that_comes_back_at_once_under_its_old_name_is_another_one(
+def test_node_restarted_under_the_same_name_gets_a_new_id(
     cluster: Cluster,
 ) -> None:
     """Its orphans do not look alive, and are recovered within the lease."""
@@ -150,7 +150,7 @@ def test_a_node_paused_past_its_lease_settles_its_lost_run_by_a_late_report(
     assert (settled["late"], settled["attempt"]) == (True, 1)
     assert settled["fencing_token"] == run["fencing_token"]
     owner.wait_for_event("run_finished", run=run["id"], late=True)
-    assert_it_goes_on_under_a_new_id(cluster, owner)
+    assert_continues_under_a_new_id(cluster, owner)
     assert cluster.finish_and_check() == []
 
 
@@ -190,11 +190,11 @@ def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_aga
         second["fencing_token"],
         False,
     )
-    assert_it_goes_on_under_a_new_id(cluster, owner)
+    assert_continues_under_a_new_id(cluster, owner)
     assert cluster.finish_and_check() == []
 
 
-def assert_it_goes_on_under_a_new_id(cluster: Cluster, node: Node) -> None:
+def assert_continues_under_a_new_id(cluster: Cluster, node: Node) -> None:
     """The old id stays dead and claims nothing; the node claims under the new one."""
     node.wait_for_event("fenced")
     old, new = node.ids()
@@ -207,7 +207,7 @@ def assert_it_goes_on_under_a_new_id(cluster: Cluster, node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
-def test_a_paused_parent_whose_workers_go_on_is_taken_for_dead_and_starts_nothing_more(
+def test_paused_node_with_running_workers_is_declared_dead_and_starts_nothing(
     cluster: Cluster, delivery: str
 ) -> None:
     """The job finishes, but its report counts only if the run was not restarted."""
@@ -244,7 +244,7 @@ def test_a_paused_parent_whose_workers_go_on_is_taken_for_dead_and_starts_nothin
         settled = cluster.wait_for_run("held", state="succeeded", id=run["id"])
         assert (settled["late"], settled["attempt"]) == (True, 1)
         assert effects_of(cluster, run) == [1]
-    assert_it_goes_on_under_a_new_id(cluster, owner)
+    assert_continues_under_a_new_id(cluster, owner)
     assert cluster.finish_and_check() == []
 
 
@@ -333,7 +333,7 @@ def test_a_killed_worker_fails_its_at_most_once_run_at_once_and_is_replaced(
     assert cluster.finish_and_check() == []
 
 
-def test_a_killed_worker_s_at_least_once_run_is_attempted_again(cluster: Cluster) -> None:
+def test_at_least_once_run_of_a_killed_worker_is_restarted(cluster: Cluster) -> None:
     node = cluster.start_node()
     schedule = cluster.add(
         "held",

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.system
 
 
 def test_three_nodes_send_one_alert_and_one_recovery(make_cluster: MakeCluster) -> None:
-    """Also when the first of them is killed in between."""
+    """One node is killed between the alert and the recovery."""
     with webhook_server() as server:
         config = {
             "NOTIFY_CHANNELS": {"room": {"webhook": server.url}},
@@ -26,7 +26,7 @@ def test_three_nodes_send_one_alert_and_one_recovery(make_cluster: MakeCluster) 
         cluster.add("quick", "fail", every=1)
         # If its sender died before recording it, the alert would be repeated five minutes later.
         sent = "SELECT id FROM distcron_notification WHERE sent_at IS NOT NULL"
-        wait_for(lambda: cluster.database.rows(sent), PATIENCE_SECONDS, "the failure to be told")
+        wait_for(lambda: cluster.database.rows(sent), PATIENCE_SECONDS, "the alert")
 
         first.kill9()
         cluster.wait_for_run("quick", count=len(cluster.runs("quick")) + 8)
@@ -34,7 +34,7 @@ def test_three_nodes_send_one_alert_and_one_recovery(make_cluster: MakeCluster) 
             "UPDATE distcron_schedule SET job = 'tests.system.app.touch', version = version + 1"
             " RETURNING id"
         )
-        wait_for(lambda: len(server.posts) > 1, PATIENCE_SECONDS, "its end to be told")
+        wait_for(lambda: len(server.posts) > 1, PATIENCE_SECONDS, "the recovery notification")
         cluster.wait_for_run("quick", count=len(cluster.runs("quick")) + 8)
 
         events = [event["event"] for post in server.posts for event in post["events"]]

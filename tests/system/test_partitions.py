@@ -9,7 +9,7 @@ from tests.system.cluster import Cluster, manage
 pytestmark = [pytest.mark.system, pytest.mark.default_lease]
 
 
-def test_partitions_come_and_go_under_load_and_no_occurrence_is_lost_or_doubled(
+def test_partitioning_under_load_neither_duplicates_nor_loses_runs(
     cluster: Cluster,
 ) -> None:
     nodes = cluster.start_nodes(3)

@@ -32,8 +32,8 @@ def wait_for_state(cluster: Cluster, key: str, state: str) -> dict[str, Any]:
     return cluster.schedule(key)
 
 
-def test_a_pause_ends_by_itself_and_none_of_its_instants_runs(cluster: Cluster) -> None:
-    """With three nodes, nothing from its commit on."""
+def test_timed_pause_ends_automatically_and_skips_its_occurrences(cluster: Cluster) -> None:
+    """None of three nodes starts a run once the pause has committed."""
     cluster.start_nodes(3)
     cluster.add("quick", "touch", every=1)
     cluster.wait_for_run("quick", state="succeeded")
@@ -62,7 +62,7 @@ def test_a_pause_ends_by_itself_and_none_of_its_instants_runs(cluster: Cluster) 
     assert cluster.finish_and_check() == []
 
 
-def test_after_a_pause_the_misfire_policy_decides_where_the_schedule_says_so(
+def test_misfire_policy_applies_after_a_pause_if_configured(
     cluster: Cluster,
 ) -> None:
     cluster.start_nodes(2)
@@ -101,7 +101,7 @@ def test_a_job_that_keeps_failing_is_paused_once(cluster: Cluster) -> None:
     assert len(audit(cluster, "pause")) == 1
 
 
-def test_in_maintenance_nothing_is_claimed_and_what_runs_is_finished(cluster: Cluster) -> None:
+def test_maintenance_mode_stops_claims_and_lets_running_jobs_finish(cluster: Cluster) -> None:
     nodes = cluster.start_nodes(2)
     cluster.add("held", "hold", every=3600, arguments={"gate": str(cluster.gate())})
     cluster.add("quick", "touch", every=1)

@@ -36,12 +36,12 @@ def in_order(cluster: Cluster, key: str, count: int) -> list[dict[str, Any]]:
     return sorted(rows, key=lambda row: row["scheduled_at"])
 
 
-def assert_one_after_the_other(rows: list[dict[str, Any]]) -> None:
+def assert_sequential(rows: list[dict[str, Any]]) -> None:
     for earlier, later in pairwise(rows):
         assert earlier["finished_at"] <= later["started_at"]
 
 
-def test_after_three_hours_without_a_node_one_late_occurrence_runs(cluster: Cluster) -> None:
+def test_three_hours_of_missed_runs_are_coalesced_into_one(cluster: Cluster) -> None:
     first = missed(cluster, "late")
     cluster.start_nodes(3)
     done = cluster.wait_for_run("late", state="succeeded")
@@ -54,12 +54,12 @@ def test_after_three_hours_without_a_node_one_late_occurrence_runs(cluster: Clus
     assert len([mark for mark in cluster.marks() if mark.kind == "effect"]) == 1
 
 
-def test_all_late_ones_run_one_after_the_other_the_newest_of_many(cluster: Cluster) -> None:
+def test_run_all_catches_up_the_newest_missed_runs_sequentially(cluster: Cluster) -> None:
     missed(cluster, "late", misfire="run_all", catchup_window_seconds=4 * 3600, catchup_max=5)
     cluster.start_nodes(3)
     rows = in_order(cluster, "late", 5)
 
-    assert_one_after_the_other(rows)
+    assert_sequential(rows)
     assert {
         (later["scheduled_at"] - earlier["scheduled_at"]) for earlier, later in pairwise(rows)
     } == {timedelta(minutes=1)}
@@ -68,7 +68,7 @@ def test_all_late_ones_run_one_after_the_other_the_newest_of_many(cluster: Clust
     assert dropped["details"]["count"] >= 175
 
 
-def test_occurrences_that_wait_run_in_their_order_and_the_queue_has_an_end(
+def test_queued_occurrences_run_in_order_and_the_queue_is_bounded(
     cluster: Cluster,
 ) -> None:
     cluster.start_nodes(2)
@@ -81,7 +81,7 @@ def test_occurrences_that_wait_run_in_their_order_and_the_queue_has_an_end(
     cluster.wait_for_run("queue", state="running")
     assert len(cluster.runs("queue", state="running")) == 1
     cluster.gate().touch()
-    assert_one_after_the_other(in_order(cluster, "queue", 4))
+    assert_sequential(in_order(cluster, "queue", 4))
 
 
 def test_concurrent_runs_are_spread_over_the_nodes_up_to_their_limit(cluster: Cluster) -> None:
@@ -121,7 +121,7 @@ def test_a_job_that_fails_twice_succeeds_in_its_third_attempt(
     assert tokens == sorted(set(tokens))
 
 
-def test_a_job_chooses_when_it_is_tried_again(cluster: Cluster) -> None:
+def test_job_can_set_its_retry_delay(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
         "later", "stumble", every=3600, arguments={"times": 1, "how": "later"}, max_attempts=2
@@ -131,7 +131,7 @@ def test_a_job_chooses_when_it_is_tried_again(cluster: Cluster) -> None:
     assert done["started_at"] - attempt["ended_at"] >= timedelta(seconds=1.5)
 
 
-def test_a_job_that_gives_up_is_not_tried_again(cluster: Cluster) -> None:
+def test_job_that_gives_up_is_not_retried(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
         "useless", "stumble", every=3600, arguments={"times": 9, "how": "give up"}, max_attempts=9

@@ -27,7 +27,7 @@ def under_load(cluster: Cluster) -> list[Node]:
     return nodes
 
 
-def assert_nobody_was_taken_for_dead(cluster: Cluster, nodes: list[Node]) -> None:
+def assert_no_node_was_declared_dead(cluster: Cluster, nodes: list[Node]) -> None:
     assert [len(node.ids()) for node in nodes] == [1] * len(nodes)
     assert {run["state"] for run in cluster.runs()} <= {"succeeded", "skipped"}
 
@@ -53,10 +53,10 @@ def test_claims_resume_soon_after_the_database_is_back(
     cluster.pass_seconds(3)
 
     assert cluster.finish_and_check() == []
-    assert_nobody_was_taken_for_dead(cluster, nodes)
+    assert_no_node_was_declared_dead(cluster, nodes)
 
 
-def test_terminated_backends_double_and_lose_nothing(
+def test_terminated_backends_neither_duplicate_nor_lose_runs(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:
     nodes = under_load(cluster)
@@ -68,13 +68,13 @@ def test_terminated_backends_double_and_lose_nothing(
     cluster.pass_seconds(2)
 
     assert cluster.finish_and_check() == []
-    assert_nobody_was_taken_for_dead(cluster, nodes)
+    assert_no_node_was_declared_dead(cluster, nodes)
 
 
-def test_commits_whose_answer_is_lost_are_read_back(
+def test_commits_whose_response_is_lost_are_read_back(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:
-    """No schedule is stuck after it."""
+    """No schedule is stuck afterwards."""
     with tcp_proxy(postgres.port) as proxy:
         behind = cluster.env["DATABASE_URL"].replace(f":{postgres.port}/", f":{proxy.port}/")
         nodes = cluster.start_nodes(2, DATABASE_URL=behind)
@@ -94,7 +94,7 @@ def test_commits_whose_answer_is_lost_are_read_back(
             )
 
         assert cluster.finish_and_check() == []
-        assert_nobody_was_taken_for_dead(cluster, nodes)
+        assert_no_node_was_declared_dead(cluster, nodes)
         delays = [run["started_at"] - run["due_at"] for run in cluster.runs(state="succeeded")]
         # Without the read-back, a claim would wait 10 s for the sweep of stray runs.
         assert max(delays).total_seconds() < 8

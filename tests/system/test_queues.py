@@ -63,7 +63,7 @@ def test_one_long_job_never_delays_the_others(cluster: Cluster, delivery: str) -
 
 
 @pytest.mark.slow
-def test_a_job_that_holds_the_interpreter_delays_no_other_worker(cluster: Cluster) -> None:
+def test_job_holding_the_gil_delays_no_other_worker(cluster: Cluster) -> None:
     cluster.start_node("--processes", "2", "--threads", "2")
     cluster.add("hog", "hog", every=3600, arguments={"seconds": 8})
     cluster.wait_for_run("hog", state="running")

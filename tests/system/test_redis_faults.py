@@ -43,7 +43,7 @@ def kill_and_start_empty(server: RedisServer) -> None:
 
 
 @pytest.mark.parametrize("wipe", [flush, kill_and_start_empty])
-def test_a_redis_that_forgets_its_locks_doubles_and_loses_nothing(
+def test_redis_data_loss_neither_duplicates_nor_loses_runs(
     cluster: Cluster, wipe: Callable[[RedisServer], None]
 ) -> None:
     """Active runs are not started again either."""
@@ -63,27 +63,27 @@ def test_a_redis_that_forgets_its_locks_doubles_and_loses_nothing(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("take_away", "give_back"),
+    ("disable", "restore"),
     [(RedisServer.pause, RedisServer.resume), (RedisServer.stop, RedisServer.start)],
     ids=["hangs", "is-stopped"],
 )
-def test_without_redis_the_database_alone_decides_and_the_nodes_say_so(
+def test_nodes_fall_back_to_the_database_and_alert_without_redis(
     cluster: Cluster,
-    take_away: Callable[[RedisServer], None],
-    give_back: Callable[[RedisServer], None],
+    disable: Callable[[RedisServer], None],
+    restore: Callable[[RedisServer], None],
 ) -> None:
     """Runs start within a second, and Redis is used again once it is back."""
     nodes = under_load(cluster, 2)
     assert cluster.redis is not None
 
-    take_away(cluster.redis)
+    disable(cluster.redis)
     gone_at = datetime.now(UTC)
     wait_for(lambda: all(alerts(cluster)), PATIENCE_SECONDS, "an alert of every node")
     assert len(alerts(cluster)) == 2
     for alert in alerts(cluster):
         assert_mentions(alert.split(":")[0], "locks unavailable", "falling back")
     cluster.pass_seconds(OUTAGE_SECONDS)
-    give_back(cluster.redis)
+    restore(cluster.redis)
     back_at = datetime.now(UTC)
     for node in nodes:
         assert len(node.events("locks_away")) >= 1

@@ -106,7 +106,7 @@ def test_memory_does_not_grow_with_ticks_rules_or_failures(cluster: Cluster) -> 
 
 
 @pytest.mark.slow
-def test_schedules_that_are_due_at_the_same_instant_neither_exclude_nor_starve_each_other(
+def test_simultaneous_schedules_neither_block_nor_starve_each_other(
     cluster: Cluster,
 ) -> None:
     """On three nodes; the lag is reported."""

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 
 
 def busy_node(cluster: Cluster, *options: str, delivery: str = "at_most_once") -> Node:
-    """Return a node that runs a job which does not end by itself, beside quick ones."""
+    """Return a node that runs one blocking job and several quick ones."""
     node = cluster.start_node(*options)
     cluster.add(
         "held",
@@ -42,7 +42,7 @@ def has_begun(cluster: Cluster) -> bool:
     return any(mark.schedule_id == held for mark in cluster.marks())
 
 
-def assert_it_has_left(cluster: Cluster, node: Node) -> None:
+def assert_stopped_cleanly(cluster: Cluster, node: Node) -> None:
     """Nothing of the node is left: no process, no lock, no membership, no owned run."""
     wait_for(lambda: not node.members(), 5, "the end of the node's processes")
     assert cluster.redis is not None
@@ -72,15 +72,13 @@ def test_systemd_receives_ready_watchdog_and_stopping(cluster: Cluster, tmp_path
         node = cluster.start_node(NOTIFY_SOCKET=str(tmp_path / "notify"))
         assert receive("READY=1") == "READY=1"
         assert receive("WATCHDOG=1") == "WATCHDOG=1\nSTATUS=0 running, 0 claimed"
-        assert receive("WATCHDOG=1")  # and again, as long as its loop turns
+        assert receive("WATCHDOG=1")  # repeated while the loop runs
         node.send(signal.SIGTERM)
         assert receive("STOPPING=1")
         assert node.wait() == 0
 
 
-def test_the_probe_of_a_container_sees_whether_the_loop_of_a_node_turns(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_container_probe_detects_a_stalled_loop(cluster: Cluster, tmp_path: Path) -> None:
     alive = tmp_path / "alive"
     # As in deploy/docker/compose.yaml and deploy/kubernetes/scheduler.yaml.
     probe = ["sh", "-c", f"find {alive} -mmin -1 | grep -q ."]
@@ -104,20 +102,20 @@ def test_sigterm_lets_running_jobs_finish_and_claims_nothing_more(cluster: Clust
     node.send(signal.SIGTERM)
     node.wait_for_event("draining")
     claimed = [run["id"] for run in cluster.runs()]
-    stands_at = cluster.schedule("quick")["next_run_at"]
+    next_run_at = cluster.schedule("quick")["next_run_at"]
     cluster.pass_seconds(2.5)
 
     assert [run["id"] for run in cluster.runs()] == claimed
-    assert cluster.schedule("quick")["next_run_at"] == stands_at
+    assert cluster.schedule("quick")["next_run_at"] == next_run_at
     assert cluster.node_row(node.ids()[0])["state"] == "draining"
     assert held_run(cluster)["state"] == "running"
     cluster.gate().touch()
     assert node.wait() == 0
     assert held_run(cluster)["state"] == "succeeded"
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
 
 
-def test_what_a_draining_node_leaves_is_claimed_by_another(cluster: Cluster) -> None:
+def test_other_nodes_take_over_from_a_draining_node(cluster: Cluster) -> None:
     node = busy_node(cluster)
     successor = cluster.start_node()
 
@@ -143,10 +141,10 @@ def test_a_signal_to_the_whole_process_group_lets_the_running_job_finish(
     assert node.wait() == 0
     assert held_run(cluster)["state"] == "succeeded"
     assert node.events("worker_died") == []
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
 
 
-def test_a_second_sigterm_stops_at_once_and_says_that_the_run_is_lost(cluster: Cluster) -> None:
+def test_second_sigterm_stops_immediately_and_marks_the_run_lost(cluster: Cluster) -> None:
     node = busy_node(cluster)
 
     node.send(signal.SIGTERM)
@@ -157,7 +155,7 @@ def test_a_second_sigterm_stops_at_once_and_says_that_the_run_is_lost(cluster: C
     run = held_run(cluster)
     assert (run["state"], run["reason"]) == ("lost", "shutdown")
     assert_mentions(run["error"], "killed", "second", "signal")
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
 
 
 def test_a_drain_that_is_shorter_than_the_job_cuts_it_off(cluster: Cluster) -> None:
@@ -167,16 +165,16 @@ def test_a_drain_that_is_shorter_than_the_job_cuts_it_off(cluster: Cluster) -> N
     run = held_run(cluster)
     assert (run["state"], run["reason"]) == ("lost", "shutdown")
     assert_mentions(run["error"], "killed", "drain period")
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
 
 
-def test_a_job_that_was_cut_off_is_attempted_again_where_delivery_allows(cluster: Cluster) -> None:
+def test_interrupted_job_is_restarted_if_its_delivery_mode_allows(cluster: Cluster) -> None:
     node = busy_node(cluster, "--drain-seconds", "0.5", delivery="at_least_once")
 
     assert node.terminate() == 3
     run = held_run(cluster)
     assert (run["state"], run["reason"]) == ("queued", "recovery")
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
     cluster.gate().touch()
     cluster.start_node()
     done = cluster.wait_for_run("held", state="succeeded")
@@ -201,7 +199,7 @@ def test_cooperative_job_has_a_known_outcome(
     assert node.terminate() == 0
     (run,) = cluster.runs("obedient")
     assert (run["state"], run["reason"]) == ends_as
-    assert_it_has_left(cluster, node)
+    assert_stopped_cleanly(cluster, node)
 
 
 def test_a_node_that_a_user_drains_finishes_its_job_and_ends(cluster: Cluster) -> None:

@@ -102,7 +102,7 @@ def wait_for_run_since(cluster: Cluster, node: Node, since: datetime) -> None:
     )
 
 
-def test_a_holder_that_wakes_after_its_ttl_does_not_extend_the_lock_of_the_next(
+def test_resumed_holder_does_not_extend_the_next_holders_lock(
     cluster: Cluster,
 ) -> None:
     """The next holder's token stays, and the first one is notified."""
@@ -154,9 +154,7 @@ def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     assert cluster.finish_and_check() == []
 
 
-def test_a_job_whose_lock_was_lost_succeeds_and_the_loss_is_noted_beside_it(
-    cluster: Cluster, proxy: TcpProxy
-) -> None:
+def test_job_succeeds_and_the_lost_lock_is_recorded(cluster: Cluster, proxy: TcpProxy) -> None:
     """A lost lock is recorded without failing the run, and no other node starts it."""
     owner = cluster.start_node(REDIS_URL=behind(proxy))
     run = hold(cluster, owner)
@@ -212,7 +210,7 @@ def test_a_lock_whose_release_did_not_arrive_ends_by_its_ttl(
 
 
 @pytest.mark.slow
-def test_a_renewal_whose_link_breaks_is_made_up_for_within_the_ttl(
+def test_renewal_is_retried_within_the_ttl_after_a_dropped_connection(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """A job that lasts many TTLs keeps its lock although renewals lose their connection."""
@@ -237,9 +235,7 @@ def test_a_renewal_whose_link_breaks_is_made_up_for_within_the_ttl(
     assert cluster.finish_and_check() == []
 
 
-def test_a_node_that_comes_after_a_short_job_is_done_does_not_run_it_again(
-    cluster: Cluster, proxy: TcpProxy
-) -> None:
+def test_late_node_does_not_repeat_a_finished_run(cluster: Cluster, proxy: TcpProxy) -> None:
     """It finds the lock free, and the occurrence taken.
 
     The claim has two independent guards: the schedule has moved on
@@ -250,20 +246,18 @@ def test_a_node_that_comes_after_a_short_job_is_done_does_not_run_it_again(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("guard", ["cursor", "unique_row"])
-def test_either_guard_of_a_claim_alone_refuses_a_node_that_comes_late(
+def test_each_claim_guard_alone_rejects_a_late_node(
     cluster: Cluster, proxy: TcpProxy, guard: str
 ) -> None:
-    """Without the other one."""
-    take_out(cluster, guard)
+    """The other guard is removed."""
+    remove_guard(cluster, guard)
     assert_late_claims_are_refused(cluster, proxy, DISTCRON_SYSTEM_WITHOUT=guard)
 
 
 @pytest.mark.slow
-def test_without_both_guards_a_node_that_comes_late_runs_an_occurrence_again(
-    cluster: Cluster, proxy: TcpProxy
-) -> None:
+def test_late_node_repeats_a_run_without_both_guards(cluster: Cluster, proxy: TcpProxy) -> None:
     """Shows that the two tests above can detect a duplicate."""
-    take_out(cluster, "unique_row")
+    remove_guard(cluster, "unique_row")
     weak = {"DISTCRON_SYSTEM_WITHOUT": "cursor,unique_row"}
     cluster.start_node(**weak)
     cluster.start_node(REDIS_URL=behind(proxy), **weak)
@@ -279,17 +273,17 @@ def test_without_both_guards_a_node_that_comes_late_runs_an_occurrence_again(
 
 
 @pytest.mark.slow
-def test_late_claims_of_what_was_pruned_meanwhile_are_refused(
+def test_late_claims_of_pruned_runs_are_rejected(
     make_cluster: MakeCluster, stack: ExitStack
 ) -> None:
-    """The row that would have been in the way is gone, and the schedule has moved on."""
+    """The conflicting row has been pruned, but ``next_run_at`` has advanced."""
     cluster = make_cluster(config={"KEEP_SUCCEEDED": 1})
     assert cluster.redis is not None
     proxy = stack.enter_context(tcp_proxy(cluster.redis.port))
     seen = cluster.folder / "observed"
     cluster.start_node()
     cluster.start_node(REDIS_URL=behind(proxy), DISTCRON_SYSTEM_OBSERVER=str(seen))
-    pruned = prune_beside(cluster, stack)
+    pruned = prune_in_background(cluster, stack)
     schedules = [cluster.add(f"each-second-{number}", "touch", every=1) for number in range(8)]
 
     until = time.monotonic() + PATIENCE_SECONDS
@@ -308,10 +302,10 @@ def test_late_claims_of_what_was_pruned_meanwhile_are_refused(
     assert len(inserted) <= planned
 
 
-def prune_beside(cluster: Cluster, stack: ExitStack) -> Path:
+def prune_in_background(cluster: Cluster, stack: ExitStack) -> Path:
     """Prune every 100 ms until the test ends; return the file with the number of runs."""
     path = cluster.folder / "pruned"
-    code = "from tests.system.app.loads import prune_without_end; prune_without_end(0.1)"
+    code = "from tests.system.app.loads import prune_forever; prune_forever(0.1)"
     with open(path, "wb") as file:
         pruner = stack.enter_context(
             subprocess.Popen(
@@ -326,7 +320,7 @@ def prune_beside(cluster: Cluster, stack: ExitStack) -> Path:
     return path
 
 
-def take_out(cluster: Cluster, guard: str) -> None:
+def remove_guard(cluster: Cluster, guard: str) -> None:
     """Remove a claim guard, if it is a database constraint."""
     if guard == "unique_row":
         cluster.database.rows("ALTER TABLE distcron_run DROP CONSTRAINT distcron_run_occurrence")
@@ -339,7 +333,7 @@ def doubled(cluster: Cluster) -> list[Any]:
 
 
 def assert_late_claims_are_refused(cluster: Cluster, proxy: TcpProxy, **more: str) -> None:
-    """Let a node come late again and again, until enough of its claims were refused."""
+    """Delay a node repeatedly until enough of its claims have been rejected."""
     seen = cluster.folder / "observed"
     cluster.start_node(**more)
     # The proxy holds requests for nearly the default timeout.
@@ -382,7 +376,7 @@ def refused(seen: Path, schedules: list[int]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
-def test_the_death_of_the_busiest_node_right_before_many_are_due_costs_none_of_them(
+def test_killing_the_busiest_node_before_a_burst_loses_no_runs(
     cluster: Cluster,
 ) -> None:
     """59 occurrences at one scheduled time each run once."""
@@ -410,7 +404,7 @@ def test_the_death_of_the_busiest_node_right_before_many_are_due_costs_none_of_t
 
 
 @pytest.mark.slow
-def test_an_append_only_redis_that_is_killed_doubles_and_loses_nothing(
+def test_killing_an_append_only_redis_neither_duplicates_nor_loses_runs(
     make_cluster: MakeCluster,
 ) -> None:
     """Redis restarts with stale locks."""
@@ -425,7 +419,7 @@ def test_an_append_only_redis_that_is_killed_doubles_and_loses_nothing(
 
 
 @pytest.mark.slow
-def test_a_redis_that_evicts_locks_doubles_and_loses_nothing(make_cluster: MakeCluster) -> None:
+def test_redis_eviction_neither_duplicates_nor_loses_runs(make_cluster: MakeCluster) -> None:
     """Locks that vanish in the middle of their runs."""
     small = redis_server("--maxmemory", "3mb", "--maxmemory-policy", "allkeys-random")
     cluster = make_cluster(redis=small)
@@ -441,7 +435,9 @@ def test_a_redis_that_evicts_locks_doubles_and_loses_nothing(make_cluster: MakeC
     assert cluster.finish_and_check() == []
 
 
-def test_a_redis_that_refuses_writes_is_shown_and_the_database_decides(cluster: Cluster) -> None:
+def test_nodes_alert_and_fall_back_to_the_database_if_redis_rejects_writes(
+    cluster: Cluster,
+) -> None:
     """A full Redis with noeviction raises an alert but does not stop runs."""
     nodes = under_load(cluster, 2)
     assert cluster.redis is not None
@@ -463,7 +459,7 @@ def test_a_redis_that_refuses_writes_is_shown_and_the_database_decides(cluster: 
 
 
 @pytest.mark.slow
-def test_a_redis_that_is_slow_and_drops_links_doubles_and_loses_nothing(
+def test_slow_and_flaky_redis_neither_duplicates_nor_loses_runs(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """From 50 ms to 2 s, resets, replies that are cut or never come."""
@@ -487,7 +483,7 @@ def test_a_redis_that_is_slow_and_drops_links_doubles_and_loses_nothing(
 def test_a_planted_lock_without_ttl_delays_its_schedule_and_never_stops_it(
     cluster: Cluster,
 ) -> None:
-    """Within 20 s the database decides alone, each time."""
+    """Each time, the node falls back to the database within 20 s."""
     cluster.start_nodes(2)
     first = next_second(2)
     schedule = cluster.add("planted", "touch", every=1, first=first)
@@ -507,8 +503,8 @@ def test_a_planted_lock_without_ttl_delays_its_schedule_and_never_stops_it(
 
 
 @pytest.mark.slow
-def test_steps_of_the_clock_of_redis_double_and_lose_nothing(make_cluster: MakeCluster) -> None:
-    """Forward, all locks end at once; back, they live longer than their TTL."""
+def test_redis_clock_steps_neither_duplicate_nor_lose_runs(make_cluster: MakeCluster) -> None:
+    """A forward step expires all locks; a backward step extends their TTL."""
     clocked = ClockedValkey()
     cluster = make_cluster(redis=clocked)
     under_load(cluster, 2)
@@ -519,7 +515,7 @@ def test_steps_of_the_clock_of_redis_double_and_lose_nothing(make_cluster: MakeC
 
 
 @pytest.mark.slow
-def test_nodes_whose_clocks_are_wrong_start_in_time_and_double_nothing(cluster: Cluster) -> None:
+def test_nodes_with_wrong_clocks_start_runs_on_time_and_only_once(cluster: Cluster) -> None:
     """Off by minutes and an hour, one of them stepping; the database's clock
     decides, including which nodes are dead.
     """

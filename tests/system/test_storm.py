@@ -1,4 +1,4 @@
-"""Nodes that are killed again and again under load; every occurrence is accounted for.
+"""Nodes that are repeatedly killed under load; every occurrence is accounted for.
 
 DISTCRON_STORM_SECONDS and DISTCRON_STORM_KILLS set the size, and DISTCRON_STORM_SEED repeats a
 choice of victims. This covers every combination of policies; ``tests/storm`` mixes kinds of fault.
@@ -74,7 +74,7 @@ def add_load(cluster: Cluster) -> None:
 
 
 class Storm:
-    """Kills members of a fleet, and starts each node again at once under its old name."""
+    """Kills members of a fleet, and restarts each node immediately under its old name."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.kills: collections.Counter[str] = collections.Counter()
@@ -123,7 +123,7 @@ def wait_until_nothing_is_late(cluster: Cluster) -> None:
 
 
 def summed(evidence: Evidence, broken: Sequence[str], kills: collections.Counter[str]) -> str:
-    """Return what happened as one JSON line."""
+    """Return a summary as one JSON line."""
     begins = evidence.of_kind("begin")
     return json.dumps(
         {
@@ -146,10 +146,10 @@ def summed(evidence: Evidence, broken: Sequence[str], kills: collections.Counter
 
 
 @pytest.mark.slow
-def test_a_storm_of_kills_doubles_nothing_and_accounts_for_every_occurrence(
+def test_repeated_kills_duplicate_no_runs_and_account_for_every_occurrence(
     make_cluster: MakeCluster,
 ) -> None:
-    """Three nodes, each started again at once under its old name."""
+    """Three nodes, each restarted immediately under its old name."""
     cluster = make_cluster(config={"THREADS": 8})
     storm = Storm(cluster)
     add_load(cluster)

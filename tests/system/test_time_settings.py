@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 WEST_OF_GREENWICH = {
     "DISTCRON_SYSTEM_USE_TZ": "0",
     "DJANGO_TIME_ZONE": "America/New_York",
-    # The host's own zone is another one.
+    # The host uses a different time zone.
     "TZ": "Asia/Jakarta",
 }
 MINUTE = timedelta(minutes=1)
@@ -66,7 +66,7 @@ def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(western: Clust
 
 
 @pytest.mark.slow
-def test_each_minute_runs_once_at_its_own_instant_however_late_it_starts(
+def test_each_minute_runs_once_with_its_scheduled_time_despite_delays(
     make_cluster: MakeCluster, make_sqlite_cluster: MakeCluster
 ) -> None:
     """The next run is computed from the scheduled time and never moves backwards."""
@@ -79,13 +79,13 @@ def test_each_minute_runs_once_at_its_own_instant_however_late_it_starts(
     for cluster in clusters:
         add_rules(cluster)
     minute = a_minute_ahead(clusters)
-    planned = look_until(minute - timedelta(seconds=0.3), clusters)
+    planned = poll_until(minute - timedelta(seconds=0.3), clusters)
     for node in nodes:
         node.send_group(signal.SIGSTOP)
-    planned += look_until(minute + timedelta(seconds=0.4), clusters)
+    planned += poll_until(minute + timedelta(seconds=0.4), clusters)
     for node in nodes:
         node.send_group(signal.SIGCONT)
-    planned += look_until(minute + timedelta(seconds=3), clusters)
+    planned += poll_until(minute + timedelta(seconds=3), clusters)
 
     for index, cluster in enumerate(clusters):
         (run,) = [run for run in cluster.runs("each") if run["scheduled_at"] >= minute]
@@ -93,8 +93,8 @@ def test_each_minute_runs_once_at_its_own_instant_however_late_it_starts(
         assert run["started_at"] - minute >= timedelta(seconds=0.4)
         each, fifth = zip(*(moment[index] for moment in planned), strict=True)
         assert each[-1] == minute + MINUTE
-        assert_it_only_grows(each)
-        assert_it_only_grows(fifth)
+        assert_never_decreases(each)
+        assert_never_decreases(fifth)
 
 
 def a_minute_ahead(clusters: list[Cluster]) -> datetime:
@@ -112,21 +112,21 @@ def a_minute_ahead(clusters: list[Cluster]) -> datetime:
     return found
 
 
-def look_until(instant: datetime, clusters: list[Cluster]) -> list[list[tuple[datetime, datetime]]]:
-    """Return where both rules of each cluster stood, again and again until ``instant``."""
+def poll_until(instant: datetime, clusters: list[Cluster]) -> list[list[tuple[datetime, datetime]]]:
+    """Poll the next run times of each cluster's two rules until ``instant``."""
     seen: list[list[tuple[datetime, datetime]]] = []
 
     def passed() -> bool:
-        seen.append([stands_at(cluster) for cluster in clusters])
+        seen.append([next_run_times(cluster) for cluster in clusters])
         return datetime.now(UTC) >= instant
 
     wait_for(passed, 90, f"{instant}")
     return seen
 
 
-def stands_at(cluster: Cluster) -> tuple[datetime, datetime]:
+def next_run_times(cluster: Cluster) -> tuple[datetime, datetime]:
     return cluster.schedule("each")["next_run_at"], cluster.schedule("fifth")["next_run_at"]
 
 
-def assert_it_only_grows(instants: tuple[datetime, ...]) -> None:
+def assert_never_decreases(instants: tuple[datetime, ...]) -> None:
     assert [pair for pair in itertools.pairwise(instants) if pair[1] < pair[0]] == []

@@ -44,9 +44,7 @@ def numbers(cluster: Cluster, key: str) -> list[int]:
 @pytest.mark.parametrize(
     ("job", "isolation"), [("obey", "shared"), ("dream", "shared"), ("obey", "own")]
 )
-def test_a_job_over_its_limit_has_failed_and_is_not_tried_again(
-    cluster: Cluster, job: str, isolation: str
-) -> None:
+def test_timed_out_job_fails_and_is_not_retried(cluster: Cluster, job: str, isolation: str) -> None:
     node = cluster.start_node()
     cluster.add(
         "limited",
@@ -66,7 +64,7 @@ def test_a_job_over_its_limit_has_failed_and_is_not_tried_again(
     assert node.events("over_limit", run=run["id"])
 
 
-def test_a_timeout_is_tried_again_where_that_is_wanted_until_the_whole_time_is_used_up(
+def test_timeout_is_retried_if_enabled_until_the_total_timeout(
     cluster: Cluster,
 ) -> None:
     cluster.start_node()
@@ -152,7 +150,7 @@ def test_cancelled_separate_process_gets_sigterm_if_it_does_not_check(cluster: C
 @pytest.mark.parametrize(
     ("delivery", "state"), [("at_most_once", "failed"), ("at_least_once", "succeeded")]
 )
-def test_a_killed_separate_process_ends_its_run_alone(
+def test_killing_a_separate_process_affects_only_its_run(
     cluster: Cluster, delivery: str, state: str
 ) -> None:
     cluster.start_node()
@@ -207,7 +205,7 @@ def test_an_externally_terminated_process_is_recovered_if_allowed(
     assert cluster.finish_and_check() == []
 
 
-def test_a_job_beyond_its_memory_limit_fails_and_says_so(cluster: Cluster) -> None:
+def test_job_over_its_memory_limit_fails_with_memory_error(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
         "eat",
@@ -231,7 +229,7 @@ def test_a_killed_node_leaves_no_process_of_its_jobs_behind(cluster: Cluster) ->
     wait_until_gone(pids)
 
 
-def test_a_drain_that_is_cut_short_ends_processes_of_their_own(cluster: Cluster) -> None:
+def test_interrupted_drain_kills_separate_processes(cluster: Cluster) -> None:
     node = cluster.start_node("--drain-seconds", "0.5")
     cluster.add("fortress", "fortress", every=3600, first=next_second(), isolation="own")
     pids = numbers(cluster, "fortress")
@@ -241,7 +239,7 @@ def test_a_drain_that_is_cut_short_ends_processes_of_their_own(cluster: Cluster)
     wait_until_gone(pids)
 
 
-def test_a_job_over_its_limit_that_is_cut_off_has_timed_out(cluster: Cluster) -> None:
+def test_overdue_job_interrupted_by_a_drain_is_recorded_as_timed_out(cluster: Cluster) -> None:
     node = cluster.start_node("--drain-seconds", "0.5")
     cluster.add(
         "deaf",

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.system
 STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
 
 
-def test_after_a_drain_the_totals_are_those_of_the_runs(cluster: Cluster) -> None:
+def test_totals_match_the_runs_after_a_drain(cluster: Cluster) -> None:
     nodes = cluster.start_nodes(2, "--drain-seconds", "0.5")
     cluster.add("quick", "touch", every=1)
     cluster.add("repeatable", "touch", every=1, delivery="at_least_once")

@@ -11,7 +11,7 @@ import pytest
 from tests.services import PostgresCluster, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.test_node_faults import (
-    assert_it_goes_on_under_a_new_id,
+    assert_continues_under_a_new_id,
     held_by,
     wait_for_begin,
 )
@@ -113,7 +113,7 @@ def test_a_node_paused_past_its_lease_commits_nothing_when_it_wakes(cluster: Clu
     assert entries(cluster, run) == 1
     (attempt,) = cluster.attempts(run["id"])
     assert (attempt["reason"], attempt["late_state"]) == ("node_died", "failed")
-    assert_it_goes_on_under_a_new_id(cluster, owner)
+    assert_continues_under_a_new_id(cluster, owner)
     cluster.gate().touch()
     assert cluster.finish_and_check() == []
 
@@ -138,7 +138,7 @@ def test_a_lost_run_commits_nothing_when_its_node_wakes(cluster: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_with_its_sessions_terminated_again_and_again_every_success_has_one_effect(
+def test_every_success_has_one_effect_despite_terminated_sessions(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:
     cluster.start_nodes(2)

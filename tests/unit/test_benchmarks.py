@@ -29,9 +29,7 @@ from benchmarks.verdicts import summary_lines
 @pytest.mark.parametrize(
     ("percent", "expected"), [(50, 50), (99, 99), (100, 100), (0, 1), (99.5, 100)]
 )
-def test_a_percentile_is_the_smallest_value_that_so_many_do_not_exceed(
-    percent: float, expected: float
-) -> None:
+def test_percentile_uses_the_nearest_rank(percent: float, expected: float) -> None:
     assert percentile(range(100, 0, -1), percent) == expected
 
 
@@ -39,7 +37,7 @@ def test_the_percentile_of_one_value_is_that_value() -> None:
     assert percentile([7.0], 99) == 7.0
 
 
-def test_rounds_are_summed_up_by_their_median_and_spread() -> None:
+def test_rounds_are_summarised_by_median_and_spread() -> None:
     assert summary([5.0, 4.0, 3.0]) == Summary(median=4.0, spread_percent=50.0)
 
 
@@ -94,7 +92,7 @@ def test_redlock_must_beat_pottery_and_1_ms(
         (0.10, 149_999.0, [True, False]),
     ],
 )
-def test_a_standard_lock_is_held_against_redis_py_and_150_000_names_per_second(
+def test_standard_lock_is_compared_with_redis_py_and_150_000_names_per_second(
     ours: float, rate: float, expected: list[bool]
 ) -> None:
     targets = standard_targets({"distcron": [ours], "redis-py": [0.10]}, {"distcron": [rate]})
@@ -189,7 +187,7 @@ def test_only_the_smallest_burst_is_compared_with_celery_beat() -> None:
         ('SELECT COUNT(*) FROM "distcron_schedule"', False),
     ],
 )
-def test_a_query_that_counts_runs_without_an_end_is_found(sql: str, counts: bool) -> None:
+def test_unbounded_count_of_runs_is_detected(sql: str, counts: bool) -> None:
     assert counts_all_runs(sql) is counts
 
 
@@ -271,7 +269,7 @@ def counted(*nodes: dict[str, float]) -> dict[str, Any]:
 GROWTH = {"table_bytes": 50_000, "index_bytes": 30_000, "log_bytes": 200_000, "last_id": 100}
 
 
-def test_the_cost_of_a_claim_is_that_of_all_nodes_over_all_claims() -> None:
+def test_claim_cost_is_averaged_over_all_nodes() -> None:
     results = figures(counted(claimer(75, 100, 80), claimer(25, 100, 25)), GROWTH)
     assert results["per_second"] == 50
     assert results["lost_at_locks_percent"] == 47.5
@@ -294,13 +292,13 @@ def test_the_cost_of_a_claim_is_that_of_all_nodes_over_all_claims() -> None:
         (99, (100, 100, 99), {"doubled": 0, "lost": 1}),
     ],
 )
-def test_a_claim_too_many_and_a_run_without_an_end_are_found(
+def test_extra_claims_and_unfinished_runs_are_found(
     claimed: int, rows: tuple[int, int, int], expected: dict[str, int]
 ) -> None:
     assert verify_runs(counted(claimer(claimed, 100, 100)), rows) == expected
 
 
-def test_instants_of_all_databases_are_utc() -> None:
+def test_timestamps_of_all_databases_are_utc() -> None:
     expected = datetime(2027, 1, 5, 10, 0, 0, 500_000, tzinfo=UTC)
     assert as_utc("2027-01-05 10:00:00.500000") == expected
     assert as_utc(expected.replace(tzinfo=None)) == expected
@@ -325,7 +323,7 @@ def test_the_shape_of_a_statement_has_no_values() -> None:
     assert one == "SELECT a1 FROM b WHERE c IN (?) AND d = ?::text"
 
 
-def test_all_that_a_winner_sends_from_the_claim_to_the_outcome_is_its_own() -> None:
+def test_statements_from_claim_to_outcome_count_for_the_winner() -> None:
     statements = sent(
         ("4/1", DUE),
         ("4/2", "BEGIN"),
@@ -340,7 +338,7 @@ def test_all_that_a_winner_sends_from_the_claim_to_the_outcome_is_its_own() -> N
     assert losers_statements(statements, {shape(DUE)}, [("node-1", "token-a")]) == []
 
 
-def test_a_claim_that_inserted_no_run_is_a_losers() -> None:
+def test_claim_that_inserted_no_run_counts_for_a_loser() -> None:
     winner = sent(("4/1", DUE), ("4/2", "INSERT INTO run VALUES ('token-a')"), session="1")
     loser = sent(("5/1", DUE), ("5/2", "INSERT INTO run VALUES ('token-b')"), session="2")
     results = losers_statements([*winner, *loser], {shape(DUE)}, [("node-1", "token-a")])
@@ -354,7 +352,7 @@ def test_a_mark_counts_only_for_the_node_of_its_run() -> None:
     assert losers_statements(statements, set(), [("node-2", mark)]) == statements
 
 
-def test_what_a_winner_sends_after_the_outcome_is_a_losers() -> None:
+def test_statements_after_the_outcome_count_for_a_loser() -> None:
     statements = sent(
         ("4/2", "INSERT INTO run VALUES ('token-a')"),
         ("4/3", "UPDATE run SET owner_token = 'token-a'"),
@@ -364,7 +362,7 @@ def test_what_a_winner_sends_after_the_outcome_is_a_losers() -> None:
     assert [statement.sql for statement in results] == ["SELECT who_won"]
 
 
-def test_the_log_of_the_server_is_read_for_the_nodes_alone(tmp_path: Path) -> None:
+def test_server_log_is_filtered_to_the_nodes(tmp_path: Path) -> None:
     def row(line: int, message: str, application: str) -> str:
         columns = ["2026-11-29 23:36:54.004 UTC", "postgres", "distcron", "14506", "here"]
         columns += ["6b0cb6fc.38aa", str(line), "idle", "2026-11-29 23:36:28 UTC", "3/240"]

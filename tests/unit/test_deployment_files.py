@@ -207,7 +207,7 @@ def variable(path: str, name: str) -> str:
     return value((DEPLOY / path).read_text(), name)
 
 
-def test_prometheus_is_let_in_by_compose() -> None:
+def test_compose_allows_prometheus() -> None:
     config = yaml.safe_load((DEPLOY / "prometheus" / "prometheus.yml").read_text())
     (job,) = config["scrape_configs"]
     host, _colon, port = job["static_configs"][0]["targets"][0].partition(":")
@@ -219,7 +219,7 @@ def test_prometheus_is_let_in_by_compose() -> None:
     assert consistency_errors(Config(metrics_token=token)) == []
 
 
-def test_prometheus_is_let_in_by_kubernetes() -> None:
+def test_kubernetes_allows_prometheus() -> None:
     folder = KUBERNETES / "monitoring"
     scrape = yaml.safe_load((folder / "scrape.yaml").read_text())["spec"]
     host, _colon, port = scrape["staticConfigs"][0]["targets"][0].partition(":")
@@ -238,7 +238,7 @@ def test_compose_builds_the_image_for_each_service_that_has_it() -> None:
     assert {"build" in each for each in services if each["image"].startswith("distcron:")} == {True}
 
 
-def test_a_pod_runs_without_root_and_without_rights() -> None:
+def test_pods_run_without_root_or_capabilities() -> None:
     for name in ("distcron-migrate", "distcron-scheduler", "distcron-web"):
         specification = pod(name)
         assert specification["securityContext"]["runAsNonRoot"] is True
@@ -251,7 +251,7 @@ def test_a_pod_runs_without_root_and_without_rights() -> None:
         }
 
 
-def test_a_selector_of_kubernetes_finds_its_pods() -> None:
+def test_kubernetes_selectors_match_their_pods() -> None:
     labels = [
         each["spec"]["template"]["metadata"]["labels"]
         for each in manifests()

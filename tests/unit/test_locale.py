@@ -88,9 +88,7 @@ def extracted(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("catalogue", CATALOGUES)
-def test_catalogue_has_the_messages_of_the_code_and_no_other(
-    catalogue: str, extracted: Path
-) -> None:
+def test_catalogue_matches_the_messages_in_the_code(catalogue: str, extracted: Path) -> None:
     fresh = extracted / committed(catalogue).relative_to(ROOT)
     wanted = {entry.key for entry in entries(fresh)}
     assert wanted
@@ -115,7 +113,7 @@ def test_message_in_an_f_string_is_in_the_catalogue(catalogue: str) -> None:
 
 
 @pytest.mark.parametrize("catalogue", CATALOGUES)
-def test_every_message_is_translated_for_certain(catalogue: str) -> None:
+def test_every_message_is_translated_and_not_fuzzy(catalogue: str) -> None:
     text = committed(catalogue).read_text(encoding="utf-8")
     found = entries(committed(catalogue))
     assert "#~" not in text
@@ -123,7 +121,7 @@ def test_every_message_is_translated_for_certain(catalogue: str) -> None:
 
 
 @pytest.mark.parametrize("catalogue", CATALOGUES)
-def test_catalogue_names_no_place_in_the_code_or_on_a_machine(catalogue: str) -> None:
+def test_catalogue_has_no_source_locations_or_paths(catalogue: str) -> None:
     text = committed(catalogue).read_text(encoding="utf-8")
     assert re.findall(r"^#: .*|POT-Creation-Date.*|Last-Translator.*", text, re.MULTILINE) == []
     assert '"Plural-Forms: nplurals=1; plural=0;\\n"' in text
@@ -181,12 +179,12 @@ def test_first_lines_of_the_jobs_can_be_translated() -> None:
         ("0 2 L * *", "Pukul 02.00 tanggal terakhir setiap bulan"),
     ],
 )
-def test_cron_rule_is_said_in_indonesian(rule: str, expected: str) -> None:
+def test_cron_expression_is_described_in_indonesian(rule: str, expected: str) -> None:
     with override("id"):
         assert describe(Cron(expression=canonical(rule), timezone="Asia/Jakarta")) == expected
 
 
-def test_interval_and_single_instant_are_said_in_indonesian() -> None:
+def test_interval_and_one_off_schedule_are_described_in_indonesian() -> None:
     interval = Interval(seconds=120, anchor=NOW)
     once = Once(at=datetime(2026, 11, 30, 2, 30, tzinfo=UTC))
     with override("id"):
@@ -230,7 +228,7 @@ def test_lost_run_is_explained_in_indonesian() -> None:
         assert "maksimal satu kali" in explain_run(run, NOW).why
 
 
-def test_states_of_runs_have_the_words_of_the_glossary() -> None:
+def test_run_states_use_the_glossary_terms() -> None:
     with override("id"):
         assert [str(label) for label in Run.State.labels] == [
             *("antre", "diklaim", "berjalan", "berhasil", "gagal", "dibatalkan", "hilang"),
@@ -251,7 +249,7 @@ def test_user_facing_errors_are_indonesian() -> None:
     assert str(busy) == "Jadwal 'close': sibuk, terhalang oleh eksekusi 12."
 
 
-def test_lengths_of_time_use_the_decimal_comma() -> None:
+def test_durations_use_the_decimal_comma() -> None:
     ago = datetime(2026, 11, 30, 4, 55, tzinfo=UTC)
     with override("id"):
         assert duration(12.44) == "12,4 dtk"

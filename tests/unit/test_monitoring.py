@@ -43,14 +43,14 @@ def expressions(part: Any) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("expression", [*(rule["expr"] for rule in RULES), *expressions(BOARD)])
-def test_an_expression_names_what_is_exported(expression: str) -> None:
+def test_expressions_use_only_exported_metrics(expression: str) -> None:
     names = set(re.findall(r"\bdistcron_\w+", expression))
     assert names or expression.startswith("up")
     assert names - exported() == set()
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])
-def test_an_alert_leads_to_its_runbook(rule: dict[str, Any]) -> None:
+def test_alert_links_to_its_runbook(rule: dict[str, Any]) -> None:
     assert rule["annotations"]["runbook"].endswith(f"runbooks.md#{rule['alert'].lower()}")
     assert f"\n## {rule['alert']}\n" in RUNBOOKS
 
@@ -65,14 +65,14 @@ def test_the_runbooks_name_commands_that_exist() -> None:
 
 
 @NEEDS_PROMTOOL
-def test_each_rule_fires_for_its_reason_and_not_without() -> None:
+def test_each_rule_fires_only_on_its_condition() -> None:
     promtool("check", "config", "--syntax-only", "prometheus.yml", folder=str(FOLDER))
     promtool("check", "rules", "distcron.rules.yml", folder=str(FOLDER))
     promtool("test", "rules", "distcron.tests.yml", folder=str(FOLDER))
 
 
 @NEEDS_PROMTOOL
-def test_the_queries_of_the_dashboard_can_be_read(tmp_path: Path) -> None:
+def test_dashboard_queries_are_valid(tmp_path: Path) -> None:
     queries = [each for each in expressions(BOARD) if not each.startswith("label_values")]
     assert len(queries) > 10
     rules = [
@@ -84,7 +84,7 @@ def test_the_queries_of_the_dashboard_can_be_read(tmp_path: Path) -> None:
     promtool("check", "rules", "queries.yml", folder=str(tmp_path))
 
 
-def test_the_panels_of_the_dashboard_do_not_cover_each_other() -> None:
+def test_dashboard_panels_do_not_overlap() -> None:
     cells = [
         (x, y)
         for grid in (panel["gridPos"] for panel in BOARD["panels"])

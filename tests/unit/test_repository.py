@@ -30,7 +30,7 @@ def wheel_names(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
         return set(archive.namelist())
 
 
-def test_the_wheel_carries_every_file_of_the_package(wheel_names: set[str]) -> None:
+def test_wheel_contains_every_package_file(wheel_names: set[str]) -> None:
     files = {
         str(path.relative_to(ROOT))
         for path in PACKAGE.rglob("*")
@@ -50,7 +50,7 @@ def test_the_wheel_carries_every_file_of_the_package(wheel_names: set[str]) -> N
         "distcron_app/static/distcron_app/distcron.css",
     ],
 )
-def test_the_wheel_carries(wheel_names: set[str], name: str) -> None:
+def test_wheel_contains(wheel_names: set[str], name: str) -> None:
     assert name in wheel_names
 
 
@@ -59,7 +59,7 @@ def test_each_translation_is_compiled_in_the_wheel(wheel_names: set[str]) -> Non
     assert {name.replace(".po", ".mo") for name in sources} - wheel_names == set()
 
 
-def test_the_wheel_carries_the_app_alone(wheel_names: set[str]) -> None:
+def test_wheel_contains_only_the_app(wheel_names: set[str]) -> None:
     tops = {name.split("/")[0] for name in wheel_names}
     assert tops == {"distcron_app", "distcron-0.1.0.dist-info"}
 
@@ -78,7 +78,7 @@ def project() -> dict[str, list[str]]:
     return {"": facts["dependencies"], **facts["optional-dependencies"]}
 
 
-def test_the_requirements_are_those_of_the_package_the_server_and_postgresql() -> None:
+def test_requirements_match_the_package_server_and_postgresql_dependencies() -> None:
     wanted = {*project()[""], *project()["server"], *project()["postgres"]}
     # The server asks for the same redis with its C parser.
     wanted.discard("redis>=5,<9")

@@ -65,7 +65,7 @@ def _wait_for(gate: str, attempt: int) -> None:
 
 @job
 def touch(context: JobContext) -> str:
-    """Do next to nothing."""
+    """Record a trace and return."""
     with traced(context):
         return "touched"
 
@@ -117,14 +117,14 @@ def obey(context: JobContext) -> None:
 
 @job
 def heed(context: JobContext, gate: str) -> str:
-    """Run until the file ``gate`` exists. If cancelled first, record "told" and stop."""
+    """Run until the file ``gate`` exists. If cancelled first, record a "stop" mark."""
     with traced(context):
         try:
             while not Path(gate).exists():
                 context.wait(LOOK_SECONDS)
         except RunStopped:
             now = time.monotonic()
-            _append("told", context, now, now)
+            _append("stop", context, now, now)
             raise
         return "heeded"
 
@@ -240,7 +240,7 @@ def interrupt() -> None:
 
 @job
 def wait_for_program(context: JobContext) -> None:
-    """Wait for a program, started in a way that the check of the job's code cannot see."""
+    """Wait for a program, started in a way that inspection of the job's code cannot detect."""
     child = __import__("subprocess").Popen(["sleep", "600"], start_new_session=True)
     context.progress(1, f"{os.getpid()} {child.pid}")
     child.wait()

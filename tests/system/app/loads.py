@@ -23,7 +23,7 @@ BATCH = 100
 def grow(ticks: int, expressions: int, failures: int) -> None:
     """Tick, compute distinct rules and fail runs, each twice; print the growth in MB.
 
-    The first round warms up, with a tenth of it all; what the second adds counts.
+    The first round is a warm-up at a tenth of the size; only the second is measured.
     """
     work = _Work()
     for share in (10, 1):
@@ -42,7 +42,7 @@ def grow(ticks: int, expressions: int, failures: int) -> None:
     print(json.dumps({"grown_mb": grown, "all_mb": round(sum(grown.values()), 1), "peak": peak}))
 
 
-def prune_without_end(pause_seconds: float) -> None:
+def prune_forever(pause_seconds: float) -> None:
     """Prune repeatedly until stopped, and print the number of deleted runs."""
     never = threading.Event()
     pruned = after = 0
@@ -64,7 +64,7 @@ class _Work(Ticker):
                 range(1, 13), range(1, 29), range(24), range(60)
             )
         )
-        # Nothing of it is due by itself.
+        # It never becomes due automatically.
         far = datetime(2090, 1, 1, tzinfo=UTC)
         self._schedules = [
             Schedule.objects.create(

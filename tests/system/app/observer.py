@@ -19,7 +19,7 @@ _WRITES = ("INSERT", "UPDATE", "DELETE")
 
 
 def install() -> None:
-    """Watch the locks and the statements of this process, if a test asked for it."""
+    """Record this process's lock calls and statements, if enabled."""
     path = os.environ.get("DISTCRON_SYSTEM_OBSERVER")
     if not path:
         return

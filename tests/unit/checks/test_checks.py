@@ -24,7 +24,7 @@ SELF = "'self'"
         ({"img-src": ["'none'"]}, ""),
     ],
 )
-def test_a_policy_that_refuses_the_projects_own_files_is_named(
+def test_csp_directive_that_blocks_same_origin_resources_is_reported(
     settings: Any, policy: dict[str, Any], refused: str
 ) -> None:
     settings.SECURE_CSP = policy

@@ -75,7 +75,7 @@ REPLICA = {"ip": "10.0.0.6", "port": 6379, "state": "online", "lag": 0}
 
 
 def levels(findings: Iterable[Finding]) -> dict[str, str]:
-    """Return the level of each code, where each code comes once."""
+    """Return the level of each code. Codes must be unique."""
     found = list(findings)
     by_code = {finding.code: finding.level for finding in found}
     assert len(by_code) == len(found)
@@ -99,12 +99,12 @@ def instance(
     return RedisServer(**(values | facts))
 
 
-def judged(seen: RedisServer) -> list[Finding]:
+def evaluated(seen: RedisServer) -> list[Finding]:
     return [finding for judge in SERVER_RULES for finding in judge(seen)]
 
 
 def test_healthy_local_redis_passes() -> None:
-    assert levels(judged(instance())) == {
+    assert levels(evaluated(instance())) == {
         "redis.version": OK,
         "redis.role": OK,
         "redis.eviction": OK,
@@ -151,14 +151,14 @@ def test_healthy_local_redis_passes() -> None:
         (instance({"connected_clients": 9_001}), "redis.clients", WARNING),
     ],
 )
-def test_a_bad_setting_of_redis_is_found_alone(seen: RedisServer, code: str, level: str) -> None:
-    assert bad(judged(seen)) == {code: level}
+def test_each_bad_redis_setting_gives_one_finding(seen: RedisServer, code: str, level: str) -> None:
+    assert bad(evaluated(seen)) == {code: level}
 
 
 def test_a_redis_over_the_network_without_password_and_encryption() -> None:
     seen = instance(address="10.0.0.5:6379", is_local=False)
 
-    assert bad(judged(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
+    assert bad(evaluated(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
 
 
 def test_a_redis_over_the_network_with_password_and_encryption() -> None:
@@ -170,8 +170,8 @@ def test_a_redis_over_the_network_with_password_and_encryption() -> None:
         config={"bind": "10.0.0.5", "protected-mode": "no"},
     )
 
-    assert bad(judged(seen)) == {}
-    assert levels(judged(seen))["redis.encryption"] == OK
+    assert bad(evaluated(seen)) == {}
+    assert levels(evaluated(seen))["redis.encryption"] == OK
 
 
 @pytest.mark.parametrize(
@@ -185,23 +185,23 @@ def test_a_redis_over_the_network_with_password_and_encryption() -> None:
 def test_a_redis_without_password_is_fine_if_it_is_only_local(
     config: dict[str, str], level: str
 ) -> None:
-    assert levels(judged(instance(config=config)))["redis.access"] == level
+    assert levels(evaluated(instance(config=config)))["redis.access"] == level
 
 
-def test_replicas_that_must_have_a_write_are_fine() -> None:
+def test_required_replica_acknowledgement_passes() -> None:
     seen = instance({"connected_slaves": 1, "slave0": REPLICA}, {"min-replicas-to-write": "1"})
 
-    assert levels(judged(seen))["redis.replicas"] == OK
+    assert levels(evaluated(seen))["redis.replicas"] == OK
 
 
 def test_memory_that_is_not_nearly_full_is_fine() -> None:
-    assert levels(judged(instance({"maxmemory": 4_000_000})))["redis.memory"] == OK
+    assert levels(evaluated(instance({"maxmemory": 4_000_000})))["redis.memory"] == OK
 
 
 def test_valkey_reports_its_own_version() -> None:
     seen = instance({"redis_version": "7.2.4", "valkey_version": "9.1.2"})
 
-    (finding, *_others) = judged(seen)
+    (finding, *_others) = evaluated(seen)
 
     assert finding.text == "Valkey 9.1.2 at 127.0.0.1:6379"
 
@@ -210,17 +210,17 @@ def test_server_that_denies_inspection_gives_one_warning() -> None:
     seen = instance(info=None, config=None, has_password=None)
     seen = RedisServer(subject=seen.subject, address=seen.address)
 
-    (finding,) = judged(seen)
+    (finding,) = evaluated(seen)
 
     assert (finding.code, finding.level) == ("redis.readable", WARNING)
     assert finding.text.startswith("INFO / CONFIG GET ")
 
 
-def test_without_config_the_rest_of_info_is_still_judged() -> None:
+def test_info_is_evaluated_without_config_access() -> None:
     seen = instance({"aof_enabled": 0, "maxmemory": 9_000_000, "maxmemory_policy": "allkeys-lru"})
     seen = RedisServer(subject="distcron", info=seen.info, has_password=False)
 
-    assert bad(judged(seen)) == {
+    assert bad(evaluated(seen)) == {
         "redis.readable": WARNING,
         "redis.eviction": PROBLEM,
         "redis.persistence": WARNING,
@@ -235,9 +235,7 @@ def test_without_config_the_rest_of_info_is_still_judged() -> None:
         ([3.0], WARNING, ["median 3.00 ms", "p99 3.00 ms", "1"]),
     ],
 )
-def test_latency_is_judged_by_the_slowest_of_a_hundred(
-    measured: list[float], level: str, terms: list[str]
-) -> None:
+def test_latency_is_evaluated_at_p99(measured: list[float], level: str, terms: list[str]) -> None:
     finding = evaluate_latency("distcron", measured)
 
     assert finding.level == level
@@ -249,7 +247,7 @@ def test_clock_of_redis(offset: float, level: str) -> None:
     assert evaluate_clock("distcron", offset).level == level
 
 
-def test_locks_that_never_end() -> None:
+def test_locks_without_a_ttl() -> None:
     assert evaluate_stuck("distcron", []).level == OK
     finding = evaluate_stuck("distcron", ["a", "b", "c", "d"])
     assert finding.level == WARNING
@@ -271,7 +269,7 @@ def test_a_good_quorum() -> None:
     }
 
 
-def test_a_quorum_that_misses_one() -> None:
+def test_quorum_with_one_unreachable_instance() -> None:
     found = quorum(a=named("1"), b=named("2"), c=None)
 
     assert bad(found) == {"quorum.instances": WARNING}
@@ -380,7 +378,7 @@ def test_healthy_database_passes(facts: DatabaseInfo, codes: set[str]) -> None:
         (database("sqlite", SQLITE, journal_mode="delete"), "database.journal", WARNING),
     ],
 )
-def test_a_bad_setting_of_a_database_is_found_alone(
+def test_each_bad_database_setting_gives_one_finding(
     facts: DatabaseInfo, code: str, level: str
 ) -> None:
     assert bad(evaluate_database(facts)) == {code: level}
@@ -441,7 +439,7 @@ def test_idle_connections_count_up_to_one_per_slot(idle_count: int, needed: int)
     assert finding.text.endswith(f"up to {needed}")
 
 
-def test_a_database_without_connections_has_no_limit_of_them() -> None:
+def test_database_without_connections_has_no_connection_limit() -> None:
     assert evaluate_connections(database("sqlite", SQLITE), [16]) == []
 
 
@@ -452,7 +450,7 @@ def node(name: str = "web-1", **fields: Any) -> Node:
     return Node(name=name, **({"host": "app-1", "version": "0.1.0", "zone_data": "2026a"} | fields))
 
 
-def test_nodes_that_are_alike() -> None:
+def test_consistent_nodes() -> None:
     assert levels(evaluate_nodes([node(), node("web-2")])) == {"nodes.alive": OK}
 
 
@@ -475,14 +473,14 @@ def test_node_warning(other: dict[str, str], suspect: list[str], code: str) -> N
     assert bad(found) == {code: WARNING}
 
 
-def test_clocks_of_hosts_within_a_second_are_one_finding() -> None:
+def test_host_clocks_within_a_second_give_one_finding() -> None:
     (finding,) = evaluate_clocks([("this host", 3), ("web-1", -1000)])
 
     assert finding.level == OK
     assert "2 clocks" in finding.text and "1000 ms" in finding.text
 
 
-def test_clocks_of_hosts_that_are_off() -> None:
+def test_host_clock_offsets() -> None:
     found = evaluate_clocks([("this host", 0), ("web-1", 1001), ("web-2", -2001)])
 
     assert [(each.subject, each.level) for each in found[1:]] == [
@@ -502,7 +500,7 @@ def test_clocks_of_hosts_that_are_off() -> None:
         ({"a", "b"}, "postgresql", "memory", [("memory", WARNING)]),
     ],
 )
-def test_what_is_for_one_machine(
+def test_single_host_backends(
     hosts: set[str], vendor: str, lock_backend: str, expected: list[tuple[str, str]]
 ) -> None:
     found = evaluate_one_machine(hosts, vendor=vendor, lock_backend=lock_backend)
@@ -529,7 +527,7 @@ def test_lock_files_count_as_open_files() -> None:
         (10**12, 0, WARNING),
     ],
 )
-def test_room_for_lock_files(free_bytes: int, free_files: int | None, level: str) -> None:
+def test_disk_space_for_lock_files(free_bytes: int, free_files: int | None, level: str) -> None:
     assert evaluate_disk("/var/lock", free_bytes, free_files).level == level
 
 
@@ -559,7 +557,9 @@ def test_an_invalid_schedule_has_its_key_and_reason() -> None:
         lambda keys: evaluate_overdue(keys, 30),
     ],
 )
-def test_many_schedules_are_five_and_a_count(judge: Callable[[list[str]], list[Finding]]) -> None:
+def test_long_schedule_list_is_truncated_to_five_with_a_count(
+    judge: Callable[[list[str]], list[Finding]],
+) -> None:
     found = judge([f"s{number}" for number in range(8)])
 
     assert [finding.subject for finding in found] == ["s0", "s1", "s2", "s3", "s4", ""]
@@ -659,7 +659,7 @@ def test_supervisor_must_wait_for_the_drain(changes: dict[str, str], code: str, 
 
 
 @pytest.mark.parametrize("drain", ["60", "1m"])
-def test_the_drain_of_the_command_counts(drain) -> None:
+def test_drain_option_of_the_command_is_used(drain) -> None:
     text = f"[program:s]\ncommand=manage.py runscheduler --drain-seconds {drain}\nstopwaitsecs=45\n"
 
     (service,) = supervisor_services(text)
@@ -698,7 +698,7 @@ def test_systemd_must_wait_for_the_drain(texts: list[str], level: str) -> None:
     assert evaluate_service(service, 25.0).level == level
 
 
-def test_a_unit_of_something_else_is_none() -> None:
+def test_unrelated_systemd_unit_is_ignored() -> None:
     assert systemd_service("web.service", ["[Service]\nExecStart=/usr/bin/gunicorn\n"]) is None
 
 
@@ -743,7 +743,7 @@ def _codes() -> set[str]:
     return found
 
 
-def test_the_page_of_the_doctor_has_every_code_and_no_other() -> None:
+def test_doctor_documentation_lists_exactly_the_existing_codes() -> None:
     page = (ROOT / "docs/reference/doctor.md").read_text()
     shown = set(re.findall(r"^\| `([a-z]+\.[a-z_]+)`", page, re.MULTILINE))
 

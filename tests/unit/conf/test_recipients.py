@@ -19,7 +19,7 @@ OPS = Channel(name="ops", addresses=("ops@example.com",))
 
 
 def problem(**keys: Any) -> str:
-    """Return the only thing that is wrong with these settings."""
+    """Return the single error for these settings."""
     (found,) = conf.setting_errors(keys)
     return str(found)
 
@@ -42,7 +42,7 @@ def problem(**keys: Any) -> str:
         ({"ops": {"webhook": "//T0P53CRET"}}, ["valid URL"]),
     ],
 )
-def test_a_wrong_channel_is_refused_without_showing_its_address(
+def test_invalid_channel_is_rejected_without_showing_its_url(
     channels: Any, terms: list[str]
 ) -> None:
     said = problem(NOTIFY_CHANNELS=channels)
@@ -99,20 +99,20 @@ def test_recipients_default_to_the_settings() -> None:
     )
 
 
-def test_the_events_are_those_of_the_settings() -> None:
+def test_events_come_from_the_settings() -> None:
     assert tuple(Notification.Event.values) == conf.EVENTS
     assert events_problem("failed lost") == ""
     assert "'fail'" in events_problem("fail")
     assert "“failed” or “lost”" in events_problem("recovered paused")
 
 
-def test_code_may_name_several() -> None:
+def test_code_can_list_several_recipients() -> None:
     definition = cron("@daily", notify=["ops", "a@example.com"], notify_on=["failed", "late"])
     row = Schedule(**definition.columns)
     assert (row.notify, row.notify_on) == ("ops a@example.com", "failed late")
 
 
-def test_messages_without_links_and_from_nowhere_are_warned_of(settings: Any) -> None:
+def test_missing_site_url_and_sender_give_warnings(settings: Any) -> None:
     settings.DISTCRON = {"NOTIFY": ["ops@example.com"]}
     settings.DEFAULT_FROM_EMAIL = "webmaster@localhost"
     assert [each.id for each in checks.check_notifications(None)] == [

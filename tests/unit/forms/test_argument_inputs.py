@@ -116,7 +116,7 @@ def gathered(data: QueryDict) -> Any:
         {"numbers": ["1", ""], "anything": ["x"], "options": "{}", "text": 5, "count": True},
     ],
 )
-def test_inputs_that_are_left_alone_change_nothing(arguments: dict[str, Any]) -> None:
+def test_untouched_inputs_change_nothing(arguments: dict[str, Any]) -> None:
     assert gathered(sent(arguments)) == arguments
 
 
@@ -144,7 +144,7 @@ def test_inputs_that_are_left_alone_change_nothing(arguments: dict[str, Any]) ->
         ("anything", "[1]", [1]),
     ],
 )
-def test_what_is_typed_becomes_json_of_its_kind(name: str, typed: str | None, value: Any) -> None:
+def test_input_is_converted_to_its_json_type(name: str, typed: str | None, value: Any) -> None:
     assert gathered(sent({"text": "x"}, **{name: typed}))[name] == value
 
 
@@ -158,7 +158,7 @@ def test_edited_json_wins_over_the_inputs() -> None:
     assert gathered(data) == {"count": 3}
 
 
-def test_another_job_gets_what_fits_and_the_first_gets_all_back() -> None:
+def test_switching_jobs_keeps_matching_arguments_and_switching_back_restores_all() -> None:
     data = sent({}, text="hello", count="7")
     data["job"] = "t.other"
     assert gathered(data) == {"text": "hello"}
@@ -167,7 +167,7 @@ def test_another_job_gets_what_fits_and_the_first_gets_all_back() -> None:
     assert gathered(kept) == {"text": "hello", "count": 7}
 
 
-def test_a_required_checkbox_that_is_left_empty_says_no() -> None:
+def test_unchecked_required_checkbox_is_false() -> None:
     @job(name="t.decide")
     def decide(really: bool) -> None: ...
 
@@ -205,7 +205,7 @@ def test_each_field_of_a_record_has_an_input() -> None:
     assert [each.problem for each in shown.inputs if each.problem] == []
 
 
-def test_a_record_is_written_where_one_of_its_fields_is_typed() -> None:
+def test_record_is_written_if_any_field_is_filled_in() -> None:
     stored = {"server": {"host": "a"}}
     assert gathered(sent(stored, "t.nested")) == stored
     typed = gathered(sent(stored, "t.nested", **{"server.port": "465", "spare.host": "b"}))
@@ -213,7 +213,7 @@ def test_a_record_is_written_where_one_of_its_fields_is_typed() -> None:
     assert gathered(sent(typed, "t.nested", **{"spare.host": ""})) == {"server": typed["server"]}
 
 
-def test_a_record_says_which_field_is_missing() -> None:
+def test_record_reports_the_missing_field() -> None:
     missing = build_panel({"job": "t.nested", "arguments": "{}"}, is_checked=True).inputs
     assert [each.label for each in missing if each.problem] == ["server.host"]
     # With more than its fields it is shown as JSON, so that nothing is lost.

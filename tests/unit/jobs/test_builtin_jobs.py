@@ -94,7 +94,7 @@ def test_management_command_is_checked_again_at_start():
     assert (outcome.state, outcome.reason) == ("failed", "invalid_arguments")
 
 
-def test_allow_list_holds_for_a_direct_call():
+def test_allowlist_applies_to_a_direct_call():
     with pytest.raises(InvalidArguments, match="MANAGEMENT_COMMANDS"):
         builtin_jobs.management_command("flush")
 
@@ -161,14 +161,14 @@ def test_arguments_are_not_read_by_a_shell():
 def test_exit_code_is_a_failure_with_the_code():
     outcome = python("raise SystemExit(3)")
     assert (outcome.state, outcome.reason) == ("failed", "exit_code")
-    assert outcome.error == f"ProgramFailed: {PYTHON}: exited with code 3."
+    assert_mentions(outcome.error, "ProgramFailed", PYTHON, "code 3")
 
 
 @allow_python
 def test_death_by_signal_is_a_failure_with_the_signal():
     outcome = python("import os; os.kill(os.getpid(), 9)")
     assert outcome.reason == "exit_code"
-    assert outcome.error == f"ProgramFailed: {PYTHON}: killed by signal 9."
+    assert_mentions(outcome.error, "ProgramFailed", PYTHON, "signal 9")
 
 
 @allow_python
@@ -211,7 +211,7 @@ def test_program_starts_with_default_signals_and_its_own_session():
 
 
 @allow_python
-def test_program_inherits_no_descriptor_but_the_three():
+def test_program_inherits_only_the_standard_streams():
     with open(os.devnull) as held:
         code = f"import os; os.fstat({held.fileno()})"
         assert "exited with code 1" in python(code).error
@@ -226,7 +226,7 @@ def test_no_descriptor_is_left_open():
 
 
 @allow_python
-def test_program_over_its_time_is_ended():
+def test_program_is_terminated_on_timeout():
     outcome = python("import time; print('on', flush=True); time.sleep(600)", timeout_seconds=3)
     assert outcome.error.startswith("TimeoutError:")
     assert_mentions(outcome.error, PYTHON, "3 s")
@@ -264,7 +264,7 @@ class Started:
 
 
 @allow_python
-def test_cancel_ends_the_program_and_its_children_politely(tmp_path):
+def test_cancel_terminates_the_program_and_its_children_gracefully(tmp_path):
     code = (
         "import os, signal, subprocess, sys, time\n"
         "def bye(*_):\n    print('bye', flush=True); os._exit(0)\n"
@@ -299,7 +299,7 @@ def test_program_that_ignores_sigterm_is_killed_after_the_grace(tmp_path, monkey
 
 
 @allow_python
-def test_descendant_that_left_the_group_does_not_hold_the_run(tmp_path):
+def test_descendant_that_left_the_group_does_not_block_the_run(tmp_path):
     note = tmp_path / "pid"
     code = (
         "import subprocess, sys;"

@@ -226,7 +226,7 @@ def test_threads_that_a_job_starts_write_to_its_run(capsys):
 
 
 @routed
-def test_a_thread_class_of_the_job_s_own_writes_to_its_run(capsys):
+def test_custom_thread_class_writes_to_its_run(capsys):
     class Own(threading.Thread):
         def run(self):
             print(self.name)
@@ -239,7 +239,7 @@ def test_a_thread_class_of_the_job_s_own_writes_to_its_run(capsys):
 
 
 @routed
-def test_a_pool_that_several_runs_share_keeps_them_apart(capsys):
+def test_shared_thread_pool_keeps_the_output_of_runs_separate(capsys):
     with ThreadPoolExecutor(1) as pool:
         with captured(100) as first:
             pool.submit(print, "first").result()

@@ -28,7 +28,7 @@ def invoice(
 
 @job(name="tests.anything")
 def anything(**values: Any) -> None:
-    """Take whatever is given."""
+    """Accept any arguments."""
 
 
 def rendered(template: str, **arguments: Any) -> str:
@@ -70,7 +70,7 @@ def test_lists_and_objects_are_filled_in_as_a_hash_of_their_content() -> None:
     assert "pa55" not in key(items={"password": "pa55"})
 
 
-def test_a_long_key_keeps_its_beginning_and_its_difference() -> None:
+def test_long_keys_keep_their_prefix_and_stay_distinct() -> None:
     first, second = (rendered("{customer}", customer="long " * 60 + end) for end in "ab")
     assert len(first) == len(second) == MAX_KEY_LENGTH
     assert first != second
@@ -95,7 +95,7 @@ def test_a_long_key_keeps_its_beginning_and_its_difference() -> None:
         "{ customer }",
     ],
 )
-def test_all_but_names_in_braces_is_refused(template: str) -> None:
+def test_only_plain_names_are_allowed_in_braces(template: str) -> None:
     assert "such as {customer}" in key_problem(template, registry.get("tests.invoice"), {})
 
 
@@ -107,11 +107,13 @@ def test_all_but_names_in_braces_is_refused(template: str) -> None:
         ("{api_token}", ["{api_token}", "secret", "customer, region"]),
     ],
 )
-def test_a_name_that_cannot_be_used_is_named_with_what_can(template: str, terms: list[str]) -> None:
+def test_invalid_placeholder_is_reported_with_the_allowed_names(
+    template: str, terms: list[str]
+) -> None:
     assert_mentions(key_problem(template, registry.get("tests.invoice"), {}), *terms)
 
 
-def test_a_job_that_takes_anything_allows_what_its_schedule_gives() -> None:
+def test_job_with_kwargs_allows_the_schedules_arguments() -> None:
     found = registry.get("tests.anything")
     assert key_problem("{city}", found, {"city": "Bandung"}) == ""
     assert "Allowed: none" in key_problem("{city}", found, {"password": "x"})
@@ -119,7 +121,7 @@ def test_a_job_that_takes_anything_allows_what_its_schedule_gives() -> None:
 
 
 @pytest.mark.parametrize("template", ["", "plain", "{customer}-{region}", "{{literal}}{day}"])
-def test_templates_that_can_be_used_have_no_problem(template: str) -> None:
+def test_valid_templates_are_accepted(template: str) -> None:
     assert key_problem(template, registry.get("tests.invoice"), {"customer": "a"}) == ""
 
 

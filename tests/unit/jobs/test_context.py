@@ -16,8 +16,8 @@ from distcron_app.jobs.context import EarlierAttempt, use_context
 EARLIER = EarlierAttempt(number=1, node="web-2", reason="node_died", progress_percent=40.0)
 
 
-class HandClock(Clock):
-    """A clock that the test moves."""
+class ManualClock(Clock):
+    """A clock that the test advances."""
 
     def __init__(self) -> None:
         self.seconds = 100.0
@@ -39,7 +39,7 @@ def build(**changes) -> JobContext:
     return JobContext(**{**facts, **changes})
 
 
-def test_idempotency_key_names_schedule_and_instant_in_utc():
+def test_idempotency_key_names_schedule_and_occurrence_in_utc():
     jakarta = timezone(timedelta(hours=7))
     context = build(scheduled_at=datetime(2026, 1, 31, 8, 0, tzinfo=jakarta))
     assert context.idempotency_key == "3:2026-01-31T01:00:00+00:00"
@@ -50,12 +50,12 @@ def test_idempotency_key_is_the_same_for_a_recovery():
     assert build(attempt=2, recovered_from=EARLIER).idempotency_key == first.idempotency_key
 
 
-def test_naive_instant_is_refused():
+def test_naive_datetime_is_refused():
     with pytest.raises(ValueError, match="must be aware"):
         build(scheduled_at=datetime(2026, 1, 31, 1, 0))  # noqa: DTZ001
 
 
-def test_what_a_context_does_not_know_cannot_be_set():
+def test_unknown_context_attribute_cannot_be_set():
     with pytest.raises(AttributeError):
         build().fencing = 13
 
@@ -100,7 +100,7 @@ def test_wait_returns_when_the_time_is_over():
 
 
 def test_progress_passes_at_most_four_reports_a_second():
-    clock, seen = HandClock(), []
+    clock, seen = ManualClock(), []
     context = build(clock=clock, on_progress=lambda percent, text: seen.append(percent))
     for step in range(40):
         context.progress(step)
@@ -110,7 +110,7 @@ def test_progress_passes_at_most_four_reports_a_second():
 
 def test_progress_of_100_is_never_dropped_and_sent_once():
     seen = []
-    context = build(clock=HandClock(), on_progress=lambda *report: seen.append(report))
+    context = build(clock=ManualClock(), on_progress=lambda *report: seen.append(report))
     context.progress(99, "almost")
     context.progress(100, "done")
     context.progress(100, "done")
@@ -153,7 +153,7 @@ def test_a_signal_that_comes_while_progress_is_reported_stops_the_job():
 
 def test_progress_is_throttled_across_threads():
     seen = []
-    context = build(clock=HandClock(), on_progress=lambda percent, text: seen.append(percent))
+    context = build(clock=ManualClock(), on_progress=lambda percent, text: seen.append(percent))
     threads = [
         threading.Thread(target=lambda: [context.progress(n) for n in range(50)]) for _ in range(8)
     ]
@@ -185,7 +185,7 @@ def test_current_context_is_found_in_async_code():
         assert asyncio.run(inner()) is context
 
 
-def test_two_threads_have_contexts_of_their_own():
+def test_threads_have_separate_contexts():
     both_inside = threading.Barrier(2)
     found: dict[int, int | None] = {}
 
@@ -206,7 +206,7 @@ def test_two_threads_have_contexts_of_their_own():
 # Checkpoints and earlier attempts
 
 
-def test_a_checkpoint_is_passed_on_as_it_was():
+def test_checkpoint_is_passed_on_unchanged():
     reported = []
     context = build(on_checkpoint=reported.append)
     data = {"pages": [1, 2]}
@@ -224,7 +224,7 @@ def test_a_checkpoint_that_is_not_json_is_refused(data):
     assert reported == []
 
 
-def test_a_checkpoint_has_a_limit_that_its_error_names():
+def test_oversized_checkpoint_error_names_the_limit():
     reported = []
     context = build(on_checkpoint=reported.append)
     context.checkpoint("x" * 65_534)
@@ -235,7 +235,7 @@ def test_a_checkpoint_has_a_limit_that_its_error_names():
     assert len(reported) == 1
 
 
-def test_a_checkpoint_with_a_lone_surrogate_is_taken():
+def test_checkpoint_with_a_lone_surrogate_is_accepted():
     reported = []
     build(on_checkpoint=reported.append).checkpoint("\ud800")
     assert reported == ["\ud800"]
@@ -247,7 +247,7 @@ def test_checkpoint_is_validated_without_a_node():
         build().checkpoint({1})
 
 
-def test_a_recovery_knows_the_attempt_that_was_cut_off():
+def test_recovery_exposes_the_interrupted_attempt():
     context = build(attempt=2, recovered_from=EARLIER)
     assert context.is_recovery is True
     assert context.recovered_from.node == "web-2"

@@ -51,7 +51,7 @@ def test_the_options_are_the_editable_fields() -> None:
 
 
 @pytest.mark.parametrize("function", CALLED)
-def test_an_unknown_keyword_names_the_nearest(function: Any) -> None:
+def test_unknown_keyword_suggests_the_closest_match(function: Any) -> None:
     with pytest.raises(TypeError) as caught:
         function(NOON if function is once else 5 if function is every else "* * * * *", overlp="x")
     assert f"{function.__name__}()" in str(caught.value)
@@ -59,7 +59,7 @@ def test_an_unknown_keyword_names_the_nearest(function: Any) -> None:
     assert "'overlap'" in str(caught.value)
 
 
-def test_a_keyword_like_no_other_gets_the_list() -> None:
+def test_unknown_keyword_without_a_match_lists_the_options() -> None:
     with pytest.raises(TypeError, match="name, arguments, "):
         cron("* * * * *", zzz=1)  # type: ignore[call-arg]
 
@@ -75,7 +75,7 @@ def test_a_timedelta_has_its_own_unit() -> None:
 
 
 @pytest.mark.parametrize("given", ["0 2 * * *", 5, ["0 2 * * *"], None])
-def test_a_job_takes_definitions_alone(given: Any, code: Code) -> None:
+def test_schedule_argument_accepts_only_definitions(given: Any, code: Code) -> None:
     with pytest.raises(TypeError, match=r"cron\(\).*every\(\).*once\(\)"):
         job(name="shop.close_books", schedule=given)(_close_books)
 
@@ -111,7 +111,7 @@ def test_the_name_follows_a_given_key(code: Code) -> None:
     assert (row.key, row.name) == ("month_end", "Month end")
 
 
-def test_what_is_left_out_has_the_default_of_the_form(code: Code, settings: Any) -> None:
+def test_omitted_options_use_the_form_defaults(code: Code, settings: Any) -> None:
     settings.TIME_ZONE = "Asia/Makassar"
     row = row_of(cron("0 2 * * *"))
     assert (row.timezone, row.overlap, row.max_attempts) == ("Asia/Makassar", "skip", 1)
@@ -147,7 +147,7 @@ def test_days_keep_the_time_of_day_of_their_start(code: Code) -> None:
     )
 
 
-def test_once_is_one_instant(code: Code) -> None:
+def test_once_has_a_single_occurrence(code: Code) -> None:
     row = row_of(once(datetime(2027, 1, 4, tzinfo=UTC)))
     assert (row.kind, row.run_at) == ("once", datetime(2027, 1, 4, tzinfo=UTC))
 
@@ -208,7 +208,7 @@ def test_arguments_may_be_python_values(code: Code) -> None:
         (cron("0 2 * * *", starts_at=NOON), ["starts_at", "datetime.datetime(2027, 1, 4, 12, 0)"]),
     ],
 )
-def test_the_check_names_place_field_and_problem(
+def test_check_reports_location_field_and_problem(
     definition: Definition, terms: list[str], code: Code
 ) -> None:
     ((code_id, place, message),) = problem_of(definition)
@@ -219,13 +219,11 @@ def test_the_check_names_place_field_and_problem(
     assert_mentions(problem, *terms)
 
 
-def test_the_check_finds_nothing_in_what_can_be_used(code: Code) -> None:
+def test_check_accepts_valid_definitions(code: Code) -> None:
     assert problem_of(cron("0 2 * * *", calendar="holidays"), every(5, key="often")) == []
 
 
-def test_the_check_leaves_settings_that_cannot_be_used_to_their_own_error(
-    code: Code, settings: Any
-) -> None:
+def test_check_does_not_repeat_errors_about_invalid_settings(code: Code, settings: Any) -> None:
     settings.DISTCRON = {"THREDS": 3}
     assert problem_of(cron("0 25 * * *")) == []
 

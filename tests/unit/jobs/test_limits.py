@@ -16,7 +16,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.deadlines import Deadlines
-from tests.unit.jobs.test_context import HandClock, build
+from tests.unit.jobs.test_context import ManualClock, build
 from tests.unit.jobs.test_runner import assignment
 from tests.unit.lifecycle.test_retries import ERROR, NOW, POLICY, verdict
 
@@ -31,7 +31,7 @@ def own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- when a step is due -------------------------------------------------------------
 
 
-def test_steps_come_in_their_order_and_once() -> None:
+def test_steps_are_due_once_and_in_order() -> None:
     deadlines = Deadlines()
     deadlines.put(1, "kill", 30.0)
     deadlines.put(2, "limit", 10.0)
@@ -44,7 +44,7 @@ def test_steps_come_in_their_order_and_once() -> None:
     assert deadlines.seconds_left(35.0) == float("inf")
 
 
-def test_a_step_that_is_put_again_is_moved_and_a_run_that_ended_has_none() -> None:
+def test_rescheduling_moves_a_step_and_finished_runs_have_none() -> None:
     deadlines = Deadlines()
     deadlines.put(1, "limit", 10.0)
     deadlines.put(1, "limit", 12.0)
@@ -95,7 +95,7 @@ def claimed(
         (claimed(30, 60, 70), -10, "60 s"),
     ],
 )
-def test_an_attempt_may_take_its_limit_and_what_is_left_of_all(
+def test_attempt_is_limited_by_its_timeout_and_the_remaining_total(
     run: ClaimedRun, seconds: float | None, limit: str
 ) -> None:
     allowed, cause = run.seconds_allowed(NOW)
@@ -108,7 +108,7 @@ def test_an_attempt_may_take_its_limit_and_what_is_left_of_all(
 # --- retries ----------------------------------------------------------------------------
 
 
-def test_a_timeout_is_tried_again_only_where_that_is_wanted() -> None:
+def test_timeout_is_retried_only_if_enabled() -> None:
     wanted = dataclasses.replace(POLICY, on_timeout=True)
     assert verdict(timed_out=True).why == "timeout"
     assert verdict(policy=wanted, timed_out=True).due_at == NOW + timedelta(seconds=10)
@@ -117,7 +117,7 @@ def test_a_timeout_is_tried_again_only_where_that_is_wanted() -> None:
     assert verdict(policy=filtered, timed_out=True).due_at is not None
 
 
-def test_no_attempt_starts_when_the_time_of_all_is_over() -> None:
+def test_no_attempt_starts_after_the_total_timeout() -> None:
     assert verdict(stop_at=NOW + timedelta(seconds=10)).why == "total_timeout"
     assert verdict(stop_at=NOW + timedelta(seconds=11)).due_at is not None
 
@@ -127,7 +127,7 @@ def test_no_attempt_starts_when_the_time_of_all_is_over() -> None:
 
 def outcome_of(function: object, *, cause: str = "", after_seconds: float = 0.0) -> Outcome:
     """Run ``function`` as a job, and ask it to stop for ``cause`` once it has started."""
-    clock = HandClock()
+    clock = ManualClock()
     context = build(clock=clock)
 
     def reported(**given: object) -> object:
@@ -140,20 +140,20 @@ def outcome_of(function: object, *, cause: str = "", after_seconds: float = 0.0)
     return execute(assignment(), context=context, output_limit_bytes=1000)
 
 
-def test_check_raises_that_it_timed_out_and_the_run_has_failed() -> None:
+def test_check_raises_run_timed_out_and_the_run_fails() -> None:
     outcome = outcome_of(lambda context: context.check(), cause=TOO_LONG)
     assert (outcome.state, outcome.reason, outcome.exceptions) == ("failed", "timeout", ())
     assert outcome.error.startswith("RunTimedOut") and outcome.error.endswith(f"{TOO_LONG}.")
 
 
-def test_a_job_that_returns_after_its_limit_has_failed_and_keeps_its_result() -> None:
+def test_job_that_returns_after_its_timeout_fails_and_keeps_its_result() -> None:
     outcome = outcome_of(lambda context: "done", cause=TOO_LONG, after_seconds=12.3)
     assert (outcome.state, outcome.reason, outcome.result) == ("failed", "timeout", "done")
     assert outcome.error.startswith("RunTimedOut")
     assert TOO_LONG in outcome.error and "12.3 s" in outcome.error
 
 
-def test_a_job_that_raises_after_its_limit_has_timed_out_and_says_what_it_raised() -> None:
+def test_job_that_raises_after_its_timeout_reports_both_errors() -> None:
     def fail(context: object) -> None:
         raise OSError("no route")
 
@@ -206,13 +206,13 @@ def test_terminate_raises_in_the_job_only() -> None:
     context.terminate("SIGTERM")
 
 
-def test_terminate_without_a_request_says_that_its_process_was_ended() -> None:
+def test_terminate_without_a_request_reports_an_external_termination() -> None:
     outcome = outcome_of(lambda context: context.terminate("SIGTERM"))
     assert (outcome.state, outcome.reason) == ("failed", "worker_died")
     assert "its process received SIGTERM" in outcome.error
 
 
-def test_a_job_may_end_well_while_it_is_being_terminated() -> None:
+def test_job_can_succeed_while_it_is_being_terminated() -> None:
     def tidy(context: object) -> str:
         try:
             context.terminate("SIGTERM")  # type: ignore[attr-defined]

@@ -14,7 +14,7 @@ def texts(found: output_lines.OutputPage) -> list[str]:
     return [line.text for line in found.lines]
 
 
-def test_follower_of_an_output_that_is_cut_meanwhile_gets_each_line_once():
+def test_follower_gets_each_line_once_despite_truncation():
     """Line numbers are stable even if the middle is truncated between two polls."""
     buffer, seen, written, last = OutputBuffer(2000), {}, 0, 0
     while written < 3000:

@@ -336,7 +336,7 @@ def test_generator_is_refused():
         registered(lazy)
 
 
-def test_one_unresolvable_annotation_spoils_no_other():
+def test_unresolvable_annotation_does_not_affect_the_others():
     def report(thing: Missing, size: int, control: JobContext) -> None:
         pass
 
@@ -428,7 +428,7 @@ def test_value_is_converted(annotation, value, expected):
         (Window, {"days": 1}, ["first", "required"]),
     ],
 )
-def test_wrong_value_says_what_is_allowed(annotation, value, terms):
+def test_invalid_value_error_names_the_expected_type(annotation, value, terms):
     assert_mentions(problem_of_one(annotation, value), *terms)
 
 
@@ -465,19 +465,19 @@ def test_every_problem_is_listed_at_once():
     assert "'language'" in problems["langauge"]
 
 
-def test_unknown_parameter_without_a_near_one_lists_the_allowed():
+def test_unknown_parameter_without_a_close_match_lists_the_allowed_ones():
     problems = problems_of(registered(lambda a=1, b=2: None), {"zzz": 1})
     assert list(problems) == ["zzz"]
-    assert_mentions(problems["zzz"], "not a parameter", "a, b")
+    assert_mentions(problems["zzz"], "not a parameter", "a, b.")
 
 
-def test_job_without_parameters_says_so():
+def test_job_without_parameters_rejects_arguments():
     [(field, problem)] = problems_of(registered(lambda: None), {"x": 1}).items()
     assert field == "x"
     assert "Allowed: none" in problem
 
 
-def test_keyword_rest_takes_any_json():
+def test_kwargs_accept_any_json():
     described = registered(lambda size, **rest: None)
     assert described.check({"size": 1, "other": [1]}) == {"size": 1, "other": [1]}
 
@@ -499,7 +499,7 @@ def test_nan_and_infinity_are_refused(value):
 
 
 @pytest.mark.parametrize("value", ["a\x00", "\ud800", {"\x00": 1}, ["\udfff"]])
-def test_text_that_no_database_stores_is_refused(value):
+def test_unstorable_text_is_rejected(value):
     assert "NUL" in problems_of(registered(lambda **rest: None), {"x": value})["*"]
 
 
@@ -630,7 +630,7 @@ def test_dump_gives_the_json_form_that_check_reads_back():
     assert described.check(form) == values
 
 
-def test_dump_refuses_what_check_refuses():
+def test_dump_rejects_the_same_values_as_check():
     with pytest.raises(InvalidArguments, match="size: is required"):
         registered(lambda size: None).dump({})
 
@@ -662,7 +662,7 @@ def test_empty_input_parses_to_no_arguments():
         ("[]", "JSON object"),
     ],
 )
-def test_parse_refuses_what_json_should_not_hold(text, message):
+def test_parse_rejects_invalid_json(text, message):
     with pytest.raises(InvalidArguments) as caught:
         registered(lambda a=1: None).parse(text)
     assert message in caught.value.problems["*"]
@@ -675,14 +675,14 @@ def test_json_errors_are_translated():
     assert expected in caught.value.problems["*"]
 
 
-def test_own_validation_sees_converted_values():
+def test_custom_validation_sees_converted_values():
     seen = []
     described = registered(_annotated(date), validate=lambda value: seen.append(value))
     described.check({"value": "2026-01-31"})
     assert seen == [date(2026, 1, 31)]
 
 
-def test_own_validation_refuses_with_its_message():
+def test_custom_validation_rejects_with_its_message():
     def validate(size: int) -> None:
         raise ValueError("Size must be even.")
 
@@ -691,7 +691,7 @@ def test_own_validation_refuses_with_its_message():
     }
 
 
-def test_own_validation_runs_only_on_well_formed_arguments():
+def test_custom_validation_runs_only_on_well_formed_arguments():
     described = registered(_annotated(int), validate=lambda value: 1 / 0)
     assert list(problems_of(described, {"value": "x"})) == ["value"]
 

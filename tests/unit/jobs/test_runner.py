@@ -185,7 +185,7 @@ def test_exception_group_is_formatted():
 
 
 @pytest.mark.parametrize("error", [MemoryError(), RecursionError("deep"), GeneratorExit()])
-def test_grave_errors_fail_the_run_only(error):
+def test_severe_errors_fail_only_the_run(error):
     outcome = run(raising(error))
     assert (outcome.reason, outcome.error.split(":")[0]) == ("error", type(error).__name__)
 
@@ -274,7 +274,7 @@ def test_wrong_arguments_fail_before_the_job_starts():
     assert "size: is required." in outcome.error
 
 
-def test_crash_in_own_validation_is_a_failure():
+def test_crash_in_custom_validation_is_a_failure():
     job(name="test.job", validate=lambda: 1 / 0)(lambda: None)
     given = assignment()
     outcome = execute(given, context=given.context(), output_limit_bytes=1000)
@@ -598,7 +598,7 @@ def test_failures_of_one_cause_have_one_fingerprint():
     assert first.fingerprint == second.fingerprint == f"JSONDecodeError in {__name__}.send"
 
 
-def test_failure_outside_the_job_is_judged_by_its_reason():
+def test_failure_outside_the_job_is_fingerprinted_by_its_reason():
     given = assignment(job="test.unknown")
     outcome = execute(given, context=given.context(), output_limit_bytes=100)
     assert (outcome.reason, outcome.fingerprint) == ("job_not_found", "")

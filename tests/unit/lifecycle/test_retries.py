@@ -41,12 +41,12 @@ def delay(attempt: int, **changes: object) -> float:
 
 
 @pytest.mark.parametrize(("attempt", "seconds"), [(1, 10), (2, 10), (4, 10)])
-def test_fixed_waits_the_same_each_time(attempt: int, seconds: float) -> None:
+def test_fixed_backoff_is_constant(attempt: int, seconds: float) -> None:
     assert delay(attempt) == seconds
 
 
 @pytest.mark.parametrize(("attempt", "seconds"), [(1, 10), (2, 20), (3, 40), (4, 60)])
-def test_exponential_doubles_up_to_the_longest(attempt: int, seconds: float) -> None:
+def test_exponential_backoff_doubles_up_to_the_maximum(attempt: int, seconds: float) -> None:
     assert delay(attempt, backoff="exponential", longest=60.0) == seconds
 
 
@@ -55,7 +55,9 @@ def test_exponential_does_not_overflow() -> None:
 
 
 @pytest.mark.parametrize(("attempt", "seconds"), [(1, 10), (2, 60), (3, 300), (4, 300)])
-def test_a_list_is_used_in_order_and_its_last_one_again(attempt: int, seconds: float) -> None:
+def test_delay_list_is_used_in_order_and_repeats_its_last_item(
+    attempt: int, seconds: float
+) -> None:
     assert delay(attempt, backoff="list", delays=(10.0, 60.0, 300.0)) == seconds
 
 
@@ -66,7 +68,7 @@ def test_jitter_stays_within_its_bounds_and_varies(jitter: str, low: float) -> N
     assert min(seen) < low + 2
 
 
-def test_the_last_attempt_is_followed_by_none() -> None:
+def test_last_attempt_is_not_retried() -> None:
     assert verdict(4).due_at is not None
     assert verdict(5) == RetryDecision(due_at=None, why="attempts")
 
@@ -90,18 +92,18 @@ def test_filters_match_the_error_and_its_bases(
     assert (verdict(1, policy).due_at is not None) is again
 
 
-def test_give_up_ends_it_whatever_the_filters_say() -> None:
+def test_give_up_overrides_the_filters() -> None:
     names = ("distcron_app.errors.GiveUp", "builtins.Exception")
     assert verdict(exceptions=names) == RetryDecision(due_at=None, why="exception")
 
 
-def test_retry_later_goes_before_the_backoff_and_before_retry_on() -> None:
+def test_retry_later_overrides_backoff_and_retry_on() -> None:
     policy = dataclasses.replace(POLICY, retry_on=frozenset({"builtins.ValueError"}), jitter="full")
     found = verdict(1, policy, wanted_delay=90.0)
     assert found.due_at == NOW + timedelta(seconds=90)
 
 
-def test_no_attempt_past_the_next_occurrence_where_so_chosen() -> None:
+def test_retries_can_stop_at_the_next_occurrence() -> None:
     policy = dataclasses.replace(POLICY, stop_at_next=True)
     soon, later = NOW + timedelta(seconds=10), NOW + timedelta(seconds=11)
     assert verdict(1, policy, next_run_at=soon) == RetryDecision(due_at=None, why="next_occurrence")

@@ -13,8 +13,8 @@ from distcron_app.locks.memory import MemoryLockBackend
 from tests.services import wait_for
 
 
-class HandClock(Clock):
-    """Time moved by the test; a wait ends when the test lets time pass."""
+class ManualClock(Clock):
+    """A clock whose waits end only when the test advances it."""
 
     def __init__(self) -> None:
         self.seconds = 100.0
@@ -33,7 +33,7 @@ class HandClock(Clock):
                 return event.is_set()
         return True
 
-    def let_pass(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         assert self.is_waiting.wait(5)
         self.is_waiting.clear()
         self.seconds += seconds
@@ -60,7 +60,7 @@ def probes():
 
 @pytest.fixture
 def clock():
-    return HandClock()
+    return ManualClock()
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def fail(breaker, times):
             breaker.ping()
 
 
-def take_away(breaker, backend, *, refuses=False):
+def disable(breaker, backend, *, refuses=False):
     backend.is_down = True
     backend.refuses = refuses
     fail(breaker, 2)
@@ -97,7 +97,7 @@ def test_one_failure_leaves_it_closed(breaker, backend):
 
 def test_two_failures_in_a_row_open_it(breaker, backend, clock):
     clock.seconds = 107.0
-    take_away(breaker, backend)
+    disable(breaker, backend)
     assert breaker.since == 107.0
 
 
@@ -121,8 +121,8 @@ def test_success_between_two_failures_keeps_it_closed(breaker, backend):
     assert breaker.state == "closed"
 
 
-def test_open_breaker_does_not_ask(breaker, backend, clock):
-    take_away(breaker, backend)
+def test_open_breaker_does_not_call_the_backend(breaker, backend, clock):
+    disable(breaker, backend)
     clock.seconds += 30.9
     with pytest.raises(LockUnavailable, match=r"'memory'.*breaker open.* 30\.9"):
         breaker.acquire({"schedule:1": "5eed"}, 1000)
@@ -132,29 +132,29 @@ def test_open_breaker_does_not_ask(breaker, backend, clock):
     assert backend.asked == 2
 
 
-def test_thread_asks_once_a_second_until_it_answers(breaker, backend, clock):
-    take_away(breaker, backend)
+def test_thread_probes_once_a_second_until_the_backend_responds(breaker, backend, clock):
+    disable(breaker, backend)
     for asked in (3, 4, 5):
-        clock.let_pass(1.0)
+        clock.advance(1.0)
         wait_for(lambda asked=asked: backend.asked == asked, what="the probe")
         assert breaker.state == "open"
     backend.is_down = False
-    clock.let_pass(1.0)
+    clock.advance(1.0)
     wait_for(lambda: breaker.state == "closed", what="the breaker to close")
     assert (breaker.since, clock.waits) == (104.0, [1.0] * 4)
 
 
 def test_no_thread_while_it_is_closed(breaker, backend, clock):
     assert not probes()
-    take_away(breaker, backend)
+    disable(breaker, backend)
     assert [thread.daemon for thread in probes()] == [True]
     backend.is_down = False
-    clock.let_pass(1.0)
+    clock.advance(1.0)
     wait_for(lambda: not probes(), what="the end of the probe")
 
 
 def test_no_caller_waits_for_a_probe_that_hangs(breaker, backend, clock, monkeypatch):
-    take_away(breaker, backend)
+    disable(breaker, backend)
     hangs, go_on = threading.Event(), threading.Event()
 
     def hang() -> float:
@@ -163,7 +163,7 @@ def test_no_caller_waits_for_a_probe_that_hangs(breaker, backend, clock, monkeyp
         return 0.0
 
     monkeypatch.setattr(backend, "ping", hang)
-    clock.let_pass(1.0)
+    clock.advance(1.0)
     assert hangs.wait(5)
     with pytest.raises(LockUnavailable, match="circuit breaker open"):
         breaker.acquire({"schedule:1": "5eed"}, 1000)
@@ -171,19 +171,19 @@ def test_no_caller_waits_for_a_probe_that_hangs(breaker, backend, clock, monkeyp
     wait_for(lambda: breaker.state == "closed", what="the breaker to close")
 
 
-def test_closed_again_it_takes_two_failures_to_open(breaker, backend, clock):
-    take_away(breaker, backend)
+def test_reclosed_breaker_needs_two_failures_to_open(breaker, backend, clock):
+    disable(breaker, backend)
     backend.is_down = False
-    clock.let_pass(1.0)
+    clock.advance(1.0)
     wait_for(lambda: breaker.state == "closed", what="the breaker to close")
     backend.is_down = True
     fail(breaker, 1)
     assert breaker.state == "closed"
 
 
-def test_backend_that_refuses_is_still_asked_for_all_but_new_locks(breaker, backend):
+def test_backend_that_rejects_writes_is_skipped_only_for_new_locks(breaker, backend):
     won = breaker.acquire({"schedule:1": "5eed", "schedule:2": "f00d"}, 60_000)
-    take_away(breaker, backend, refuses=True)
+    disable(breaker, backend, refuses=True)
     with pytest.raises(LockUnavailable, match="circuit breaker open"):
         breaker.acquire({"schedule:3": "5eed"}, 60_000)
     assert set(breaker.renew(won.values(), 60_000)) == {"schedule:1", "schedule:2"}
@@ -193,20 +193,20 @@ def test_backend_that_refuses_is_still_asked_for_all_but_new_locks(breaker, back
 
 
 def test_closing_it_ends_the_thread(breaker, backend):
-    take_away(breaker, backend)
+    disable(breaker, backend)
     breaker.close()
     wait_for(lambda: not probes(), what="the end of the probe")
     assert breaker.state == "closed"
 
 
 def test_forked_child_starts_closed(breaker, backend):
-    take_away(breaker, backend)
+    disable(breaker, backend)
     backend.is_down = False
     # As if a thread of the parent held it at the fork.
     with breaker._mutex:
         child = os.fork()
         if child == 0:
-            # Ends a child that waits for a lock of its parent.
+            # Ends the child if it deadlocks on an inherited lock.
             signal.alarm(20)
             try:
                 breaker.ping()

@@ -29,7 +29,7 @@ def test_schedule_lock_is_named_after_its_id():
     assert schedule_lock_name(42) == "schedule:42"
 
 
-def test_occurrences_a_millisecond_apart_have_locks_of_their_own():
+def test_occurrences_a_millisecond_apart_have_distinct_locks():
     """Rounding gave 0.5 ms and 1.5 ms the same lock name, so the second waited forever."""
     instant = datetime(2026, 11, 30, 5, 0, 0, 99_500, tzinfo=UTC)
     names = [occurrence_lock_name(1, instant + n * timedelta(milliseconds=1)) for n in range(1000)]
@@ -85,7 +85,7 @@ def test_changed_settings_give_another_backend(settings):
 
 
 class TestNoLocks:
-    def test_everything_is_won_by_everybody(self):
+    def test_every_acquire_succeeds(self):
         backend = NoLockBackend()
         first = backend.acquire({"schedule:1": "5eed"}, 1000)
         second = backend.acquire({"schedule:1": "f00d"}, 1000)

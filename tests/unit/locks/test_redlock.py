@@ -20,7 +20,7 @@ def test_drift_is_one_percent_and_two_milliseconds(ttl_ms, drift):
 
 
 @pytest.mark.parametrize(("ttl_ms", "end"), [(15_000, 114.848), (1000, 100.988), (2, 99.99998)])
-def test_lease_ends_a_ttl_less_the_drift_after_it_was_asked_for(ttl_ms, end):
+def test_lease_ends_at_request_time_plus_ttl_minus_drift(ttl_ms, end):
     assert lease_end(100.0, ttl_ms) == pytest.approx(end)
 
 

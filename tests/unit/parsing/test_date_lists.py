@@ -55,7 +55,7 @@ def test_an_end_time_of_midnight_excludes_the_end_date(end, last):
     assert listing.events == [(date(2027, 12, 25), date(2027, 12, last), "Noël")]
 
 
-def test_chosen_order_settles_an_ambiguous_date():
+def test_selected_order_resolves_an_ambiguous_date():
     assert read_date_list("01/05/27 Buruh", order="dmy").events == EXPECTED[:1]
     assert read_date_list("05/01/2027 Buruh", order="mdy").events == EXPECTED[:1]
 

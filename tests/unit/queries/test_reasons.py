@@ -25,7 +25,7 @@ STORED: dict[str, Callable[[], str]] = {
 
 @pytest.mark.parametrize("make", STORED.values(), ids=STORED)
 @pytest.mark.parametrize(("writer", "reader"), [("en", "id"), ("id", "en"), ("id", "id")])
-def test_a_reason_of_the_scheduler_is_in_the_language_of_the_reader(
+def test_scheduler_reasons_are_translated(
     make: Callable[[], str], writer: str, reader: str
 ) -> None:
     with translation.override(writer):

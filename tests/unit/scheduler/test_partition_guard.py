@@ -86,7 +86,7 @@ def test_lock_that_was_seen_survives_a_flush(scenario):
     assert (scenario.is_spared(), scenario.stops) == (True, [])
 
 
-def test_resumed_node_gets_the_chance_to_take_its_lock(scenario):
+def test_resumed_node_has_time_to_acquire_its_lock(scenario):
     scenario.second = 100
     scenario.run_until(130)
     assert scenario.stops == []

@@ -13,8 +13,8 @@ from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.progress import ProgressReporter
 
 
-class HandClock(Clock):
-    """A clock that the test moves."""
+class ManualClock(Clock):
+    """A clock that the test advances."""
 
     seconds = 100.0
 
@@ -26,7 +26,7 @@ class Bench:
     """A progress reporter for one run, whose output the test writes."""
 
     def __init__(self) -> None:
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.sent: list[list[Any]] = []
         self.reporter = ProgressReporter(self.sent.append, clock=self.clock)
         self.text = ""
@@ -43,8 +43,8 @@ class Bench:
         self.context.attach_output(lambda: self.text, lambda: len(self.text))
         self.reporter.begin(self.context)
 
-    def look_after(self, seconds: float) -> list[list[Any]]:
-        """Let time pass and return what is sent then."""
+    def sent_after(self, seconds: float) -> list[list[Any]]:
+        """Advance the clock and return the reports that are sent."""
         self.clock.seconds += seconds
         self.sent.clear()
         self.reporter.poll()
@@ -56,37 +56,37 @@ def bench() -> Bench:
     return Bench()
 
 
-def test_the_output_is_sent_a_second_after_the_begin_and_only_when_it_changed(bench: Bench) -> None:
+def test_output_is_sent_after_one_second_and_only_if_changed(bench: Bench) -> None:
     bench.text = "page 1\n"
-    assert bench.look_after(0.5) == []
-    assert bench.look_after(0.5) == [["output", 7, "page 1\n"]]
-    assert bench.look_after(5) == []
+    assert bench.sent_after(0.5) == []
+    assert bench.sent_after(0.5) == [["output", 7, "page 1\n"]]
+    assert bench.sent_after(5) == []
     bench.text += "page 2\n"
-    assert bench.look_after(0.25) == [["output", 7, "page 1\npage 2\n"]]
+    assert bench.sent_after(0.25) == [["output", 7, "page 1\npage 2\n"]]
     bench.text += "page 3\n"
-    assert bench.look_after(0.75) == []
-    assert bench.look_after(0.25) == [["output", 7, "page 1\npage 2\npage 3\n"]]
+    assert bench.sent_after(0.75) == []
+    assert bench.sent_after(0.25) == [["output", 7, "page 1\npage 2\npage 3\n"]]
 
 
 def test_a_long_output_is_sent_less_often(bench: Bench) -> None:
     bench.text = "x" * 262_000
-    assert len(bench.look_after(1)) == 1
+    assert len(bench.sent_after(1)) == 1
     sent = 0
     for _ in range(40):
         bench.text += "."
-        sent += len(bench.look_after(1))
+        sent += len(bench.sent_after(1))
     assert sent == 10
 
 
-def test_a_first_checkpoint_is_sent_at_once_and_of_many_the_newest(bench: Bench) -> None:
+def test_first_checkpoint_is_sent_immediately_and_later_ones_are_coalesced(bench: Bench) -> None:
     for page in range(1000):
         bench.context.checkpoint({"page": page})
     assert bench.sent == [["checkpoint", 7, {"page": 0}]]
-    assert bench.look_after(0.25) == [["checkpoint", 7, {"page": 999}]]
-    assert bench.look_after(5) == []
+    assert bench.sent_after(0.25) == [["checkpoint", 7, {"page": 999}]]
+    assert bench.sent_after(5) == []
 
 
-def test_the_checkpoint_that_is_held_is_sent_when_the_job_ends(bench: Bench) -> None:
+def test_pending_checkpoint_is_sent_when_the_job_ends(bench: Bench) -> None:
     bench.context.checkpoint(1)
     bench.context.checkpoint(None)
     bench.reporter.end(7)
@@ -97,7 +97,7 @@ def test_nothing_is_sent_after_the_end(bench: Bench) -> None:
     bench.reporter.end(7)
     bench.text = "late\n"
     bench.context.checkpoint(2)
-    assert bench.look_after(5) == []
+    assert bench.sent_after(5) == []
 
 
 def test_a_job_that_ends_while_its_output_is_read_sends_none(bench: Bench) -> None:
@@ -106,10 +106,10 @@ def test_a_job_that_ends_while_its_output_is_read_sends_none(bench: Bench) -> No
         return "late\n"
 
     bench.context.attach_output(read, lambda: 5)
-    assert bench.look_after(5) == []
+    assert bench.sent_after(5) == []
 
 
-def test_it_does_not_wake_up_while_no_job_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reporter_sleeps_while_no_job_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = threading.Event()
     reporter = ProgressReporter(lambda _message: None)
     monkeypatch.setattr(reporter, "look", looked.set)

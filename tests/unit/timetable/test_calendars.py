@@ -51,7 +51,7 @@ class TestExclusions:
             ("2027-01-04", ""),
         ],
     )
-    def test_reason_names_what_excludes_the_day(self, on: str, reason: str) -> None:
+    def test_reason_names_the_matching_exclusion(self, on: str, reason: str) -> None:
         assert self.CALENDAR.excluded_day(day(on)) == reason
         assert self.CALENDAR.allows(day(on)) is (reason == "")
 
@@ -82,7 +82,7 @@ class TestExclusions:
             ({"timezone": "Mars/Base"}, "timezone", ["Unknown", "'Mars/Base'"]),
         ],
     )
-    def test_refusal_names_the_field(
+    def test_error_names_the_field(
         self, given: dict[str, object], field: str, terms: list[str]
     ) -> None:
         with pytest.raises(TimetableError) as caught:
@@ -121,7 +121,7 @@ class TestExcluding:
         rule = Excluding(timetable=first, exclusions=WEEKEND, action=action)
         assert listed(rule, "2026-10-15", "2026-11-15") == expected
 
-    def test_start_inside_the_excluded_days_still_sees_what_is_moved_out_of_them(self) -> None:
+    def test_start_on_an_excluded_day_still_finds_moved_runs(self) -> None:
         saturday = Cron(expression="0 9 * * 6", timezone=NEW_YORK)
         rule = Excluding(timetable=saturday, exclusions=WEEKEND, action="next")
         assert rule.next_after(utc("2026-11-28T20:00")) == utc("2026-11-30T14:00")
@@ -135,7 +135,7 @@ class TestExcluding:
         rule = Excluding(timetable=saturday, exclusions=free, action="next")
         assert rule.next_after(utc("2026-03-06")) == utc("2026-03-08T07:00")
 
-    def test_run_that_a_gap_moved_keeps_the_time_that_was_meant(self) -> None:
+    def test_run_moved_by_a_gap_keeps_its_intended_time(self) -> None:
         daily = Cron(expression="30 2 * * *", timezone=NEW_YORK)
         rule = Excluding(timetable=daily, exclusions=WEEKEND, action="next")
         assert listed(rule, "2026-03-07", "2026-03-10") == ["2026-03-09T06:30"]
@@ -171,21 +171,21 @@ class TestExcluding:
             ("previous", []),
         ],
     )
-    def test_instants_left_out_have_a_reason(
+    def test_excluded_occurrences_have_a_reason(
         self, action: str, expected: list[tuple[str, str]]
     ) -> None:
         rule = Excluding(timetable=self.DAILY, exclusions=WEEKEND, action=action)
         found = rule.left_out(utc("2026-11-27"), utc("2026-12-01"))
         assert [(f"{at:%Y-%m-%dT%H:%M}", reason) for at, reason in found] == expected
 
-    def test_naive_instant_is_refused(self) -> None:
+    def test_naive_datetime_is_refused(self) -> None:
         naive = datetime(2026, 1, 1)  # noqa: DTZ001
         with pytest.raises(ValueError, match="has no time zone"):
             WEEKEND.excluded(naive)
         with pytest.raises(ValueError, match="has no time zone"):
             Excluding(timetable=self.DAILY, exclusions=WEEKEND).next_after(naive)
 
-    def test_all_days_excluded_is_answered_with_nothing(self) -> None:
+    def test_excluding_all_days_gives_no_occurrences(self) -> None:
         never = Exclusions(weekdays=frozenset(range(1, 8)))
         for action in ("skip", "next", "previous"):
             rule = Excluding(timetable=self.DAILY, exclusions=never, action=action)
@@ -193,7 +193,7 @@ class TestExcluding:
                 assert rule.next_after(utc("2026-01-01")) is None
                 assert rule.previous_before(utc("2026-01-01")) is None
 
-    def test_ends_of_the_calendar_have_an_answer(self) -> None:
+    def test_minimum_and_maximum_dates_are_handled(self) -> None:
         for action in ("skip", "next", "previous"):
             rule = Excluding(timetable=self.DAILY, exclusions=WEEKEND, action=action)
             assert rule.next_after(datetime.max.replace(tzinfo=UTC)) is None
@@ -206,10 +206,10 @@ class TestExcluding:
             Excluding(timetable=self.DAILY, exclusions=WEEKEND, action="later")
 
 
-def moved_by_hand(
+def moved_naively(
     base: Timetable, excluded: Exclusions, action: str, start: datetime, end: datetime
 ) -> list[datetime]:
-    """Return the instants by moving each on its own; rules without a gap in the window only."""
+    """Move each occurrence individually; for rules without a gap in the window only."""
     place = ZoneInfo(excluded.timezone)
     found = set()
     for at in base.between(start, end):
@@ -237,7 +237,9 @@ def moved_by_hand(
     ],
 )
 @pytest.mark.parametrize("action", ["skip", "next", "previous"])
-def test_moved_instants_equal_those_moved_one_by_one(zone: str, middle: str, action: str) -> None:
+def test_moved_occurrences_match_a_naive_implementation(
+    zone: str, middle: str, action: str
+) -> None:
     pick = random.Random(f"{zone} {action}")
     centre = utc(middle)
     for _ in range(12):
@@ -259,7 +261,7 @@ def test_moved_instants_equal_those_moved_one_by_one(zone: str, middle: str, act
         rule = Excluding(timetable=base, exclusions=excluded, action=action)
         start, end = centre - timedelta(days=14), centre + timedelta(days=14)
         margin = timedelta(days=30)
-        everything = moved_by_hand(base, excluded, action, start - margin, end + margin)
+        everything = moved_naively(base, excluded, action, start - margin, end + margin)
         expected = [at for at in everything if start < at <= end]
         found = list(rule.between(start, end))
         assert found == expected, (base, excluded)

@@ -7,7 +7,7 @@ import pytest
 from distcron_app.timetable.crontab import read_lines, split_typed
 
 RULE = "30 2 * * 1-5"
-# Called like a month, a weekday, or what stands in other fields of a rule.
+# Names that look like a month, a weekday or another cron field.
 SHORT_COMMANDS = ["sar", "dec", "jan", "mon", "sun", "l", "at", "7"]
 
 
@@ -26,9 +26,7 @@ SHORT_COMMANDS = ["sar", "dec", "jan", "mon", "sun", "l", "at", "7"]
         ("/srv/run", "/srv/run", ""),
     ],
 )
-def test_five_fields_or_an_alias_are_the_rule_and_the_rest_the_command(
-    line: str, rule: str, command: str
-) -> None:
+def test_line_is_split_into_expression_and_command(line: str, rule: str, command: str) -> None:
     (found,) = read_lines(line, has_users=False)
     assert (found.rule, found.command) == (rule, command)
 
@@ -42,9 +40,7 @@ def test_five_fields_or_an_alias_are_the_rule_and_the_rest_the_command(
         ("17 * * * * root", ""),
     ],
 )
-def test_a_user_stands_before_the_command_in_a_crontab_of_the_system(
-    line: str, command: str
-) -> None:
+def test_system_crontab_has_a_user_before_the_command(line: str, command: str) -> None:
     (found,) = read_lines(line, has_users=True)
     assert found.command == command
 
@@ -58,14 +54,14 @@ def test_a_user_stands_before_the_command_in_a_crontab_of_the_system(
         ("cat%", "cat", ("",)),
     ],
 )
-def test_a_percent_sign_ends_the_command_and_what_follows_is_its_input(
+def test_percent_sign_separates_the_command_from_its_input(
     written: str, command: str, given: tuple[str, ...] | None
 ) -> None:
     (found,) = read_lines(f"{RULE} {written}", has_users=False)
     assert (found.command, found.given) == (command, given)
 
 
-def test_variables_hold_for_the_lines_below_them() -> None:
+def test_variables_apply_to_the_following_lines() -> None:
     text = """
 # MAILTO=nobody
 PATH=/bin
@@ -116,5 +112,5 @@ def test_a_line_that_is_pasted_into_the_form_gives_its_rule(
         "",
     ],
 )
-def test_what_may_be_a_rule_as_it_stands_is_left_alone(text: str) -> None:
+def test_valid_expression_is_not_treated_as_a_crontab_line(text: str) -> None:
     assert split_typed(text) == (text, "")

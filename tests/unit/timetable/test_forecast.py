@@ -54,7 +54,7 @@ def one(pick: random.Random) -> Timetable:
 
 
 @pytest.mark.parametrize("start", DAYS)
-def test_counts_equal_a_listing_also_where_clocks_change(start: str) -> None:
+def test_counts_match_a_listing_across_dst_transitions(start: str) -> None:
     timetables = mixed(random.Random(start), 120)
     first = utc(start).replace(second=0)
     expected = [0] * 1440
@@ -65,7 +65,7 @@ def test_counts_equal_a_listing_also_where_clocks_change(start: str) -> None:
     assert forecast.counts(timetables, utc(start)) == expected
 
 
-def test_first_minute_is_the_one_that_start_is_in() -> None:
+def test_first_minute_contains_the_start() -> None:
     hourly = Cron(expression="17 * * * *", timezone="UTC")
     found = forecast.counts([hourly, hourly], utc("2026-11-29T10:17:59.5"), hours=2)
     assert len(found) == 120

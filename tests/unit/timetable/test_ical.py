@@ -50,7 +50,7 @@ class TestIcal:
             )
             assert parse_ical(text) == [(day("2026-12-25"), day("2026-12-25"), "New Year Eve")]
 
-    def test_times_touch_the_days_of_the_zone_asked_for(self) -> None:
+    def test_times_map_to_days_in_the_requested_zone(self) -> None:
         given = ("DTSTART:20261129T160000Z", "DTEND:20261129T170000Z")
         assert days(*given) == [("2026-11-29", "2026-11-29")]
         assert days(*given, timezone="Asia/Jakarta") == [("2026-11-29", "2026-11-29")]
@@ -118,11 +118,11 @@ class TestIcal:
     def test_rules_of_years_and_weeks(self, start: str, rule: str, expected: list[str]) -> None:
         assert [first for first, _last in days(f"DTSTART:{start}", f"RRULE:{rule}")] == expected
 
-    def test_rule_without_an_end_continues_until_the_day_asked_for(self) -> None:
+    def test_endless_rule_continues_until_the_requested_day(self) -> None:
         found = days("DTSTART:20261225", "RRULE:FREQ=YEARLY", until=day("2029-12-24"))
         assert [first for first, _last in found] == ["2026-12-25", "2027-12-25", "2028-12-25"]
 
-    def test_left_out_dates_are_left_out_and_counted(self) -> None:
+    def test_excluded_dates_are_omitted_and_counted(self) -> None:
         found = days(
             "DTSTART;TZID=Asia/Jakarta:20261201T090000",
             "RRULE:FREQ=WEEKLY;COUNT=4",
@@ -139,7 +139,7 @@ class TestIcal:
         )
         assert days(*given) == [("2026-10-31", "2026-10-31"), ("2026-11-08", "2026-11-08")]
 
-    def test_cancelled_events_alarms_and_zones_are_passed_over(self) -> None:
+    def test_cancelled_events_alarms_and_zones_are_ignored(self) -> None:
         text = ical(
             "BEGIN:VTIMEZONE",
             "TZID:Asia/Jakarta",

@@ -16,7 +16,7 @@ from distcron_app.timetable.text.suggested_fixes import suggest_fix
 NOW = datetime(2027, 1, 15, 12, tzinfo=UTC)
 
 
-def test_every_plain_rule_is_found_again_in_its_cron_text() -> None:
+def test_every_simple_rule_round_trips_through_cron() -> None:
     weekdays = [days for count in range(7) for days in combinations(range(1, 8), count)]
     for chosen in weekdays:
         for day in (None, 1, 31, LAST_DAY):
@@ -43,7 +43,7 @@ def test_another_spelling_of_a_plain_rule_means_the_same(text: str, expected: st
     ["*/5 * * * *", "0 9,17 * * *", "0 9 1,15 * *", "0 9 * jan *", "0 9 * * fri#2", "0 9 * * L5",
      "0 9 13 * &fri", "0 9 1,L * *", "bad", ""],
 )  # fmt: skip
-def test_a_rule_that_says_more_is_not_plain(text: str) -> None:
+def test_complex_expression_is_not_a_simple_rule(text: str) -> None:
     assert simple_rule(text) is None
 
 
@@ -63,16 +63,14 @@ def built(values: dict[str, Any]) -> Any:
         ("0 0 * * fri#5", "missing_days", "Last Friday of the month", "0 0 * * L5"),
     ],
 )
-def test_what_the_button_writes_is_a_rule_without_the_mark(
-    rule: str, code: str, label: str, result: str
-) -> None:
+def test_suggested_fix_removes_the_warning(rule: str, code: str, label: str, result: str) -> None:
     timetable = build(kind="cron", cron=rule)
     assert code in {mark.code for mark in timetable_warnings(timetable, after=NOW)}
     found = suggest_fix(code, timetable)
     assert found is not None and found.label == label
     assert result in found.values.values()
-    mended = built(dict(found.values))
-    assert code not in {mark.code for mark in timetable_warnings(mended, after=NOW)}
+    fixed = built(dict(found.values))
+    assert code not in {mark.code for mark in timetable_warnings(fixed, after=NOW)}
 
 
 @pytest.mark.parametrize(

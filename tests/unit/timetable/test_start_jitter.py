@@ -15,21 +15,21 @@ from tests.messages import assert_mentions
 AT = datetime(2026, 11, 29, 10, 17, tzinfo=UTC)
 
 
-def test_hashed_offset_is_the_same_at_every_instant() -> None:
+def test_hashed_offset_is_the_same_for_every_occurrence() -> None:
     found = {
         offset_seconds("hashed", 300, "billing", AT + timedelta(days=days)) for days in range(50)
     }
     assert len(found) == 1
 
 
-def test_random_offset_differs_from_instant_to_instant() -> None:
+def test_random_offset_differs_between_occurrences() -> None:
     found = {
         offset_seconds("random", 300, "billing", AT + timedelta(days=days)) for days in range(50)
     }
     assert len(found) == 50
 
 
-def test_random_offset_is_the_same_for_the_same_instant_in_any_zone() -> None:
+def test_random_offset_does_not_depend_on_the_zone() -> None:
     local = AT.astimezone(timezone(timedelta(hours=7)))
     assert offset_seconds("random", 300, "7", local) == offset_seconds("random", 300, "7", AT)
 
@@ -70,14 +70,14 @@ def test_no_limit_gives_no_offset() -> None:
         ("hashed", float("nan"), "spread_seconds", ["nan s", "0 to 86400"]),
     ],
 )
-def test_refusal_names_the_field(kind: str, limit: float, field: str, terms: list[str]) -> None:
+def test_error_names_the_field(kind: str, limit: float, field: str, terms: list[str]) -> None:
     with pytest.raises(TimetableError) as caught:
         offset_seconds(kind, limit, "billing", AT)
     assert caught.value.field == field
     assert_mentions(caught.value, *terms)
 
 
-def test_naive_instant_is_refused() -> None:
+def test_naive_datetime_is_refused() -> None:
     with pytest.raises(ValueError, match="has no time zone"):
         offset_seconds("random", 5, "billing", datetime(2026, 1, 1))  # noqa: DTZ001
 

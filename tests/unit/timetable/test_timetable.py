@@ -91,7 +91,7 @@ class TestBuild:
             ),
         ],
     )
-    def test_refusal_names_the_field(
+    def test_error_names_the_field(
         self, given: dict[str, object], field: str, terms: list[str]
     ) -> None:
         with pytest.raises(TimetableError) as caught:
@@ -102,7 +102,7 @@ class TestBuild:
 
 class TestEveryKind:
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_naive_instant_is_refused(self, rule: timetable.Timetable) -> None:
+    def test_naive_datetime_is_refused(self, rule: timetable.Timetable) -> None:
         naive = datetime(2026, 1, 1)  # noqa: DTZ001
         with pytest.raises(ValueError, match="has no time zone"):
             rule.next_after(naive)
@@ -112,7 +112,7 @@ class TestEveryKind:
             list(rule.between(naive, naive))
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_instants_come_out_in_utc_from_any_zone(self, rule: timetable.Timetable) -> None:
+    def test_occurrences_are_returned_in_utc_for_any_zone(self, rule: timetable.Timetable) -> None:
         jakarta = utc("2026-11-29T10:00").astimezone(ZoneInfo("Asia/Jakarta"))
         instant = rule.next_after(jakarta)
         assert instant is not None
@@ -120,16 +120,14 @@ class TestEveryKind:
         assert instant == rule.next_after(utc("2026-11-29T10:00"))
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_next_is_strictly_later_than_the_instant_itself(
-        self, rule: timetable.Timetable
-    ) -> None:
+    def test_next_is_strictly_later_than_its_argument(self, rule: timetable.Timetable) -> None:
         instant = rule.next_after(utc("2026-11-29T10:00"))
         assert instant is not None
         later = rule.next_after(instant)
         assert later is None or later > instant
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_only_instants_match(self, rule: timetable.Timetable) -> None:
+    def test_only_occurrences_match(self, rule: timetable.Timetable) -> None:
         instant = rule.next_after(utc("2026-11-29T10:00"))
         assert instant is not None
         assert rule.matches(instant)
@@ -139,7 +137,7 @@ class TestEveryKind:
 
 
 class TestInterval:
-    def test_anchor_is_the_first_instant(self) -> None:
+    def test_anchor_is_the_first_occurrence(self) -> None:
         assert EVERY_90_S.next_after(utc("2020-01-01T00:00")) == ANCHOR
         assert EVERY_90_S.next_after(ANCHOR - timedelta(microseconds=1)) == ANCHOR
 
@@ -180,7 +178,7 @@ class TestCron:
         assert found == [utc("2026-01-01T01:00"), utc("2026-01-01T02:00")]
         assert list(cron("0 * * * *").between(utc("2026-01-01T00:00"), CHRISTMAS, limit=0)) == []
 
-    def test_period_is_the_distance_of_the_next_two_instants(self) -> None:
+    def test_period_is_the_distance_of_the_next_two_occurrences(self) -> None:
         assert cron("0 9 * * 1-5").period_after(utc("2026-11-26T12:00")) == timedelta(days=3)
 
     def test_period_follows_the_clock_change(self) -> None:
@@ -210,7 +208,7 @@ class TestCron:
             assert instant is not None
             assert timedelta(0) < instant - at <= timedelta(seconds=300)
 
-    def test_missing_day_is_not_made_up(self) -> None:
+    def test_missing_day_is_skipped(self) -> None:
         rule = cron("0 9 * * *", "Pacific/Apia")
         found = list(rule.between(utc("2011-12-29T00:00"), utc("2012-01-01T00:00")))
         assert found == [utc("2011-12-29T19:00"), utc("2011-12-30T19:00"), utc("2011-12-31T19:00")]
@@ -224,7 +222,7 @@ class TestCron:
         rule = cron("0 12 29 2 *", "Asia/Jakarta")
         assert rule.next_after(utc("2096-03-01T00:00")) == utc("2104-02-29T05:00")
 
-    def test_far_past_and_far_future_have_an_answer(self) -> None:
+    def test_far_past_and_far_future_are_handled(self) -> None:
         rule = cron("0 0 * * *", "Europe/Berlin")
         assert rule.next_after(datetime.max.replace(tzinfo=UTC)) is None
         assert rule.next_after(datetime.min.replace(tzinfo=UTC)) is not None
@@ -234,7 +232,7 @@ class TestCron:
         rule = cron("* * * * *", "Europe/London")
         assert rule.count(utc("1990-01-01T00:00"), utc("2020-01-01T00:00")) == 15_778_080
 
-    def test_refused_text_in_a_value_raises_our_error(self) -> None:
+    def test_invalid_text_in_a_value_raises_timetable_error(self) -> None:
         with pytest.raises(TimetableError):
             cron("61 * * * *").next_after(CHRISTMAS)
         with pytest.raises(TimetableError):
@@ -292,10 +290,10 @@ class TestClockChange:
             ("30 2 * * *", "2026-11-01T07:30"),  # after the fold
             ("0 2 * * *", "2026-11-01T07:00"),  # the first minute after the fold
             ("*/30 * * * *", "2026-11-01T05:30"),  # a wildcard runs in both passes
-            ("30 1 * * *", "2026-11-01T06:30"),  # not an instant of the rule
+            ("30 1 * * *", "2026-11-01T06:30"),  # not an occurrence of the rule
         ],
     )
-    def test_other_instants_are_unchanged(self, expression: str, at: str) -> None:
+    def test_other_occurrences_are_unchanged(self, expression: str, at: str) -> None:
         assert timetable.clock_change(cron(expression, "America/New_York"), utc(at)) is None
 
     def test_only_cron_rules_are_touched(self) -> None:

@@ -45,7 +45,7 @@ def test_case(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
-def test_case_is_answered_quickly(case: dict[str, Any]) -> None:
+def test_case_is_computed_quickly(case: dict[str, Any]) -> None:
     answer(case, 1)  # fills the caches of zone data
     with within(0.05):
         answer(case, 1)

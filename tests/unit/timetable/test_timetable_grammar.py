@@ -83,7 +83,7 @@ def test_canonical_text(text: str, expected: str) -> None:
         ("0 0 */28 2 1#3", ["'0 0 */28 2 1#3'", "never runs", "no date matches"]),
     ],
 )
-def test_refused_with_the_place_and_the_fix(expression: str, terms: list[str]) -> None:
+def test_error_names_the_token_and_the_fix(expression: str, terms: list[str]) -> None:
     assert_mentions(refusal(expression), *terms)
 
 
@@ -147,7 +147,7 @@ def test_value_that_is_not_text_is_refused(value: object) -> None:
         "0 0 */29 2 1#4",
     ],
 )
-def test_hostile_text_is_answered_within_50_ms(text: str) -> None:
+def test_hostile_text_is_handled_within_50_ms(text: str) -> None:
     with within(0.05):
         try:
             timetable.build(kind="cron", cron=text)
@@ -155,7 +155,7 @@ def test_hostile_text_is_answered_within_50_ms(text: str) -> None:
             assert len(str(error)) < 400
 
 
-def test_any_text_is_accepted_or_refused_with_our_error() -> None:
+def test_any_text_is_accepted_or_raises_timetable_error() -> None:
     pick = random.Random("fuzz")
     alphabet = string.printable + "\u00e9\u0660*,-/#L0123456789     "
     for _ in range(3000):
@@ -182,7 +182,7 @@ def test_day_fields_are_ored_unless_one_starts_with_a_star() -> None:
     assert ored == [True, True, True, False, False, False, False]
 
 
-def test_an_ampersand_before_the_weekday_asks_for_both() -> None:
+def test_ampersand_before_the_weekday_requires_both_day_fields() -> None:
     friday_13th = timetable.build(kind="cron", cron="0 0 13 * &fri", timezone="UTC")
     first = friday_13th.next_after(datetime(2026, 1, 1, tzinfo=UTC))
     assert first == datetime(2026, 2, 13, tzinfo=UTC)
@@ -233,12 +233,12 @@ def test_day_that_does_not_exist_contributes_nothing() -> None:
     assert rule.next_after(datetime(2026, 2, 1, tzinfo=UTC)) == datetime(2026, 2, 8, tzinfo=UTC)
 
 
-def test_leap_day_on_a_mondays_is_accepted() -> None:
+def test_leap_day_on_a_monday_is_accepted() -> None:
     rule = timetable.build(kind="cron", cron="0 0 */28 2 1#5")
     assert rule.next_after(datetime(2026, 1, 1, tzinfo=UTC)) == datetime(2044, 2, 29, tzinfo=UTC)
 
 
-def test_many_threads_get_the_same_answers() -> None:
+def test_many_threads_get_the_same_results() -> None:
     after = datetime(2026, 3, 7, 12, tzinfo=UTC)
     texts = [f"{minute} 2 * * *" for minute in range(60)]
     seen: list[list[datetime | None]] = []

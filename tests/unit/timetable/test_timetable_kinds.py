@@ -1,4 +1,4 @@
-"""Calendar intervals, unions, the policies at clock changes, and previous instants."""
+"""Calendar intervals, unions, DST policies, and previous occurrences."""
 
 import random
 import threading
@@ -163,7 +163,7 @@ class TestCalendarInterval:
             ({"fold": ""}, "fold", ["''", "first, second, both"]),
         ],
     )
-    def test_refusal_names_the_field(
+    def test_error_names_the_field(
         self, changed: dict[str, object], field: str, terms: list[str]
     ) -> None:
         given: dict[str, object] = {
@@ -209,7 +209,7 @@ class TestPolicies:
                 assert rule.count(*map(utc, NEW_YORK_GAP)) == 2
                 assert rule.count(*map(utc, NEW_YORK_FOLD)) == 6
 
-    def test_correction_of_the_clock_knows_no_policy(self) -> None:
+    def test_clock_correction_ignores_the_dst_policy(self) -> None:
         rule = Cron(expression="0 9 * * *", timezone="Pacific/Apia", gap="shift", fold="second")
         assert listed(rule, "2011-12-29", "2012-01-01") == [
             "2011-12-29T19:00",
@@ -238,7 +238,7 @@ class TestPolicies:
 
 
 class TestUnion:
-    def test_instant_that_two_rules_name_comes_once(self) -> None:
+    def test_occurrence_shared_by_two_rules_is_returned_once(self) -> None:
         rule = Union(
             (
                 Cron(expression="0 9 * * *", timezone="Asia/Jakarta"),
@@ -318,7 +318,7 @@ class TestPrevious:
     ]
 
     @pytest.mark.parametrize("rule", RULES)
-    def test_walking_back_finds_what_walking_on_found(self, rule: Timetable) -> None:
+    def test_iterating_backwards_matches_iterating_forwards(self, rule: Timetable) -> None:
         for start, end in [("2026-03-06", "2026-03-10"), ("2026-10-30", "2026-11-03")]:
             on = list(rule.between(utc(start), utc(end)))
             back = []
@@ -339,7 +339,7 @@ class TestPrevious:
         rule = Cron(expression="0 12 29 2 *", timezone="Asia/Jakarta")
         assert rule.previous_before(utc("2104-02-29T05:00")) == utc("2096-02-29T05:00")
 
-    def test_far_past_and_far_future_have_an_answer(self) -> None:
+    def test_far_past_and_far_future_are_handled(self) -> None:
         rule = Cron(expression="0 0 * * *", timezone="Europe/Berlin")
         assert rule.previous_before(datetime.min.replace(tzinfo=UTC)) is None
         assert rule.previous_before(datetime.max.replace(tzinfo=UTC)) is not None
@@ -393,7 +393,7 @@ class TestMemos:
         assert len(memos) > 10
         assert [memo for memo in memos if memo[2] is None] == []
 
-    def test_many_threads_get_the_same_instants_of_every_kind(self) -> None:
+    def test_many_threads_get_the_same_occurrences_of_every_kind(self) -> None:
         rules = TestPrevious.RULES
         seen: list[list[object]] = []
 

@@ -139,7 +139,7 @@ def test_count_between_and_latest_agree_with_a_minute_scan(zone: str) -> None:
 
 
 @pytest.mark.parametrize("zone", ["America/New_York", "Antarctica/Casey", "Pacific/Apia"])
-def test_two_readings_of_debian_agree_with_each_other(zone: str) -> None:
+def test_two_implementations_of_debian_cron_agree(zone: str) -> None:
     pick = random.Random(f"readings {zone}")
     for first in windows(zone, pick)[:3]:
         walls = oracle.walls(zone, first, WINDOW)

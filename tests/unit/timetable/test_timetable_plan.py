@@ -22,14 +22,14 @@ def span(first: str, last: str, count: int) -> Span:
     return Span(first=utc(first), last=utc(last), count=count)
 
 
-def test_instant_within_the_grace_runs() -> None:
+def test_occurrence_within_the_grace_runs() -> None:
     found = plan(
         DAILY, due_from=utc("2026-01-01T03:00"), now=utc("2026-01-01T03:00:30"), misfire_grace=GRACE
     )
     assert found == Plan(run=utc("2026-01-01T03:00"), next=utc("2026-01-02T03:00"))
 
 
-def test_next_is_computed_from_the_planned_instant_and_not_from_the_clock() -> None:
+def test_next_is_computed_from_the_scheduled_time_not_the_clock() -> None:
     found = plan(
         Interval(seconds=1, anchor=utc("2026-01-01T00:00")),
         due_from=utc("2026-01-01T00:00:05"),
@@ -39,14 +39,14 @@ def test_next_is_computed_from_the_planned_instant_and_not_from_the_clock() -> N
     assert found == Plan(run=utc("2026-01-01T00:00:05"), next=utc("2026-01-01T00:00:06"))
 
 
-def test_late_instant_inside_the_window_runs_alone() -> None:
+def test_late_occurrence_inside_the_window_runs_alone() -> None:
     found = plan(
         DAILY, due_from=utc("2026-01-01T03:00"), now=utc("2026-01-01T20:00"), misfire_grace=GRACE
     )
     assert found == Plan(run=utc("2026-01-01T03:00"), next=utc("2026-01-02T03:00"))
 
 
-def test_older_instants_inside_the_window_are_coalesced_into_the_newest() -> None:
+def test_older_occurrences_inside_the_window_are_coalesced_into_the_newest() -> None:
     found = plan(
         HOURLY,
         due_from=utc("2026-01-01T03:00"),
@@ -61,7 +61,7 @@ def test_older_instants_inside_the_window_are_coalesced_into_the_newest() -> Non
     )
 
 
-def test_instants_older_than_the_window_are_misfired() -> None:
+def test_occurrences_older_than_the_window_are_misfired() -> None:
     found = plan(
         HOURLY,
         due_from=utc("2026-01-01T03:00"),
@@ -77,7 +77,7 @@ def test_instants_older_than_the_window_are_misfired() -> None:
     )
 
 
-def test_instant_exactly_as_old_as_the_window_still_runs() -> None:
+def test_occurrence_exactly_as_old_as_the_window_still_runs() -> None:
     found = plan(
         DAILY,
         due_from=utc("2026-01-01T03:00"),
@@ -143,7 +143,7 @@ def test_once_runs_up_to_24_hours_late_and_never_again() -> None:
     assert found == Plan(run=at, next=None)
 
 
-def test_instants_after_ends_at_are_not_due() -> None:
+def test_occurrences_after_ends_at_are_not_due() -> None:
     found = plan(
         HOURLY,
         due_from=utc("2026-01-01T03:00"),
@@ -170,13 +170,13 @@ def test_next_beyond_ends_at_is_none() -> None:
     assert found == Plan(run=utc("2026-01-01T03:00"), next=None)
 
 
-def test_nothing_is_due_before_the_first_instant() -> None:
+def test_nothing_is_due_before_the_first_occurrence() -> None:
     due_from = utc("2026-01-01T03:00")
     found = plan(DAILY, due_from=due_from, now=utc("2026-01-01T02:59"), misfire_grace=GRACE)
     assert found == Plan(run=None, next=due_from)
 
 
-def test_schedule_that_ended_before_its_next_instant_has_nothing_left() -> None:
+def test_schedule_that_ended_before_its_next_occurrence_has_nothing_left() -> None:
     found = plan(
         DAILY,
         due_from=utc("2026-01-05T03:00"),
@@ -198,7 +198,7 @@ def test_run_moved_by_a_gap_is_planned_once() -> None:
     assert found == Plan(run=utc("2026-03-08T07:00"), next=utc("2026-03-09T06:15"))
 
 
-def test_naive_instants_are_refused() -> None:
+def test_naive_datetimes_are_refused() -> None:
     naive = datetime(2026, 1, 1)  # noqa: DTZ001
     with pytest.raises(ValueError, match="has no time zone"):
         plan(DAILY, due_from=naive, now=utc("2026-01-01T03:00"), misfire_grace=GRACE)
@@ -234,7 +234,7 @@ def test_year_of_a_per_minute_rule_is_planned_within_100_ms() -> None:
     )
 
 
-def test_every_due_instant_is_decided_upon_exactly_once() -> None:
+def test_every_due_occurrence_is_handled_exactly_once() -> None:
     rule = Cron(expression="*/7 * * * *", timezone="Australia/Lord_Howe")
     due_from, now = utc("2026-04-04T10:07"), utc("2026-04-05T03:00")
     for minutes in (0, 1, 60, 600, 6000):
@@ -295,14 +295,14 @@ class TestMisfirePolicies:
             **values,  # type: ignore[arg-type]
         )
 
-    def test_run_all_runs_each_the_oldest_first(self) -> None:
+    def test_run_all_starts_with_the_oldest(self) -> None:
         assert self.late(misfire="run_all") == Plan(
             run=utc("2026-01-01T04:00"),
             then=(utc("2026-01-01T05:00"), utc("2026-01-01T06:00"), utc("2026-01-01T07:00")),
             next=utc("2026-01-01T08:00"),
         )
 
-    def test_run_all_keeps_the_newest_where_there_are_too_many(self) -> None:
+    def test_run_all_keeps_the_newest_if_there_are_too_many(self) -> None:
         assert self.late(misfire="run_all", catchup_max=2) == Plan(
             run=utc("2026-01-01T06:00"),
             then=(utc("2026-01-01T07:00"),),
@@ -352,7 +352,7 @@ class TestMisfirePolicies:
             next=utc("2026-01-01T08:00"),
         )
 
-    def test_skip_leaves_due_what_is_within_the_grace(self) -> None:
+    def test_skip_keeps_occurrences_within_the_grace_period(self) -> None:
         found = plan(
             EVERY_MINUTE,
             due_from=utc("2026-01-01T07:00"),

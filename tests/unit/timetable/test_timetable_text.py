@@ -166,7 +166,7 @@ def test_interval_is_described_in_the_largest_unit_that_fits(seconds: int, expec
     assert describe(Interval(seconds=seconds, anchor=anchor)) == expected
 
 
-def test_once_is_described_in_the_zone_asked_for() -> None:
+def test_once_is_described_in_the_requested_zone() -> None:
     once = Once(at=datetime(2026, 12, 25, 18, 30, tzinfo=UTC))
     assert describe(once) == "Once at 18:30 on 25 December 2026 (UTC)"
     local = describe(once, timezone="Asia/Jakarta")
@@ -178,7 +178,7 @@ def test_once_keeps_its_seconds() -> None:
     assert describe(once) == "Once at 18:30:05 on 25 December 2026 (UTC)"
 
 
-def test_refused_rule_has_no_words() -> None:
+def test_invalid_expression_has_no_description() -> None:
     with pytest.raises(TimetableError):
         words("61 * * * *")
 
@@ -205,7 +205,7 @@ def test_first_of_two_equal_times_is_marked() -> None:
     )
 
 
-def test_ordinary_instants_carry_no_mark() -> None:
+def test_ordinary_occurrences_have_no_warning() -> None:
     instant = datetime(2026, 11, 2, 6, 30, tzinfo=UTC)
     assert dst_warning(Cron(expression="30 1 * * *", timezone="America/New_York"), instant) == ""
     assert dst_warning(Interval(seconds=60, anchor=instant), instant) == ""
@@ -273,7 +273,7 @@ def test_non_default_policies_are_described(
     assert describe(Cron(expression=expression, timezone="Europe/Berlin", **policies)) == expected
 
 
-def test_union_says_each_rule_and_zones_only_where_they_differ() -> None:
+def test_union_describes_each_rule_and_shows_zones_only_if_they_differ() -> None:
     morning = Cron(expression="0 9 * * *", timezone="Asia/Jakarta")
     minutes = Interval(seconds=300, anchor=datetime(2026, 1, 1, tzinfo=UTC))
     other = Cron(expression="0 10 * * *", timezone="UTC")
@@ -331,7 +331,7 @@ def assert_warning(found: list[tuple[str, str]], code: str = "", *terms: str) ->
         (every(1, "days", "2026-01-30T00:00"), []),
     ],
 )
-def test_timetable_is_marked(rule: Timetable | str, expected: list[str]) -> None:
+def test_timetable_warnings(rule: Timetable | str, expected: list[str]) -> None:
     assert_warning(marked(rule), *expected)
 
 
@@ -362,7 +362,7 @@ def test_many_others_at_the_same_second_are_marked() -> None:
     assert marked("0 0 * * *", herd=19) == []
 
 
-def test_instant_is_marked_for_what_a_clock_change_did() -> None:
+def test_occurrence_affected_by_dst_has_a_warning() -> None:
     at = datetime(2026, 11, 1, 6, 30, tzinfo=UTC)
     second = Cron(expression="30 1 * * *", timezone="America/New_York", fold="second")
     text = (
@@ -382,7 +382,7 @@ def test_instant_is_marked_for_what_a_clock_change_did() -> None:
     ]
 
 
-def test_instant_moved_from_an_excluded_day_is_marked() -> None:
+def test_occurrence_moved_from_an_excluded_day_is_marked() -> None:
     saturdays = Cron(expression="0 9 * * 6", timezone="UTC")
     weekend = Exclusions(weekdays=frozenset({6, 7}))
     rule = Excluding(timetable=saturdays, exclusions=weekend, action="next")
@@ -395,7 +395,7 @@ def test_instant_moved_from_an_excluded_day_is_marked() -> None:
     )
 
 
-def minutes_said(time: Times | Steps | Grid) -> set[int]:
+def described_minutes(time: Times | Steps | Grid) -> set[int]:
     if isinstance(time, Times):
         return set(time.minutes)
     if isinstance(time, Steps):
@@ -403,7 +403,7 @@ def minutes_said(time: Times | Steps | Grid) -> set[int]:
     return {hour * 60 + minute for hour in time.hours for minute in time.minutes}
 
 
-def day_is_said(said: Outline, on: datetime) -> bool:
+def is_day_described(said: Outline, on: datetime) -> bool:
     if said.months and on.month not in said.months:
         return False
     week = timedelta(days=7)
@@ -422,7 +422,7 @@ def day_is_said(said: Outline, on: datetime) -> bool:
 
 
 @pytest.mark.slow
-def test_outline_means_what_the_rule_means_on_every_day_of_four_years() -> None:
+def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
     pick = random.Random("outline")
     days = [datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=day) for day in range(1461)]
     for _ in range(300):
@@ -430,11 +430,11 @@ def test_outline_means_what_the_rule_means_on_every_day_of_four_years() -> None:
         rule, said = oracle.Rule(text), outline(text)
         for on in days:
             number = (on - oracle.EPOCH).days
-            assert day_is_said(said, on) == rule.matches_day(number), (text, on)
+            assert is_day_described(said, on) == rule.matches_day(number), (text, on)
         matching = next((day for day in range(40_000) if rule.matches_day(day)), None)
         if matching is not None:
             times = {minute for minute in range(1440) if rule.matches(matching * 1440 + minute)}
-            assert minutes_said(said.time) == times, text
+            assert described_minutes(said.time) == times, text
 
 
 @pytest.mark.slow
@@ -446,8 +446,8 @@ def test_descriptions_of_300_rules_match_a_year_of_runs() -> None:
     for _ in range(300):
         text = oracle.random_rule(pick)
         said = outline(text)
-        bits = sum(1 << minute for minute in minutes_said(said.time))
-        expected = {int(on.timestamp()): bits for on in days if day_is_said(said, on)}
+        bits = sum(1 << minute for minute in described_minutes(said.time))
+        expected = {int(on.timestamp()): bits for on in days if is_day_described(said, on)}
         rule = Cron(expression=text, timezone="UTC")
         runs: dict[int, int] = {}
         for second, mask in zone_walk.masks(rule.rule, "UTC", start - 1, start + 365 * 86_400 - 1):
@@ -476,7 +476,7 @@ def test_sentence_is_short_and_complete_for_any_rule() -> None:
     ("count", "english", "indonesian"),
     [(812, "812 B", "812 B"), (1003, "1.0 KB", "1,0 KB"), (13_000_000, "12.4 MB", "12,4 MB")],
 )
-def test_a_size_is_short_and_has_the_comma_of_the_language(
+def test_size_is_short_and_uses_the_localized_decimal_separator(
     count: int, english: str, indonesian: str
 ) -> None:
     assert data_size(count) == english

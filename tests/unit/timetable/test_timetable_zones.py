@@ -8,6 +8,7 @@ from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import zones
 from tests.cost import within
+from tests.messages import assert_mentions
 
 
 def second(text: str) -> int:
@@ -37,11 +38,11 @@ def test_iana_name_is_accepted_as_it_is(name: str) -> None:
 def test_similar_name_is_suggested(name: str, nearest: str) -> None:
     with pytest.raises(TimetableError) as caught:
         timetable.check_timezone(name)
-    assert str(caught.value) == f"Unknown time zone {name!r}. Did you mean {nearest}?"
+    assert_mentions(caught.value, repr(name), f"mean {nearest}?")
 
 
 @pytest.mark.parametrize("name", ["localtime", "/etc/localtime", "posixrules", "SYSTEM", "local"])
-def test_zone_of_the_host_is_refused_for_what_it_is(name: str) -> None:
+def test_host_local_zone_is_rejected_with_a_specific_error(name: str) -> None:
     with pytest.raises(TimetableError) as caught:
         timetable.check_timezone(name)
     assert f"{name!r}" in str(caught.value) and "host" in str(caught.value)

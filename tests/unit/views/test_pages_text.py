@@ -67,7 +67,7 @@ def test_offset_has_a_sign() -> None:
     assert offset(None, NOW) == ""
 
 
-def test_instant_prints_the_zone_first_then_utc_then_the_distance() -> None:
+def test_timestamp_shows_local_time_then_utc_then_relative_time() -> None:
     html = printed('{% instant at "Asia/Jakarta" full=True %}', at=NOW - timedelta(minutes=5))
     assert html == (
         '<time class="dc-time" datetime="2026-11-29T11:55:00.000Z" '
@@ -77,7 +77,7 @@ def test_instant_prints_the_zone_first_then_utc_then_the_distance() -> None:
     )
 
 
-def test_instant_on_another_day_in_utc_says_so() -> None:
+def test_timestamp_shows_the_utc_date_if_it_differs() -> None:
     at = datetime(2026, 11, 29, 20, 30, tzinfo=UTC)
     html = printed('{% instant at "Asia/Jakarta" full=True %}', at=at)
     assert "30 Nov 03:30:00 WIB" in html
@@ -92,7 +92,7 @@ def test_instant_on_another_day_in_utc_says_so() -> None:
         ("", "UTC", "29 Nov 12:00:00 UTC · just now"),
     ],
 )
-def test_a_chosen_zone_comes_before_that_of_the_schedule(chosen: str, own: str, text: str) -> None:
+def test_selected_zone_precedes_the_schedules_zone(chosen: str, own: str, text: str) -> None:
     given = {"at": NOW, "own": own, "display": Display(zone=chosen)}
     html = printed("{% instant at own full=True %}", **given)
     assert " · ".join(re.findall(">([^<>]+)</", html)) == text
@@ -116,7 +116,7 @@ def test_the_zone_of_the_schedule_is_never_lost(chosen: str, own: str, text: str
     assert f'title="{text} · 2026-11-29 12:00:00 UTC"' in brief
 
 
-def test_brief_instant_keeps_zone_and_utc_as_its_tooltip() -> None:
+def test_brief_timestamp_keeps_zone_and_utc_in_its_tooltip() -> None:
     html = printed('{% instant at "Asia/Jakarta" brief=True %}', at=NOW)
     assert 'title="29 Nov 19:00:00 WIB · 2026-11-29 12:00:00 UTC">just now</time>' in html
 
@@ -131,11 +131,11 @@ def test_brief_instant_keeps_zone_and_utc_as_its_tooltip() -> None:
         ("Mars/Base", "29 Nov 12:00:00 UTC"),
     ],
 )
-def test_instant_always_names_its_zone(zone: str, text: str) -> None:
+def test_timestamp_always_names_its_zone(zone: str, text: str) -> None:
     assert f">{text}<" in printed("{% instant at zone %}", at=NOW, zone=zone)
 
 
-def test_instant_of_another_year_prints_the_year() -> None:
+def test_timestamp_in_another_year_shows_the_year() -> None:
     at = datetime(2027, 2, 28, 6, 0, tzinfo=UTC)
     assert "28 Feb 2027 13:00:00 WIB" in printed('{% instant at "Asia/Jakarta" %}', at=at)
 
@@ -147,7 +147,7 @@ def test_both_passes_of_a_repeated_hour_differ() -> None:
     assert "1 Nov 01:30:00 EST" in html
 
 
-def test_missing_instant_is_a_dash() -> None:
+def test_missing_timestamp_is_a_dash() -> None:
     assert printed("{% instant at %}", at=None) == '<span class="dc-none">–</span>'
 
 
@@ -164,7 +164,7 @@ def test_unknown_state_is_escaped() -> None:
     assert "dc-state--unknown" in html
 
 
-def test_address_of_a_list_carries_its_filters() -> None:
+def test_list_url_keeps_its_filters() -> None:
     assert runs_url() == "/cron/runs/"
     assert (
         runs_url(state="failed lost", schedule=3)
@@ -184,7 +184,7 @@ def test_address_of_a_list_carries_its_filters() -> None:
         ("50 %\r100 %", "50 %\\x0d100 %"),
     ],
 )
-def test_text_of_a_job_is_made_inert(text: str, shown: str) -> None:
+def test_job_output_is_sanitized(text: str, shown: str) -> None:
     assert escape_control_characters(text) == shown
 
 
@@ -208,7 +208,7 @@ def test_traceback_of_libraries_alone_is_kept_whole() -> None:
     assert app_frames(text) == text
 
 
-def test_every_command_that_a_page_offers_to_copy_is_one() -> None:
+def test_every_copyable_command_is_valid() -> None:
     folder = Path(distcron_app.__file__).parent / "templates"
     texts = (path.read_text() for path in folder.rglob("*.html"))
     found = {each for text in texts for each in re.findall(r'{% command "([^"]+)"', text)}

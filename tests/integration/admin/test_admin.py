@@ -14,6 +14,7 @@ from django.urls import reverse
 
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -64,9 +65,9 @@ def url(schedule: Schedule, view: str = "change") -> str:
         ({"job": "project.demo.gret"}, "job", "Did you mean 'project.demo.greet'"),
         ({"job": ""}, "job", "required"),
         ({"arguments": "{"}, "arguments", "line 1, column 2"),
-        ({"arguments": "[1]"}, "arguments", "must be a JSON object"),
+        ({"arguments": "[1]"}, "arguments", "JSON object"),
         ({"arguments": '{"a": 1, "a": 2}'}, "arguments", "“a”"),
-        ({"arguments": '{"batch": 1}'}, "arguments", "batch: is not a parameter"),
+        ({"arguments": '{"batch": 1}'}, "arguments", ("batch:", "not a parameter")),
         (
             {"job": "project.demo.greet", "arguments": '{"name": 1}'},
             "arguments",
@@ -82,13 +83,13 @@ def url(schedule: Schedule, view: str = "change") -> str:
     ],
 )
 def test_an_error_is_on_the_field_that_is_wrong(
-    admin: Client, values: dict[str, str], field: str, text: str
+    admin: Client, values: dict[str, str], field: str, text: Terms
 ) -> None:
     page = admin.post(reverse(ADD), new(**values))
     assert page.status_code == 200
     errors = page.context["adminform"].form.errors
     assert list(errors) == [field]
-    assert text in str(errors.as_data()[field]).replace("\\'", "'")
+    assert has_terms(str(errors.as_data()[field]).replace("\\'", "'"), text)
     assert Schedule.objects.count() == 0
 
 

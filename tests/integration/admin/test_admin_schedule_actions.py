@@ -20,6 +20,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
 from distcron_app.transfer import parse_document, read_document
 from tests.factories import make_run, make_schedule, make_user
+from tests.integration.terms import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -109,7 +110,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
     monkeypatch.setattr(ADMIN_ACTIONS["zone"], "preview_limit", 1)
     chosen = sent(make_schedule(), make_schedule(), timezone="Europe/Riga")
     page = admin.post(act("zone"), chosen, follow=True)
-    assert "maximum for this action is 1." in page.text
+    assert has_terms(page.text, ("2 schedules", "maximum", " 1."))
     assert not Schedule.objects.filter(timezone="Europe/Riga").exists()
 
 

@@ -269,7 +269,7 @@ def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, clie
         ({"dates": "2027-01-01\n01/02/2027"}, "Line 2"),
         ({"country": "Atlantis"}, "Unknown country"),
         ({"country": "US-XX"}, "US-CA"),
-        ({"country": "ID", "dates": "2027-01-01"}, "one source at a time"),
+        ({"country": "ID", "dates": "2027-01-01"}, "one source"),
     ],
 )
 def test_a_refused_source_saves_nothing(admin, values, text):

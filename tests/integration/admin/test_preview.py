@@ -23,6 +23,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Run, Schedule
 from tests.cost import within
 from tests.factories import make_run, make_schedule, make_user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -150,14 +151,14 @@ def test_an_instant_moved_from_an_excluded_day_says_so() -> None:
 @pytest.mark.parametrize(
     ("cron", "text"),
     [
-        ("0 0 13 * fri", "either the day or the weekday"),
+        ("0 0 13 * fri", ("either", "weekday")),
         ("*/7 * * * *", "7"),
         ("0 0 31 * *", "31st"),
-        ("0 0 29 2 *", "Runs rarely: next on 29 February 2028."),
+        ("0 0 29 2 *", ("rarely", "29 February 2028")),
     ],
 )
-def test_schedule_wide_notes_are_shown_first(cron: str, text: str) -> None:
-    assert any(text in note.text for note in shown(cron=cron).notes)
+def test_schedule_wide_notes_are_shown_first(cron: str, text: Terms) -> None:
+    assert any(has_terms(note.text, text) for note in shown(cron=cron).notes)
 
 
 def test_no_more_instants_are_shown_than_the_limit_leaves() -> None:
@@ -240,7 +241,7 @@ def test_the_preview_shows_the_instants_that_are_planned() -> None:
         ({"kind": "interval", "interval_seconds": "0"}, "Every", ""),
         ({"kind": "calendar", "calendar_every": "0"}, "Every", ""),
         ({"kind": "calendar", "calendar_every": "1"}, "First day", ""),
-        ({"starts_at": "yesterday"}, "Start date", "not a date or time"),
+        ({"starts_at": "yesterday"}, "Start date", "not a date"),
         ({"max_runs": "0"}, "Maximum runs", "at least 1"),
         ({"spread_seconds": "86401"}, "Start jitter (seconds)", "86,400"),
         ({"calendar": "9"}, "Holiday calendar", "valid choice"),

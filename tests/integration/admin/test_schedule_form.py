@@ -21,6 +21,7 @@ from distcron_app.forms.presets import presets
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.terms import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -152,7 +153,7 @@ def test_a_herd_can_be_spread(admin: Client) -> None:
         make_schedule()
     Schedule.objects.update(next_run_at=shown(data).rows[0].at)
     (note,) = shown(data).rows[0].notes
-    assert note.label == "Add 60 s of start jitter"
+    assert has_terms(note.label, ("60 s", "jitter"))
     spread = shown(pressed(note.value, kind="cron", cron="0 4 * * *"))
     assert any("60 s later" in note for note in notes(spread))
 

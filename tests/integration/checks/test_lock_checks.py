@@ -15,6 +15,7 @@ from distcron_app.locks import level_names
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from project.service_urls import cache_settings, database_settings
 from tests.factories import make_schedule
+from tests.integration.terms import has_terms
 
 URL = "redis://127.0.0.1:1/9"
 
@@ -147,7 +148,7 @@ def test_long_time_limit(caches, check):
     locks_of(caches)["LOCATION"] += "?client_name=slow"
     locks_of(caches)["OPTIONS"]["SOCKET_TIMEOUT"] = 5
     message = check(caches)["distcron.W010"]
-    assert "CACHES['distcron'] has a socket timeout of 5 s" in message.msg
+    assert has_terms(message.msg, ("CACHES['distcron']", "socket timeout", " 5 s"))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
+from distcron_app.lifecycle.overlap import REPLACE_CAUSE, OpenRuns, overlap_action
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Run, Schedule
 from tests.factories import make_node, make_run, make_schedule
@@ -124,7 +124,7 @@ def test_replace_asks_the_active_run_to_stop_and_skips_what_waited() -> None:
     active.refresh_from_db()
     assert active.state == "running"
     assert active.cancel_requested_at is not None
-    assert active.cancel_cause == "a newer occurrence replaces it"
+    assert active.cancel_cause == REPLACE_CAUSE
     older.refresh_from_db()
     assert (older.state, older.details) == ("skipped", {"blocked_by": active.pk, "replaced": True})
     newest = Run.objects.get(state="queued")

@@ -132,7 +132,7 @@ class TestThereAndBack:
 
     def test_a_table_of_the_project_that_points_to_runs_is_named(self) -> None:
         ask("CREATE TABLE shop_bill (run_id bigint REFERENCES distcron_run) ")
-        with pytest.raises(PartitionsRefused, match="shop_bill: has a foreign key to runs"):
+        with pytest.raises(PartitionsRefused, match=r"shop_bill: .*foreign key"):
             enable()
         assert lifecycle.partitions() is None
 

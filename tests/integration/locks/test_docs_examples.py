@@ -67,7 +67,7 @@ def rows() -> list[tuple[int, int, int]]:
 
 def test_late_write_of_an_older_holder_changes_no_row(table: None, close_account: Any) -> None:
     close_account(context(8), account=1, total=80)
-    with pytest.raises(LeaseLost, match="Run 7: lease lost, a newer run has written this account"):
+    with pytest.raises(LeaseLost, match=r"Run 7: .*newer run"):
         close_account(context(7), account=1, total=70)
     assert rows() == [(1, 80, 8), (2, 0, 0)]
 

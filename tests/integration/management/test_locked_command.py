@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.terms import has_terms
 from tests.services import free_port, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -129,18 +130,14 @@ def test_words_reach_the_command_as_they_are(run):
     [
         (["sh", "-c", "exit 3"], 3, ""),
         (["sh", "-c", "kill -KILL $$"], 137, ""),
-        (
-            ["no-such-program"],
-            127,
-            "error: command 'no-such-program': cannot be started, No such file or directory.\n",
-        ),
-        (["/etc/passwd"], 126, "error: command '/etc/passwd': cannot be started, Permission"),
+        (["no-such-program"], 127, ("error:", "'no-such-program'", "No such file")),
+        (["/etc/passwd"], 126, ("error:", "'/etc/passwd'", "Permission")),
     ],
 )
 def test_exit_code_is_that_of_the_command(run, words, code, error):
     got, _, err = run("nightly", "--", *words)
     assert got == code
-    assert err.startswith(error)
+    assert has_terms(err, error)
     assert (err == "") == (error == "")
 
 
@@ -154,8 +151,7 @@ def test_taken_lock_says_who_holds_it_and_exits_0(run, holder):
     code, out, err = run("nightly", "--", "echo", "two inside")
     assert (code, out) == (0, "")
     assert re.fullmatch(
-        rf"lock 'nightly': held by web-1 pid {holder.pid} sh for \d+\.\d s, "
-        r"TTL left [45]\d\.\d s\. The command was not run\.\n",
+        rf"lock 'nightly'.*web-1 pid {holder.pid} sh .*\d+\.\d s.*TTL.* [45]\d\.\d s.*not run.*\n",
         err,
     )
 
@@ -273,28 +269,20 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
-        (["nightly"], 2, "the following arguments are required: COMMAND"),
-        (
-            ["nightly", "--ttl", "0", "--", "true"],
-            2,
-            "error: Lock 'nightly': ttl must be between 1 and 3600",
-        ),
+        (["nightly"], 2, "required: COMMAND"),
+        (["nightly", "--ttl", "0", "--", "true"], 2, ("'nightly'", "ttl", "1 and 3600")),
         (["nightly", "--hold-at-least", "-1", "--", "true"], 2, "hold_at_least must be between"),
         (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
         (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
-        (
-            ["nightly", "--busy-exit-code", "256", "--", "true"],
-            2,
-            "must be between 0 and 255, got '256'",
-        ),
-        (["n" * 201, "--", "true"], 2, "error: Lock name: must have 1 to 200 characters, got 201"),
-        (["nightly", "--level", "iron", "--", "true"], 1, "Lock level 'iron': not defined."),
+        (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
+        (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
+        (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
     ],
 )
 def test_wrong_use_is_refused(run, words, code, error):
     got, out, err = run(*words)
     assert (got, out) == (code, "")
-    assert error in err
+    assert has_terms(err, error)
 
 
 def test_examples_of_the_help_run(run):

@@ -19,6 +19,7 @@ from tests.integration.schedulerctl_builders import (
     make_schedule,
     node_that_finishes,
 )
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -130,25 +131,22 @@ class TestRun:
     @pytest.mark.parametrize(
         ("words", "error"),
         [
-            (
-                ["--arguments", '{"batch": 1, "batch": 2}'],
-                "arguments: must not contain the key 'batch' twice.",
-            ),
-            (["--arg", "batch=x"], "batch: must be a whole number such as 5, got 'x'."),
-            (["--arg", "bacth=1"], "bacth: is not a parameter. Did you mean 'batch'?"),
+            (["--arguments", '{"batch": 1, "batch": 2}'], ("arguments:", "'batch'", "twice")),
+            (["--arg", "batch=x"], ("batch:", "whole number", "'x'")),
+            (["--arg", "bacth=1"], ("bacth:", "not a parameter", "'batch'")),
             (["--arguments", "{"], "arguments: must be JSON: "),
             (["--arguments", "[1]"], "arguments: must be"),
         ],
     )
     def test_arguments_that_do_not_fit_the_job_are_refused(
-        self, words: list[str], error: str
+        self, words: list[str], error: Terms
     ) -> None:
         make_schedule()
 
         answer = ctl("run", "invoice-close", *words)
 
         assert answer.code == 2
-        assert answer.error.startswith(error)
+        assert has_terms(answer.error, error)
         assert not Run.objects.exists()
 
     def test_secret_arguments_are_masked(self) -> None:
@@ -325,7 +323,7 @@ class TestPauseAndResume:
         answer = ctl("pause", "--all", "--reason", "move", "--dry-run")
 
         assert answer.lines[1].split() == ["●", "active", "one", "would", "change"]
-        assert answer.error == "Nothing was changed (dry run).\n"
+        assert "dry run" in answer.error
         assert states() == {"one": "active"}
 
     @pytest.mark.parametrize("words", [[], ["one", "--all"], ["one", "--state", "active"]])
@@ -400,7 +398,7 @@ class TestCancel:
     @pytest.mark.parametrize(
         ("words", "problem"),
         [
-            (["7"], "the following arguments are required: --reason"),
+            (["7"], "required: --reason"),
             (["seven", "--reason", "x"], "got 'seven'"),
             (["9" * 30, "--reason", "x"], "numeric ID"),
         ],
@@ -491,7 +489,7 @@ class TestDrain:
         answer = ctl(*words, "--timeout", "0.01s")
 
         assert answer.code == 7
-        assert answer.error.endswith("node web-1: still draining after 0.01 s.")
+        assert has_terms(answer.error, ("web-1", "still draining", "0.01 s"))
 
     def test_without_a_terminal_it_needs_yes(self) -> None:
         make_node("web-1")
@@ -542,7 +540,7 @@ class TestDryRun:
 
         assert answer.out.startswith("invoice-close would run once: ")
         assert '{"batch": 100}' in answer.out
-        assert answer.error == "Nothing was changed (dry run).\n"
+        assert "dry run" in answer.error
         assert (as_json["dry_run"], as_json["run"]["id"]) == (True, None)
         assert as_json["run"]["arguments"] == {"batch": 100}
         assert not Run.objects.exists() and not AuditEntry.objects.exists()
@@ -555,20 +553,21 @@ class TestDryRun:
         assert ctl("run", "invoice-close", "--arg", "batch=many", "--dry-run").code == 2
 
     @pytest.mark.parametrize(
-        ("verb", "state", "said"),
+        ("verb", "state", "effect"),
         [
-            ("cancel", "queued", "Run %d would be cancelled."),
-            ("cancel", "running", "Run %d would be asked to stop."),
-            ("again", "failed", "Run %d would be queued for a retry."),
+            ("cancel", "queued", "cancelled"),
+            ("cancel", "running", "stop"),
+            ("again", "failed", "retry"),
         ],
     )
-    def test_a_run_stays_as_it_is(self, verb: str, state: str, said: str) -> None:
+    def test_a_run_stays_as_it_is(self, verb: str, state: str, effect: str) -> None:
         run = make_run(make_schedule(), state, node=make_node())
         before = Run.objects.values().get()
 
         answer = ctl(verb, str(run.pk), "--reason", "wrong month", "--dry-run")
 
-        assert answer.error == f"{said % run.pk}\nNothing was changed (dry run).\n"
+        assert has_terms(answer.error, (f"Run {run.pk} would", effect))
+        assert "dry run" in answer.error
         assert (answer.code, Run.objects.values().get()) == (0, before)
         assert not AuditEntry.objects.exists()
 

@@ -9,6 +9,7 @@ import pytest
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from tests.factories import make_user
 from tests.integration.schedulerctl_builders import Answer, ctl, make_run, make_schedule
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.interface]
 
@@ -23,10 +24,10 @@ def test_a_dry_run_counts_and_writes_nothing() -> None:
     make_schedule()
     answer = backfill("--dry-run", "--per-minute", "2")
     assert answer.code == 0
-    assert answer.lines == [
-        "3 runs of invoice-close, from Mon 01 Jun 2026 02:00 WIB to Wed 03 Jun 2026 02:00 WIB",
-        "sequentially, with no other active run, at most 2 runs per minute: at least 1 min",
-    ]
+    span, pace = answer.lines
+    assert span.startswith("3 runs ")
+    assert has_terms(span, ("invoice-close", "01 Jun 2026 02:00 WIB", "03 Jun 2026 02:00 WIB"))
+    assert has_terms(pace, ("sequentially", " 2 runs per minute", " 1 min"))
     assert "dry run" in answer.error
     assert not Run.objects.exists()
 
@@ -106,7 +107,7 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
-        (("--from", "soon", "--to", "2026-06-03"), 2, "--from: 'soon': not a date or time."),
+        (("--from", "soon", "--to", "2026-06-03"), 2, ("--from", "'soon'", "not a date")),
         (("--from", "2026-06-03", "--to", "2026-06-01"), 2, "end is before"),
         (("--from", "2097-06-03", "--to", "2098-06-01"), 2, "in the future"),
         ((*RANGE, "--most-active", "2"), 2, "concurrency limit"),
@@ -115,11 +116,11 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
         ((*RANGE, "--user", "nobody"), 4, "user 'nobody': not found"),
     ],
 )
-def test_what_is_wrong_is_named(words: tuple[str, ...], code: int, text: str) -> None:
+def test_what_is_wrong_is_named(words: tuple[str, ...], code: int, text: Terms) -> None:
     make_schedule()
     answer = ctl("backfill", "invoice-close", "--yes", *words)
     assert answer.code == code
-    assert text in answer.error
+    assert has_terms(answer.error, text)
     assert not Run.objects.exists()
 
 

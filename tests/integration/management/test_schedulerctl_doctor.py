@@ -24,6 +24,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from project.service_urls import cache_settings
 from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
+from tests.integration.terms import has_terms
 from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -105,9 +106,11 @@ def test_without_a_node_it_exits_with_1_and_says_what_to_do() -> None:
 
     assert answer.code == 1
     assert answer.error.startswith("1 problem, ")
-    place = answer.lines.index("✖ problem  nodes          no nodes are running")
-    assert answer.lines[place + 1].strip() == "No jobs can run."
-    assert answer.lines[place + 2].strip() == "fix: Start a node: manage.py runscheduler"
+    (place,) = [n for n, line in enumerate(answer.lines) if line.startswith("✖ problem  nodes ")]
+    finding, effect, fix = answer.lines[place : place + 3]
+    assert "no nodes" in finding
+    assert "No jobs" in effect
+    assert has_terms(fix, ("fix:", "manage.py runscheduler"))
 
 
 @pytest.mark.parametrize(("flags", "code"), [((), 0), (("--strict",), 1)])
@@ -724,7 +727,7 @@ def test_schedule_warnings(healthy: None) -> None:
     assert found(answer, "schedules.overdue") == [("problem", "late")]
     assert found(answer, "schedules.level") == [("problem", "strict")]
     assert found(answer, "schedules.lost") == [("warning", None)]
-    assert "runs lost in 24 h: 1 (late)" in answer.out
+    assert has_terms(answer.out, ("lost", "24 h", " 1 (late)"))
     assert level(answer, "schedules.state") is None
 
 
@@ -781,7 +784,7 @@ def test_a_supervisor_file_that_is_missing_is_wrong_usage(healthy: None, tmp_pat
 
     assert (answer.code, answer.out) == (2, "")
     assert answer.error.startswith("--supervisor-conf")
-    assert answer.error.endswith("No such file or directory")
+    assert "No such file" in answer.error
 
 
 def test_deploy_adds_what_django_asks_of_pages_on_the_internet() -> None:

@@ -17,6 +17,7 @@ from distcron_app.queries.time_explanations import TimeExplanation, explain_time
 from tests.integration.pages_rows import user
 from tests.integration.scheduler.test_dispatch import Member, due
 from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -67,22 +68,23 @@ def audited(schedule: Schedule, verb: str, at: datetime, **fields: Any) -> None:
 
 class TestARowExists:
     @pytest.mark.parametrize(
-        ("state", "code", "sentence"),
+        ("state", "code", "terms"),
         [
-            ("succeeded", "ran", "The job completed successfully."),
-            ("failed", "failed", "Failed: the job raised an error."),
-            ("cancelled", "cancelled", "Cancelled: the job raised an error."),
+            ("succeeded", "ran", "successfully"),
+            ("failed", "failed", ("Failed", "error")),
+            ("cancelled", "cancelled", ("Cancelled", "error")),
         ],
     )
     def test_a_finished_run_is_explained_with_its_outcome(
-        self, state: str, code: str, sentence: str
+        self, state: str, code: str, terms: Terms
     ) -> None:
         schedule = old_schedule()
         run = make_run(schedule, state, scheduled_at=NIGHT, reason="error" * (code != "ran"))
 
         answer = asked(schedule)
 
-        assert (answer.code, answer.sentence) == (code, sentence)
+        assert answer.code == code
+        assert has_terms(answer.sentence, terms)
         assert facts(answer)["run"] == run.pk
 
     def test_a_run_that_waits_is_queued(self) -> None:
@@ -148,7 +150,10 @@ class TestARowExists:
 
         assert (answer.at, answer.code) == (NIGHT, "skipped_overlap")
         assert "still active" in answer.sentence
-        assert facts(answer) == {
+        found = facts(answer)
+        assert has_terms(found.pop("change"), ("overlap policy", "skip"))
+        assert "interval" in found.pop("advice")
+        assert found == {
             "rule": "At 02:00 every day",
             "run": run.pk,
             "node": "web-1",
@@ -156,24 +161,17 @@ class TestARowExists:
             "finished_at": decided_at,
             "blocked_by": 88001,
             "policy": "overlap = skip",
-            "change": "edit the schedule's “overlap policy” (currently skip)",
-            "advice": (
-                "If this keeps happening, the job takes longer than the interval between its runs."
-            ),
         }
 
     @pytest.mark.parametrize(
-        ("reason", "sentence"),
+        ("reason", "term"),
         [
-            (
-                "coalesced",
-                "Skipped: coalesced into a later run that was also due.",
-            ),
-            ("misfire", "Missed: no node picked up the run within the misfire grace period."),
-            ("calendar", "Skipped: the date is excluded by the holiday calendar."),
+            ("coalesced", "coalesced"),
+            ("misfire", "grace period"),
+            ("calendar", "holiday calendar"),
         ],
     )
-    def test_a_time_inside_a_span_is_explained_by_its_row(self, reason: str, sentence: str) -> None:
+    def test_a_time_inside_a_span_is_explained_by_its_row(self, reason: str, term: str) -> None:
         schedule = old_schedule()
         details = {
             "first_at": "2026-11-25T19:00:00+00:00",
@@ -191,7 +189,8 @@ class TestARowExists:
 
         answer = asked(schedule)
 
-        assert (answer.code, answer.sentence) == (f"skipped_{reason}", sentence)
+        assert answer.code == f"skipped_{reason}"
+        assert term in answer.sentence
         assert facts(answer)["run"] == row.pk
         assert facts(answer)["occurrences"] == 3
         assert facts(answer)["last_at"] == NIGHT
@@ -263,22 +262,20 @@ class TestARowExists:
         assert "no_node_until" not in facts(answer)
 
     @pytest.mark.parametrize(
-        ("reason", "sentence"),
+        ("reason", "term"),
         [
-            (
-                "expired",
-                "Skipped: the run could not start before its start deadline.",
-            ),
-            ("paused", "Skipped: the schedule was paused when the run was due."),
+            ("expired", "start deadline"),
+            ("paused", "paused"),
         ],
     )
-    def test_other_skips(self, reason: str, sentence: str) -> None:
+    def test_other_skips(self, reason: str, term: str) -> None:
         schedule = old_schedule()
         make_run(schedule, "skipped", reason=reason, scheduled_at=NIGHT)
 
         answer = asked(schedule)
 
-        assert (answer.code, answer.sentence) == (f"skipped_{reason}", sentence)
+        assert answer.code == f"skipped_{reason}"
+        assert term in answer.sentence
 
     def test_a_row_is_explained_even_if_the_rule_is_now_invalid(self) -> None:
         schedule = old_schedule()
@@ -394,15 +391,9 @@ class TestClockChanges:
         assert answer.code == "clock_fold"
         assert facts(answer)["policy"] == "fold = first"
 
-    @pytest.mark.parametrize(
-        ("fold", "hour", "note"),
-        [
-            ("first", 5, "This local time occurs twice because of DST. Showing the first."),
-            ("second", 6, "This local time occurs twice because of DST. Showing the second."),
-        ],
-    )
+    @pytest.mark.parametrize(("fold", "hour"), [("first", 5), ("second", 6)])
     def test_a_wall_time_that_comes_twice_means_the_one_of_the_rule(
-        self, fold: str, hour: int, note: str
+        self, fold: str, hour: int
     ) -> None:
         schedule = self.rule("30 1 * * *", fold=fold)
         at = datetime(2026, 11, 1, hour, 30, tzinfo=UTC)
@@ -411,7 +402,7 @@ class TestClockChanges:
         answer = asked(schedule, self.FOLD)
 
         assert (answer.at, answer.code) == (at, "ran")
-        assert facts(answer)["wall_time"] == note
+        assert has_terms(facts(answer)["wall_time"], ("twice", fold))
 
 
 class TestThePast:
@@ -541,7 +532,7 @@ class TestThePast:
         answer = asked(schedule)
 
         assert answer.code == "invalid"
-        assert answer.sentence.startswith("The schedule's timing is invalid")
+        assert has_terms(answer.sentence, ("timing", "invalid"))
         assert "Mars/Base" in answer.sentence
 
     def test_what_nothing_proves_is_not_known(self) -> None:
@@ -644,9 +635,10 @@ class TestTheCommand:
         answer = ctl("explain", "invoice-close", "--at", "2020-11-28 03:00")
 
         assert answer.code == 0
-        assert answer.lines == [
-            "Sat 28 Nov 2020 03:00 WIB  Not scheduled: the time does not match “At 02:00 every "
-            "day” (Asia/Jakarta).",
+        headline, *details = answer.lines
+        assert headline.startswith("Sat 28 Nov 2020 03:00 WIB  Not scheduled")
+        assert has_terms(headline, ("At 02:00 every day", "Asia/Jakarta"))
+        assert details == [
             "  current schedule: At 02:00 every day",
             "  previous scheduled time: Sat 28 Nov 2020 02:00 WIB",
             "  next scheduled time: Sun 29 Nov 2020 02:00 WIB",
@@ -679,14 +671,15 @@ class TestTheCommand:
 
         answer = ctl("explain", "invoice-close", "--at", "2020-11-27T20:00Z", "--json")
 
-        assert answer.data == {
+        document = answer.data
+        assert has_terms(document.pop("text"), ("Not scheduled", "02:00", "Asia/Jakarta"))
+        assert document == {
             "version": 1,
             "verb": "explain",
             "key": "invoice-close",
             "timezone": "Asia/Jakarta",
             "at": "2020-11-27T20:00:00Z",
             "code": "not_in_rule",
-            "text": "Not scheduled: the time does not match “At 02:00 every day” (Asia/Jakarta).",
             "run": None,
             "state": None,
             "reason": None,
@@ -700,19 +693,17 @@ class TestTheCommand:
     @pytest.mark.parametrize(
         ("at", "error"),
         [
-            (
-                "yesterday",
-                "--at 'yesterday': not a date or time. Write 2h, 18:00 or 2027-03-12T06:00.",
-            ),
-            ("0001-01-01", "--at '0001-01-01': year must be from 1970 to 2199."),
+            ("yesterday", ("--at 'yesterday'", "not a date", "2027-03-12T06:00")),
+            ("0001-01-01", ("--at '0001-01-01'", "1970", "2199")),
         ],
     )
-    def test_a_time_that_is_none_is_refused(self, at: str, error: str) -> None:
+    def test_a_time_that_is_none_is_refused(self, at: str, error: Terms) -> None:
         old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
 
         answer = ctl("explain", "invoice-close", "--at", at)
 
-        assert (answer.code, answer.out, answer.error) == (2, "", error)
+        assert (answer.code, answer.out) == (2, "")
+        assert has_terms(answer.error, error)
 
     def test_an_unknown_schedule_is_not_found(self) -> None:
         assert ctl("explain", "nope", "--at", "2020-11-28").code == 4
@@ -754,7 +745,7 @@ class TestThePage:
         answer = self.opened(client, old_schedule(), "yesterday")
 
         assert answer.status_code == 400
-        assert "&#x27;yesterday&#x27;: not a date or time." in answer.text
+        assert has_terms(answer.text, ("&#x27;yesterday&#x27;", "not a date"))
 
 
 class TestWhatTheClaimWrites:

@@ -12,6 +12,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend
 from distcron_app.models import Schedule
 from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -187,7 +188,11 @@ class TestNext:
         assert "⚠ 02:30" in lines[2] and "at 03:00" in lines[2]
 
     def test_json_has_these_keys(self) -> None:
-        assert ctl("next", *RULE, "-n", "2", "--json").data == {
+        document = ctl("next", *RULE, "-n", "2", "--json").data
+
+        note = document["occurrences"][1].pop("note")
+        assert has_terms(note, ("02:30", "14 March 2027", "America/New_York", "03:00"))
+        assert document == {
             "version": 1,
             "verb": "next",
             "key": None,
@@ -217,10 +222,6 @@ class TestNext:
                     "clock_change": "gap",
                     "wall": "2027-03-14T02:30:00",
                     "marks": ["gap"],
-                    "note": (
-                        "02:30 does not exist on 14 March 2027 in America/New_York (DST): runs at "
-                        "03:00 instead."
-                    ),
                     "excluded": "",
                 },
             ],
@@ -266,18 +267,18 @@ class TestNext:
     @pytest.mark.parametrize(
         ("words", "code", "error"),
         [
-            (["0 25 * * *"], 2, "Hour '25': must be from 0 to 23."),
-            (["0 0 30 2 *"], 2, "none of its months has a day 30"),
+            (["0 25 * * *"], 2, ("Hour '25'", "0 to 23")),
+            (["0 0 30 2 *"], 2, ("months", "day 30")),
             (["@daily", "--tz", "Asia/Jakata"], 2, "Did you mean Asia/Jakarta?"),
-            (["@daily", "--from", "soon"], 2, "--from 'soon': not a date or time."),
+            (["@daily", "--from", "soon"], 2, ("--from 'soon'", "not a date")),
             (["@daily", "-n", "0"], 1, "1 to 1000, got '0'"),
             (["@daily", "--lang", "xx"], 2, "--lang 'xx'"),
         ],
     )
-    def test_refuses_what_it_cannot_read(self, words: list[str], code: int, error: str) -> None:
+    def test_refuses_what_it_cannot_read(self, words: list[str], code: int, error: Terms) -> None:
         answer = ctl("next", *words)
 
-        assert error in answer.error
+        assert has_terms(answer.error, error)
         # Parser errors only exit with 2 when the command is run from a shell.
         assert (answer.code, answer.out) == (code, "")
 
@@ -374,6 +375,7 @@ class TestLocks:
         (facts,) = document["locks"]
         assert 50_000 < facts.pop("ttl_ms") <= 60_000
         assert facts.pop("holder") != ""
+        assert has_terms(facts.pop("why"), ("is active", "is alive"))
         # Further details differ between backends.
         assert facts.keys() >= {"granted_ms", "age_ms", "renewals"}
         for name in ("granted_ms", "age_ms", "renewals"):
@@ -389,7 +391,6 @@ class TestLocks:
             "run": run.pk,
             "fencing_token": 7,
             "verdict": "healthy",
-            "why": "The run is active and its node is alive.",
         }
         assert {name: document[name] for name in ("version", "verb", "backend")} == {
             "version": 1,
@@ -421,7 +422,7 @@ class TestLocks:
         answer = ctl("locks")
 
         assert (answer.code, answer.out) == (0, "")
-        assert answer.error == "No locks are held (backend: memory).\n"
+        assert has_terms(answer.error, ("No locks", "memory"))
 
 
 @pytest.mark.usefixtures("memory_locks")

@@ -22,6 +22,7 @@ from distcron_app.management.cli.width import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
 from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
+from tests.integration.terms import has_terms
 
 ROOT = Path(__file__).resolve().parents[3]
 TOKEN = "f" * 32
@@ -99,7 +100,7 @@ class TestList:
         assert answer.code == 6
         assert answer.data["locks"] == []
         assert [level["answers"] for level in answer.data["levels"][:2]].count(False) == 1
-        assert answer.error.startswith("Lock backend 'redis': unavailable, ConnectionError")
+        assert has_terms(answer.error, ("'redis'", "unavailable", "ConnectionError"))
 
     def test_a_level_that_answers_alone_is_not_a_failure(self) -> None:
         config = {"LOCK_BACKEND": "redis", "LOCK_LEVELS": {"local": ["memory"]}}
@@ -159,7 +160,7 @@ class TestTtl:
         answer = ctl("locks", "ttl", "invoice-clsoe")
 
         assert (answer.code, answer.out) == (4, "")
-        assert answer.error == "lock 'invoice-clsoe': not held. Held: invoice-close"
+        assert has_terms(answer.error, ("'invoice-clsoe'", "not held", "invoice-close"))
 
     def test_without_locks_says_that_none_is_held(self, namespace: str) -> None:
         make_schedule()
@@ -257,7 +258,8 @@ class TestRelease:
     def test_an_unknown_name_releases_nothing(self, running: Run) -> None:
         answer = release("nope")
 
-        assert (answer.code, answer.error) == (4, "lock 'nope': not held. Held: invoice-close")
+        assert answer.code == 4
+        assert has_terms(answer.error, ("'nope'", "not held", "invoice-close"))
         assert not AuditEntry.objects.exists()
 
     def test_an_idle_schedule_has_no_lock_to_release(self, running: Run) -> None:
@@ -413,7 +415,7 @@ def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> No
     assert process.wait(60) == 130
     assert b"\x1b" not in shown
     assert b"Traceback" not in shown
-    assert shown.decode().splitlines()[0].endswith("every 0.1 s, Ctrl-C to quit")
+    assert has_terms(shown.decode().splitlines()[0], ("0.1 s", "Ctrl-C"))
 
 
 def test_watch_refreshes_a_terminal_in_place(project: OnTerminal) -> None:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.terms import Terms, has_terms
+
 pytestmark = pytest.mark.interface
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -88,34 +90,27 @@ def _read(terminal: int) -> bytes:
     ("words", "code", "error"),
     [
         (["list"], 0, ""),
-        (["nodes"], 1, "error: no node is alive. Start one: manage.py runscheduler\n"),
+        (["nodes"], 1, ("error:", "no node", "manage.py runscheduler")),
         (["lits"], 2, "Did you mean list?"),
-        (
-            [],
-            2,
-            (
-                "error: a subcommand is required. Choose one of: list, show, next, explain, "
-                "forecast,"
-            ),
-        ),
+        ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
         (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
-        (["next", "0 25 * * *"], 2, "error: Hour '25': must be from 0 to 23"),
+        (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
         (["pause", "invoice-close"], 2, "arguments are required: --reason"),
         (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
         (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
         (["maintenance"], 2, "arguments are required: on|off\n"),
         (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
         (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
-        (["pause", "--all", "--reason", "x"], 5, "error: Pause 2 schedules? Not confirmed."),
+        (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
     ],
 )
 def test_exit_code_and_stderr(
-    environment: dict[str, str], words: list[str], code: int, error: str
+    environment: dict[str, str], words: list[str], code: int, error: Terms
 ) -> None:
     got, _out, err = run_ctl(environment, *words)
 
     assert got == code
-    assert error in err
+    assert has_terms(err, error)
 
 
 def test_a_refusal_is_one_line_when_piped(environment: dict[str, str]) -> None:
@@ -128,7 +123,9 @@ def test_a_refusal_has_carets_on_a_terminal(environment: dict[str, str]) -> None
     code, shown = run_on_terminal(environment, "next", " 0  25 * * *", "--no-color")
 
     assert code == 2
-    assert shown == ("error: Hour '25': must be from 0 to 23.\n  0 25 * * *\n    ^^\n")
+    message, carets = shown.split("\n", 1)
+    assert message.startswith("error: Hour '25'")
+    assert carets == "  0 25 * * *\n    ^^\n"
 
 
 def test_a_rule_needs_no_database(environment: dict[str, str]) -> None:

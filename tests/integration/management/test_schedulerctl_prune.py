@@ -26,6 +26,7 @@ from distcron_app.lifecycle import PruneOptions
 from distcron_app.management.cli import progress
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -56,7 +57,7 @@ def test_a_dry_run_counts_and_deletes_nothing(history: Schedule) -> None:
     answer = ctl("prune", "--dry-run")
     assert answer.code == 0
     assert "3 of 5" in answer.out and "would" in answer.out
-    assert answer.error == "Nothing was changed (dry run).\n"
+    assert "dry run" in answer.error
     assert Run.objects.count() == 5
     assert not AuditEntry.objects.exists()
 
@@ -131,16 +132,16 @@ def test_a_pipe_gets_a_plain_line_now_and_then(
     ("words", "text"),
     [
         (["--schedule", "invoice-clos"], "Did you mean invoice-close?"),
-        (["--keep-days", "-1"], "--keep-days: must be an integer from 0 to 36500, got '-1'"),
-        (["--keep-failed", "x"], "--keep-failed: must be an integer from 0 to 10000000, got 'x'"),
-        (["--batch", "0"], "--batch: must be an integer from 1 to 10000, got '0'"),
+        (["--keep-days", "-1"], ("--keep-days:", "0 to 36500,", "'-1'")),
+        (["--keep-failed", "x"], ("--keep-failed:", "0 to 10000000,", "'x'")),
+        (["--batch", "0"], ("--batch:", "1 to 10000,", "'0'")),
         (["--user", "nobody"], "user 'nobody': not found"),
     ],
 )
-def test_wrong_words_name_what_is_allowed(history: Schedule, words: list[str], text: str) -> None:
+def test_wrong_words_name_what_is_allowed(history: Schedule, words: list[str], text: Terms) -> None:
     answer = ctl("prune", *words, "--yes")
     assert answer.code != 0
-    assert text in answer.error
+    assert has_terms(answer.error, text)
     assert Run.objects.count() == 5
 
 

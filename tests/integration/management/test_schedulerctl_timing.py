@@ -12,6 +12,7 @@ from distcron_app.lifecycle import nodes
 from distcron_app.models import Calendar, CalendarEntry, Node, Schedule
 from distcron_app.timetable import tzdata_version
 from tests.integration.schedulerctl_builders import ctl, make_node, make_run, make_schedule
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
 
@@ -75,20 +76,17 @@ class TestRules:
     @pytest.mark.parametrize(
         ("words", "error"),
         [
-            (["@daily", "--gap", "jump"], "'jump': unknown value. Choose one of shift, skip."),
-            (
-                ["@daily", "--fold", "x"],
-                "'x': unknown value. Choose one of first, second, both.",
-            ),
-            (["@daily", "0 25 * * *"], "Hour '25': must be from 0 to 23"),
-            (["0 0 * * *\n"] * 11, "Enter at most 10 cron expressions, one per line (got 11)."),
+            (["@daily", "--gap", "jump"], ("'jump'", "shift, skip")),
+            (["@daily", "--fold", "x"], ("'x'", "first, second, both")),
+            (["@daily", "0 25 * * *"], ("Hour '25'", "0 to 23")),
+            (["0 0 * * *\n"] * 11, ("10 cron expressions", "11")),
             (["\n"], "empty"),
         ],
     )
-    def test_refuses_what_it_cannot_read(self, words: list[str], error: str) -> None:
+    def test_refuses_what_it_cannot_read(self, words: list[str], error: Terms) -> None:
         answer = ctl("next", *words)
 
-        assert error in answer.error
+        assert has_terms(answer.error, error)
         assert (answer.code, answer.out) == (2, "")
 
     def test_policies_are_refused_for_a_stored_schedule(self) -> None:

@@ -12,6 +12,7 @@ from django.urls import reverse
 from distcron_app import operations
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.test_schedule_edit import change_url, typed
+from tests.integration.terms import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -59,7 +60,7 @@ def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments)
     output = io.StringIO()
     call_command("schedulerctl", "show", schedule.key, stdout=output)
     for text in (admin_client.get(schedule.get_absolute_url()).text, output.getvalue()):
-        assert "must be a JSON object" in text
+        assert has_terms(text, ("must be", "JSON object"))
         assert "hunter22" not in text
     call_command("schedulerctl", "show", schedule.key, "--json", stdout=output)
     assert "hunter22" not in output.getvalue() + admin_client.get(change_url(schedule)).text

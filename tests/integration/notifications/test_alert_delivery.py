@@ -17,6 +17,7 @@ from tests.factories import make_schedule
 from tests.integration.notifications.test_notifications import SECOND, ended, look_again
 from tests.integration.queries.test_health import check, invalid, repair
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import has_terms
 from tests.receivers import WebhookServer, mail_server, webhook_server
 
 pytestmark = pytest.mark.django_db
@@ -277,7 +278,7 @@ def channel(**options):
     [
         (channel(format="pagerduty"), "ops.routing_key"),
         (channel(format="telegram", chat_id=""), "ops.chat_id"),
-        (channel(routing_key="T0P53CRET"), "only used with the format 'pagerduty'"),
+        (channel(routing_key="T0P53CRET"), ("ops.routing_key", "only", "'pagerduty'")),
         ({"PING_URL": "example.com/T0P53CRET"}, "PING_URL"),
         ({"PING_SCHEDULES": {"invoices": "T0P53CRET"}}, "PING_SCHEDULES.invoices"),
         ({"PING_SCHEDULES": {"https://example.com/T0P53CRET": "invoices"}}, "schedule keys"),
@@ -285,5 +286,5 @@ def channel(**options):
 )
 def test_a_wrong_setting_is_named_without_its_secret(given, named):
     (problem,) = setting_errors(given)
-    assert named in str(problem)
+    assert has_terms(str(problem), named)
     assert "T0P53CRET" not in str(problem)

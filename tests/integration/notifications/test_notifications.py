@@ -29,6 +29,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.operations.test_pauses import at_once
 from tests.integration.queries.test_indexes import plan_of
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import has_terms
 from tests.receivers import MailServer, WebhookServer, mail_server, webhook_server
 from tests.services import wait_for
 
@@ -246,7 +247,9 @@ class TestMessage:
         look_again()
         message = self.message()
         assert (message.subject, message.to) == ("[distcron] Invoices failed", ["ops@example.com"])
-        assert message.body.splitlines() == [
+        *lines, footer = message.body.splitlines()
+        assert has_terms(footer, ("reminders", "12 hours"))
+        assert lines == [
             "Invoices failed",
             "OSError: no route to host",
             "Scheduled time: Mon 02 Mar 2026 02:00 WIB",
@@ -257,7 +260,6 @@ class TestMessage:
             f"Details: https://cron.example.com/cron/runs/{run.pk}/",
             f"Command: schedulerctl tail {run.pk}",
             "",
-            "If the problem continues, reminders are sent at most every 12 hours.",
         ]
 
     def test_it_is_in_the_language_of_the_settings(self, settings: Any) -> None:

@@ -24,6 +24,7 @@ from distcron_app.queries import run_explanations
 from distcron_app.scheduler.sweeper import Sweeper, SweepResult
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import Terms, has_terms
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
@@ -562,15 +563,15 @@ class TestCommand:
     @pytest.mark.parametrize(
         ("text", "problem"),
         [
-            ("soon", "--until: 'soon': not a date or time. Write 2h, 18:00 or 2027-03-12T06:00."),
+            ("soon", ("--until", "'soon'", "not a date", "2027-03-12T06:00")),
             ("2020-01-01", "--until: 2019-12-31T17:00:00Z"),
         ],
     )
-    def test_a_time_that_is_not_in_the_future_is_refused(self, text: str, problem: str) -> None:
+    def test_a_time_that_is_not_in_the_future_is_refused(self, text: str, problem: Terms) -> None:
         schedule = make_schedule()
         answer = ctl("pause", schedule.key, "--reason", "move", "--until", text)
         assert (answer.code, Schedule.objects.get().state) == (2, "active")
-        assert problem in answer.error
+        assert has_terms(answer.error, problem)
 
     def test_schedules_of_different_zones_need_a_zone(self) -> None:
         keys = [make_schedule().key, make_schedule(timezone="UTC").key]

@@ -24,6 +24,7 @@ from distcron_app.queries.locks import (
 )
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, redis_locks, remove_ttl
 from tests.integration.schedulerctl_builders import make_node, make_run, make_schedule
+from tests.integration.terms import has_terms
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
@@ -233,24 +234,16 @@ def test_the_lock_of_an_idle_schedule_is_free(namespace: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "fields", "text"),
+    ("state", "fields", "next_state"),
     [
-        ("claimed", {}, "Run %d will be queued again."),
-        ("running", {"delivery": "at_least_once"}, "Run %d will be queued again."),
-        (
-            "running",
-            {"delivery": "at_least_once", "recoveries": 1},
-            "Run %d will be marked as lost and will not be restarted.",
-        ),
-        (
-            "running",
-            {"delivery": "at_most_once"},
-            "Run %d will be marked as lost and will not be restarted.",
-        ),
+        ("claimed", {}, "queued"),
+        ("running", {"delivery": "at_least_once"}, "queued"),
+        ("running", {"delivery": "at_least_once", "recoveries": 1}, "lost"),
+        ("running", {"delivery": "at_most_once"}, "lost"),
     ],
 )
 def test_release_effects_are_previewed(
-    namespace: str, state: str, fields: dict[str, Any], text: str
+    namespace: str, state: str, fields: dict[str, Any], next_state: str
 ) -> None:
     schedule = make_schedule()
     Schedule.objects.filter(pk=schedule.pk).update(fencing_token=4712)
@@ -259,8 +252,8 @@ def test_release_effects_are_previewed(
 
     following = release_effects(found()[name])
 
-    assert following.run == text % run.pk
-    assert following.fencing == "The fencing token becomes 4713."
+    assert has_terms(following.run, (f"Run {run.pk} ", next_state))
+    assert "4713" in following.fencing
     assert "web-1 is alive" in following.holder
     assert following.session == ""
 

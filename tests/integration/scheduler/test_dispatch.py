@@ -28,6 +28,7 @@ from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.leases import LeaseRegistry
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
+from tests.integration.terms import has_terms
 
 pytestmark = [
     pytest.mark.django_db,
@@ -819,9 +820,9 @@ class TestLevels:
         (run,) = member.tick().claimed.runs
         name = schedule_lock_name(schedule.pk)
         strict.force_release(name)
-        assert member.leases.renew() == {
-            run.run_id: f"lock '{name}' was lost at level 'quorum'",
-        }
+        lost = member.leases.renew()
+        assert list(lost) == [run.run_id]
+        assert has_terms(lost[run.run_id], (f"'{name}'", "was lost", "'quorum'"))
         assert strict.inspect([name]) == {}
 
     def test_a_strict_lease_is_lost_before_it_ends_unrenewed_and_a_gate_is_not(

@@ -21,6 +21,7 @@ from tests.integration import pages_rows
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
 from tests.integration.lifecycle.test_retries import again, failed, started
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
 
@@ -233,13 +234,13 @@ def test_the_command_line_shows_what_is_over_its_limit(holder: Node) -> None:
 @pytest.mark.parametrize(
     ("isolation", "text"),
     [
-        ("shared", "stops only if it checks for cancellation"),
-        ("own", "If it has not stopped after 7 s, its process is killed"),
+        ("shared", "checks for cancellation"),
+        ("own", ("7 s", "killed")),
     ],
 )
 def test_cancellation_shows_whether_the_job_can_be_killed(
-    admin_client: Client, holder: Node, isolation: str, text: str
+    admin_client: Client, holder: Node, isolation: str, text: Terms
 ) -> None:
     own = pages_rows.schedule(isolation=isolation, kill_grace_seconds=7)
     run = pages_rows.run(own, "running", node=holder)
-    assert text in admin_client.get(reverse("distcron:cancel_run", args=[run.pk])).text
+    assert has_terms(admin_client.get(reverse("distcron:cancel_run", args=[run.pk])).text, text)

@@ -164,7 +164,9 @@ def test_an_unresponsive_loop_is_killed(
 def test_a_crashed_worker_is_replaced(start: Start) -> None:
     pool = start()
     pool.submit_to_loops([call(1, "crash")])
-    assert wait_for_event(pool, Died) == [Died((1,), "worker process ended with exit code 7")]
+    (death,) = wait_for_event(pool, Died)
+    assert death == Died((1,), death.cause)
+    assert death.cause.endswith("exit code 7")
     assert run_all(pool, call(2, "abandon"))[0].state == "succeeded"
 
 

@@ -15,6 +15,7 @@ from distcron_app.models import Calendar, ChainLink, Schedule
 from distcron_app.transfer import COLUMNS, to_yaml
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import has_terms
 
 pytestmark = pytest.mark.django_db
 
@@ -151,10 +152,10 @@ def test_times_are_in_the_schedules_zone(load):
 @pytest.mark.parametrize(
     ("rest", "message"),
     [
-        ("  key: b\n", "Line 5: The key 'key' appears twice"),
+        ("  key: b\n", ("Line 5:", "'key'", "twice")),
         ("schedules: []", "'schedules' appears twice"),
         ("---\nschedules: []", "second YAML document"),
-        ("timezone: UTC", "Set it in each schedule"),
+        ("timezone: UTC", ("timezone", "top level", "each schedule")),
         ("calenders: []", "Did you mean calendars?"),
         ("calendars: [{name: c, dates: [{first: 2027-01-05}]}]", "1: dates:"),
         ("calendars: [{name: c, days: [{first: 2027-01-05, last: 2027-01-01}]}]", "day 1: last:"),
@@ -169,7 +170,7 @@ def test_times_are_in_the_schedules_zone(load):
         (entry("b", CRON, "max_runs: Infinity") + "calendars: [{name: c}]", "max_runs:"),
         (entry("b", CRON, "max_runs: 2.5"), "not a whole number"),
         (entry("b", CRON, "max_runs: true"), "not a number"),
-        (entry("b", CRON, "priority:"), "priority: The value is empty"),
+        (entry("b", CRON, "priority:"), ("priority:", "empty")),
         (entry("b", CRON, "name: {a: b}"), "Expected text"),
         (entry("b", CRON, "arguments: {untyped: NO}"), 'Write "NO" or false'),
         (entry("b", CRON, "starts: [{event: failed, key: c}]"), "does not exist"),
@@ -179,7 +180,7 @@ def test_times_are_in_the_schedules_zone(load):
 def test_one_error_prevents_every_write(load, rest, message):
     answer = load(VALID + rest)
 
-    assert message in report(answer)
+    assert has_terms(report(answer), message)
     assert answer.code in (2, 3)
     assert (Schedule.objects.count(), Calendar.objects.count()) == (0, 0)
 

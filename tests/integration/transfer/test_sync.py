@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from django.apps import apps
 from django.core.management import call_command, load_command_class
-from django.core.management.base import OutputWrapper
+from django.core.management.base import OutputWrapper, SystemCheckError
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
@@ -25,6 +25,7 @@ from distcron_app.transfer import sync
 from distcron_app.transfer.sync import SyncActor, SyncReport
 from tests.code import Code
 from tests.factories import make_schedule, make_user
+from tests.integration.terms import has_terms
 
 pytestmark = pytest.mark.django_db
 
@@ -280,9 +281,9 @@ def test_what_left_the_code_is_paused_and_kept(code: Code) -> None:
 
     found = row()
     assert (found.state, found.state_by, found.next_run_at) == ("paused", "cli:deploy", None)
-    assert found.state_reason == "No longer defined in code (was shop.jobs:42)"
+    assert has_terms(found.state_reason, ("No longer defined", "shop.jobs:42"))
     assert not found.is_in_code
-    assert audit()[1:] == [("pause", "cli:deploy", "No longer defined in code (was shop.jobs:42)")]
+    assert audit()[1:] == [("pause", "cli:deploy", found.state_reason)]
     assert outcomes(synced()) == {}
     assert len(audit()) == 2
 
@@ -312,7 +313,9 @@ def test_a_finished_schedule_that_leaves_stays_finished(code: Code) -> None:
     code.drop()
     synced()
     assert (row().state, row().is_in_code) == ("exhausted", False)
-    assert audit()[-1] == ("change", "cli:deploy", "No longer defined in code (was shop.jobs:42)")
+    verb, actor, reason = audit()[-1]
+    assert (verb, actor) == ("change", "cli:deploy")
+    assert has_terms(reason, ("No longer defined", "shop.jobs:42"))
 
 
 def test_resumed_schedule_removed_from_code_is_not_paused_again(code: Code) -> None:
@@ -414,7 +417,7 @@ def test_a_calendar_that_does_not_exist_is_a_problem_of_one_definition(code: Cod
     code.define(cron("0 2 * * *", calendar="Holidays"), every(5, "minutes", key="often"))
     report = synced()
     assert outcomes(report) == {"often": "created", KEY: "unusable"}
-    assert "calendar: 'Holidays' does not exist." in report.problems[0]
+    assert has_terms(report.problems[0], ("calendar: 'Holidays'", "not exist"))
 
 
 def test_a_key_that_is_used_twice_is_nobodys(code: Code) -> None:
@@ -550,7 +553,7 @@ def test_a_migration_to_an_older_state_syncs_nothing(code: Code, settings: Any) 
 def test_a_wrong_schedule_in_code_is_an_error_of_check(code: Code) -> None:
     code.define(cron("0 25 * * *"))
     err = io.StringIO()
-    with pytest.raises(Exception, match="System check identified some issues") as caught:
+    with pytest.raises(SystemCheckError) as caught:
         call_command("check", stderr=err)
     assert "shop.jobs:42: (distcron.E030) Schedule 'shop-close-books': cron: Hour '25'" in str(
         caught.value

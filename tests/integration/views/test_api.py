@@ -328,19 +328,24 @@ def test_a_run_is_cancelled_with_a_reason() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "code", "problems", "term"),
     [
-        ("{", "not valid JSON"),
-        ("[1]", "must be a JSON object"),
-        ('{"reson": "x"}', "reson: Unknown"),
-        ('{"behind": "no"}', "behind: Must be true or false"),
-        ('{"reason": true}', "reason: Must not be true or false"),
-        ('{"nominal_at": "soon"}', "nominal_at:"),
+        ("{", "invalid_json", [], "not valid JSON"),
+        ("[1]", "invalid_json", [], "JSON object"),
+        ('{"reson": "x"}', "invalid_input", [("reson", "unknown_field")], "reson:"),
+        ('{"behind": "no"}', "invalid_input", [("behind", "invalid")], "behind: Must be"),
+        ('{"reason": true}', "invalid_input", [("reason", "invalid")], "reason: Must not"),
+        ('{"nominal_at": "soon"}', "invalid_input", [("nominal_at", "invalid")], "nominal_at:"),
     ],
 )
-def test_a_wrong_body_is_refused(body: str, said: str) -> None:
+def test_a_wrong_body_is_refused(
+    body: str, code: str, problems: list[tuple[str, str]], term: str
+) -> None:
     schedule("close")
-    assert said in Program(*ACTS).post("schedules/close/run", body, 400)["error"]
+    response = Program(*ACTS).post("schedules/close/run", body, 400)
+    assert response["code"] == code
+    assert [(each["field"], each["code"]) for each in response.get("problems", [])] == problems
+    assert term in response["error"]
     assert not Run.objects.exists()
 
 

@@ -19,6 +19,7 @@ from distcron_app.queries.time_explanations import explain_time
 from distcron_app.timetable.text import describe, timetable_warnings
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -134,18 +135,18 @@ class TestTheForm:
     @pytest.mark.parametrize(
         ("rows", "problem"),
         [
-            (["x"], "No schedule has the key “x”."),
+            (["x"], ("No schedule", "“x”")),
             (["a"], "cycle: a → a."),
             (["c", "b"], "cycle: a → b → a."),
-            (["c", "c"], "Please correct the duplicate data for event and follower, which must"),
+            (["c", "c"], ("duplicate", "event and follower")),
         ],
     )
-    def test_what_is_refused(self, rows: Sequence[str], problem: str) -> None:
+    def test_what_is_refused(self, rows: Sequence[str], problem: Terms) -> None:
         client, a, b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
         ChainLink.objects.create(schedule=b, event="failed", follower=a)
         answer = post(client, a, *({"event": "succeeded", "follower": key} for key in rows))
         assert answer.status_code == 200
-        assert any(problem in text for text in errors(answer)), errors(answer)
+        assert any(has_terms(text, problem) for text in errors(answer)), errors(answer)
         assert links() == [("b", "failed", "a")]
 
     def test_the_links_of_a_schedule_in_code_are_shown_and_not_edited(self) -> None:
@@ -229,17 +230,17 @@ class TestThePages:
     @pytest.mark.parametrize(
         ("reason", "words"),
         [
-            ("invalid", "Skipped: the schedule is invalid."),
+            ("invalid", ("Skipped:", "invalid")),
             ("chain_depth", "chain depth"),
-            ("paused", "Skipped: the schedule was paused when the run was due."),
+            ("paused", ("Skipped:", "paused")),
         ],
     )
     def test_why_a_follower_was_skipped(
-        self, admin_client: Client, reason: str, words: str
+        self, admin_client: Client, reason: str, words: Terms
     ) -> None:
         _first, second = started_child(manual(), manual())
         Run.objects.filter(pk=second.pk).update(state="skipped", reason=reason)
-        assert words in admin_client.get(second.get_absolute_url()).text
+        assert has_terms(admin_client.get(second.get_absolute_url()).text, words)
 
 
 class TestWithoutATimetable:

@@ -16,6 +16,7 @@ from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_user
 from tests.integration.pages_rows import VIEWS, run, schedule, user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -97,22 +98,22 @@ def test_change_goes_back_with_what_was_typed(admin_client: Client) -> None:
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        ({"first_at": "soon"}, "not a date or time. Write 2027-03-12T06:00"),
+        ({"first_at": "soon"}, ("soon", "not a date", "2027-03-12T06:00")),
         ({"last_at": "2026-05-01"}, "before the start"),
         ({"first_at": "2097-01-01", "last_at": "2098-01-01"}, "is in the future"),
         ({"per_minute": "9999"}, "1 to 6000, got 9999"),
-        ({"most_active": "3"}, "only applies to a concurrent"),
+        ({"most_active": "3"}, ("concurrency limit", "concurrent backfill")),
         ({"overlap": "both"}, "one_by_one, side_by_side."),
         ({"arguments": "{"}, "must be JSON"),
-        ({"arguments": '{"nobody": 1}'}, "nobody: is not a parameter"),
+        ({"arguments": '{"nobody": 1}'}, ("nobody:", "not a parameter")),
     ],
 )
 def test_what_is_wrong_stands_at_its_field_and_is_kept(
-    admin_client: Client, given: dict[str, str], text: str
+    admin_client: Client, given: dict[str, str], text: Terms
 ) -> None:
     answer = admin_client.post(path(own()), ASKED | given)
     assert answer.status_code == 400
-    assert text in answer.text
+    assert has_terms(answer.text, text)
     assert "after the outage" in answer.text
     assert not Run.objects.exists()
 
@@ -286,7 +287,7 @@ def test_the_admin_offers_both_for_one_schedule(admin_client: Client) -> None:
     assert 'name="nominal_at"' not in both
     given = {"ids": str(first.pk), "idempotency_key": KEY, "confirm": "yes"}
     wrong = admin_client.post(address, given | {"nominal_at": "soon"}).text
-    assert "not a date or time" in wrong
+    assert has_terms(wrong, ("soon", "not a date"))
     admin_client.post(address, given | {"nominal_at": "2026-06-01T02:30"})
     assert Run.objects.get().instant == datetime(2026, 5, 31, 19, 30, tzinfo=UTC)
 

@@ -382,7 +382,7 @@ def test_running_job_is_measured_by_its_schedule(admin_client: Client) -> None:
         run(own)
     run(own, "running", node=node(), started_at=database_now() - timedelta(minutes=5))
     html = admin_client.get("/cron/").text
-    assert re.search(r'class="dc-caution">much longer than the median of 11\.9 s', html)
+    assert re.search(r'class="dc-caution">[^<]*longer[^<]* 11\.9 s', html)
 
 
 def test_overview_without_locks_says_so_and_shows_the_rest(

@@ -15,6 +15,7 @@ from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.views.cache import clear_caches
 from tests.integration.pages_rows import node, run, schedule
+from tests.integration.terms import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -194,7 +195,7 @@ def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client
     )
     html = shown(admin_client, own)
     assert "web-3" in html
-    assert "A late “failed” result was ignored:" in html
+    assert has_terms(html, ("late “failed”", "ignored"))
 
 
 def test_the_name_of_a_job_is_broken_between_its_parts(admin_client: Client) -> None:

@@ -14,6 +14,7 @@ from distcron_app.models import Run, RunOutput, Schedule
 from distcron_app.queries.run_search import PAGE_SIZE
 from distcron_app.views.cache import clear_caches
 from tests.integration.pages_rows import node, run, schedule, user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [
     pytest.mark.django_db,
@@ -146,35 +147,36 @@ def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -
 
 
 @pytest.mark.parametrize(
-    ("query", "message"),
+    ("query", "code", "terms"),
     [
-        ("state=bogus", "“bogus” is not a valid choice. Choose one of: queued, claimed, running,"),
-        (
-            "trigger=cron",
-            "“cron” is not a valid choice. Choose one of: timetable, manual, chain, backfill.",
-        ),
-        ("schedule=nope", "No schedule has the key “nope”."),
-        ("node=nope", "No node is named “nope”."),
-        ("before=abc", "Before: Enter a whole number."),
-        ("after=-5", "After: Ensure this value is greater than or equal to 0."),
-        (f"before={10**30}", "Before: Ensure this value is less than or equal to"),
-        ("job=" + "x" * 500, "Job: Ensure this value has at most 100 characters"),
-        ("node=%00", "Node: Null characters are not allowed."),
+        ("state=bogus", "invalid_choice", ("“bogus”", "queued, claimed, running,")),
+        ("trigger=cron", "invalid_choice", ("“cron”", "timetable, manual, chain, backfill")),
+        ("schedule=nope", None, ("No schedule", "“nope”")),
+        ("node=nope", None, ("No node", "“nope”")),
+        ("before=abc", "invalid", ("Before:", "number")),
+        ("after=-5", "min_value", ("After:", " 0")),
+        (f"before={10**30}", "max_value", ("Before:", str(2**63 - 1))),
+        ("job=" + "x" * 500, "max_length", ("Job:", "100")),
+        ("node=%00", "null_characters_not_allowed", ("Node:", "Null")),
     ],
 )
 def test_unusable_filter_says_what_is_allowed(
-    admin_client: Client, query: str, message: str
+    admin_client: Client, query: str, code: str | None, terms: Terms
 ) -> None:
     answer = admin_client.get(f"/cron/runs/?{query}")
     assert answer.status_code == 400
+    field, form = query.partition("=")[0], answer.context["form"]
+    assert list(form.errors) == [field]
+    assert form.has_error(field, code)
     assert "Invalid filter." in answer.text
-    assert message in answer.text
+    assert has_terms(answer.text, terms)
 
 
 def test_unusable_filter_of_schedules_says_what_is_allowed(admin_client: Client) -> None:
     answer = admin_client.get("/cron/schedules/?state=asleep")
     assert answer.status_code == 400
-    assert "Choose one of: active, paused, exhausted, invalid, failing, overdue," in answer.text
+    assert answer.context["form"].has_error("state", "invalid_choice")
+    assert "active, paused, exhausted, invalid, failing, overdue," in answer.text
 
 
 def test_filter_that_fits_nothing_offers_a_way_out(admin_client: Client) -> None:

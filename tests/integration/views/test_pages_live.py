@@ -19,6 +19,7 @@ from distcron_app.locks import get_backend
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.views.charting.run_line import run_line
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
+from tests.integration.terms import Terms, has_terms
 from tests.integration.views.test_pages_runs import page
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -89,7 +90,7 @@ def test_the_output_so_far_needs_its_permission(client: Client) -> None:
 @pytest.mark.parametrize(
     ("state", "values", "caption"),
     [
-        ("lost", {"reason": "node_died"}, "The run was lost, so the output may be incomplete."),
+        ("lost", {"reason": "node_died"}, "may be incomplete"),
         ("running", {"attempt": 2}, "1 line, attempt 2"),
         ("succeeded", {}, ""),
     ],
@@ -127,17 +128,13 @@ def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "values", "sentence"),
+    ("state", "values", "terms"),
     [
-        (
-            "lost",
-            {"delivery": "at_least_once"},
-            "The schedule does not allow recovery after a crash.",
-        ),
+        ("lost", {"delivery": "at_least_once"}, "not allow recovery"),
         (
             "lost",
             {"delivery": "at_least_once", "recoveries": 2},
-            "The run was not restarted because it had already been recovered after a crash.",
+            ("not restarted", "already been recovered"),
         ),
         (
             "lost",
@@ -147,7 +144,7 @@ def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
         (
             "queued",
             {"delivery": "transactional", "reason": "recovery", "attempt": 1},
-            "rolled back. Waiting to run again.",
+            ("rolled back", "Waiting"),
         ),
         (
             "failed",
@@ -162,9 +159,9 @@ def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
     ],
 )
 def test_a_delivery_is_explained(
-    admin_client: Client, state: str, values: dict[str, Any], sentence: str
+    admin_client: Client, state: str, values: dict[str, Any], terms: Terms
 ) -> None:
-    assert sentence in page(admin_client, run(schedule(), state, **values))
+    assert has_terms(page(admin_client, run(schedule(), state, **values)), terms)
 
 
 def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:

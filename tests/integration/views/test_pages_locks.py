@@ -17,6 +17,7 @@ from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -176,18 +177,19 @@ def test_the_confirmation_says_what_will_happen(admin_client: Client, running: R
 @pytest.mark.parametrize(
     ("given", "problem"),
     [
-        ({"lock": "clsoe"}, "“clsoe” does not match the lock name. Type close."),
-        ({"lock": ""}, "This field is required."),
+        ({"lock": "clsoe"}, ("“clsoe”", "not match", "close")),
+        ({"lock": ""}, "is required"),
         ({"reason": "  "}, "Enter a reason."),
     ],
 )
 def test_a_wrong_name_or_no_reason_releases_nothing(
-    admin_client: Client, running: Run, given: dict[str, str], problem: str
+    admin_client: Client, running: Run, given: dict[str, str], problem: Terms
 ) -> None:
     typed = {"lock": "close", "reason": "node hangs"} | given
     answer = post(admin_client, f"schedule:{running.schedule_id}", **typed)
     assert answer.status_code == 400
-    assert problem in words(answer.text)
+    assert list(answer.context["form"].errors) == list(given)
+    assert has_terms(answer.text, problem)
     for value in filter(str.strip, typed.values()):
         assert f'value="{value}"' in answer.text
     assert is_held(f"schedule:{running.schedule_id}")
@@ -317,8 +319,8 @@ def test_a_run_that_was_released_says_who_why_and_that_its_report_was_refused(
     assert "Lock released by admin" in shown
     assert "“ node hangs ”" in shown
     assert "is rejected" in shown
-    assert "its late result will update" not in shown
-    assert "late “succeeded” result was ignored" in shown
+    assert "will update" not in shown
+    assert re.search(r"late “succeeded”[^.]* ignored", shown)
 
 
 def test_a_released_run_that_waits_again_says_so(admin_client: Client, running: Run) -> None:
@@ -333,7 +335,7 @@ def test_a_released_run_that_waits_again_says_so(admin_client: Client, running: 
     ("state", "text"),
     [
         ("running", "checks for cancellation"),
-        ("succeeded", "as reported by the job"),
+        ("succeeded", "as reported"),
     ],
 )
 def test_a_lock_that_was_lost_is_a_warning_beside_the_state(

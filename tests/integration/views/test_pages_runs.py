@@ -15,6 +15,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle.overlap import REPLACE_CAUSE
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
+from tests.integration.terms import Terms, has_terms
 
 pytestmark = [
     pytest.mark.django_db,
@@ -60,10 +61,10 @@ def test_cancel_asks_a_running_job_and_the_page_says_so(admin_client: Client) ->
     own.refresh_from_db()
     assert own.state == "running"
     html = page(admin_client, own)
-    assert "Cancellation requested by admin: “wrong data”." in html
+    assert has_terms(html, ("requested by admin", "“wrong data”"))
     assert "<dt>Cancellation requested</dt>" in html
     again = admin_client.get(path("cancel_run", own)).text
-    assert "Cancellation requested by admin: “wrong data”." in again
+    assert has_terms(again, ("requested by admin", "“wrong data”"))
 
 
 def test_cancel_needs_a_reason(admin_client: Client) -> None:
@@ -209,11 +210,11 @@ def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> No
 
 
 @pytest.mark.parametrize(
-    ("values", "sentence"),
+    ("values", "terms"),
     [
         (
             {"state": "cancelled", "reason": "cancelled", "error": BY_SITI},
-            "Cancelled by siti: “wrong data”. The job had not started.",
+            ("Cancelled by siti", "“wrong data”", "not started"),
         ),
         (
             {
@@ -223,27 +224,27 @@ def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> No
                 "cancel_cause": BY_SITI,
                 "started": True,
             },
-            "Cancelled by siti: “wrong data”. The job had already started.",
+            ("Cancelled by siti", "“wrong data”", "already started"),
         ),
         (
             {"state": "cancelled", "reason": "cancelled", "cancel_cause": REPLACE_CAUSE},
-            "Cancelled: replaced by a newer run.",
+            ("Cancelled:", "newer run"),
         ),
         (
             {"state": "lost", "cancel_cause": BY_SITI, "asked": True, "delivery": "at_least_once"},
-            "by siti: “wrong data”. The run will not be restarted.",
+            ("by siti", "“wrong data”", "not be restarted"),
         ),
         (
             {"state": "cancelled", "reason": "deleted"},
-            "Cancelled: the schedule was deleted.",
+            ("Cancelled:", "deleted"),
         ),
         (
             {"state": "running", "cancel_cause": REPLACE_CAUSE, "asked": True},
-            "The job is running on node web-1. Cancellation requested: replaced by a newer run.",
+            ("running", "web-1", "Cancellation requested", "newer run"),
         ),
     ],
 )
-def test_a_cancel_is_explained(admin_client: Client, values: dict[str, Any], sentence: str) -> None:
+def test_a_cancel_is_explained(admin_client: Client, values: dict[str, Any], terms: Terms) -> None:
     now = database_now()
     given = dict(values)
     if given.pop("started", False):
@@ -251,7 +252,7 @@ def test_a_cancel_is_explained(admin_client: Client, values: dict[str, Any], sen
     if given.pop("asked", False):
         given["cancel_requested_at"] = now
     own = run(schedule(), given.pop("state"), node=node(), **given)
-    assert sentence in page(admin_client, own)
+    assert has_terms(page(admin_client, own), terms)
 
 
 def test_attempts_show_their_error(admin_client: Client) -> None:

@@ -16,7 +16,7 @@ from tests.clock import FrozenClock
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _no_session_left_open(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
+def _close_sessions(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
     """Close the remaining sessions so that the test database can be dropped."""
     yield
     close_backends()
@@ -31,19 +31,19 @@ def _no_session_left_open(django_db_setup: None, django_db_blocker: Any) -> Iter
 
 
 @pytest.fixture(autouse=True)
-def _nothing_seen_yet() -> None:
+def _clear_view_caches() -> None:
     """Clear the view caches, which may hold another test's data."""
     clear_caches()
 
 
 @pytest.fixture(autouse=True)
-def _no_preview_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def _disable_preview_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable the preview rate limit, which tests would share because user ids repeat."""
     monkeypatch.setattr("distcron_app.admin.preview.MAX_PER_MINUTE", 1_000_000)
 
 
 @pytest.fixture(autouse=True)
-def _no_language_left_behind() -> Iterator[None]:
+def _reset_language() -> Iterator[None]:
     """Reset the language that a request activated in this thread."""
     yield
     translation.deactivate()

@@ -51,5 +51,5 @@ def remove_ttl(name: str, namespace: str) -> None:
 
 
 def is_held(name: str) -> bool:
-    """Return whether anybody holds the lock at the level "standard"."""
+    """Return whether the lock is held at the level "standard"."""
     return name in get_backend().inspect([name])

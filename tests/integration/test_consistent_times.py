@@ -27,7 +27,7 @@ pytestmark = pytest.mark.django_db
 
 RULES = 1000
 INSTANTS = 8
-# A night before each clock change of 2026 and 2027; Jakarta has none.
+# A night before each DST change of 2026 and 2027; Jakarta has none.
 NIGHTS = {
     "Asia/Jakarta": ("2026-03-28", "2027-02-27"),
     "America/New_York": ("2026-11-01", "2027-03-14", "2027-11-07"),
@@ -108,7 +108,7 @@ def codes(each: run_explanations.UpcomingRun) -> tuple[str, ...]:
 
 
 def on_the_command_line(words: list[str], **options: Any) -> Found:
-    """Return what ``schedulerctl next --json`` prints."""
+    """Return the output of ``schedulerctl next --json``."""
     file = io.StringIO()
     stream = Stream(OutputWrapper(file), colour=False)
     given = {"count": INSTANTS, **dict.fromkeys(("start", "timezone", "tz", "gap", "fold"))}
@@ -155,7 +155,7 @@ def text(at: datetime) -> str:
 
 
 @pytest.mark.slow
-def test_a_thousand_schedules_have_the_same_instants_and_marks_everywhere() -> None:
+def test_a_thousand_schedules_have_the_same_scheduled_times_and_marks_everywhere() -> None:
     Schedule.objects.bulk_create(Rules(seed=2027).schedules(RULES), batch_size=100)
     seen: Counter[str] = Counter()
     for schedule in Schedule.objects.select_related("calendar").order_by("pk"):
@@ -170,7 +170,7 @@ def test_a_thousand_schedules_have_the_same_instants_and_marks_everywhere() -> N
     assert min(seen[code] for code in ("gap", "fold", "moved", "excluded")) > 20
 
 
-def test_a_rule_and_a_schedule_of_it_have_the_same_instants_and_marks() -> None:
+def test_a_rule_and_a_schedule_of_it_have_the_same_scheduled_times_and_marks() -> None:
     rules = (one for one in Rules(seed=2026).schedules(RULES) if one.cron and not one.calendar)
     compared = 0
     for schedule in rules:

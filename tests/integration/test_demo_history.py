@@ -32,7 +32,7 @@ def now() -> datetime:
     return moment
 
 
-def test_every_chart_is_full_and_adds_up_to_the_rows_and_what_was_pruned(now: datetime) -> None:
+def test_every_chart_is_full_and_adds_up_to_the_stored_and_pruned_runs(now: datetime) -> None:
     rows = Counter(Run.objects.values_list("state", flat=True))
     pruned = RunDay.objects.aggregate(**{f"{state}_sum": Sum(state) for state in STATES})
     days = totals.sum_totals(totals.per_day(now, DAYS + 2))
@@ -75,7 +75,7 @@ def test_a_real_failure_joins_the_group_of_those_that_are_generated(now: datetim
     assert execute(given, context=given.context(), output_limit_bytes=1000).fingerprint == group
 
 
-def test_where_something_ran_nothing_is_generated() -> None:
+def test_nothing_is_generated_if_runs_exist() -> None:
     seed("standard")
     make_run()
     assert not create_sample_history(database_now())

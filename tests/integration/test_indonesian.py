@@ -233,7 +233,7 @@ def test_held_locks_are_shown_in_indonesian(reader: Client, locked: dict[str, An
     assert english_on(reader.get(locked["paused"].get_absolute_url())) == set()
 
 
-def test_locks_that_do_not_answer_are_shown_in_indonesian(reader: Client, settings: Any) -> None:
+def test_unavailable_locks_are_shown_in_indonesian(reader: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
     with override_settings(CACHES=NO_REDIS):
         page = reader.get(reverse("distcron:locks"))
@@ -371,7 +371,7 @@ def test_admin_action_confirms_and_reports_in_indonesian(
     ],
     ids=lambda words: words[0],
 )
-def test_command_speaks_indonesian(words: list[str], rows: dict[str, Any]) -> None:
+def test_command_output_is_indonesian(words: list[str], rows: dict[str, Any]) -> None:
     answer = ctl(*words, "--lang", "id")
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
@@ -389,13 +389,15 @@ def test_command_speaks_indonesian(words: list[str], rows: dict[str, Any]) -> No
     ],
     ids=" ".join,
 )
-def test_command_of_the_locks_speaks_indonesian(words: list[str], locked: dict[str, Any]) -> None:
+def test_command_of_the_locks_output_is_indonesian(
+    words: list[str], locked: dict[str, Any]
+) -> None:
     answer = ctl(*words, "--lang", "id")
     assert answer.out + answer.error
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
 
-def test_doctor_speaks_indonesian(locked: dict[str, Any]) -> None:
+def test_doctor_output_is_indonesian(locked: dict[str, Any]) -> None:
     answer = ctl("doctor", "--lang", "id")
     assert "name:orphan" in answer.out
     assert english_words(f"{answer.out}\n{answer.error}") == set()

@@ -114,7 +114,7 @@ def test_a_stored_job_that_is_not_registered_is_shown_and_kept(admin: Client) ->
     assert "gone.job (not registered)" in admin.get(url(schedule)).text
 
 
-def test_instants_are_typed_in_the_zone_of_the_schedule(admin: Client) -> None:
+def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) -> None:
     sent = new(kind="once", cron="", run_at="2030-07-01T09:00:00", timezone="America/New_York")
     assert admin.post(reverse(ADD), sent).status_code == 302
     schedule = Schedule.objects.get()

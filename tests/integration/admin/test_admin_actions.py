@@ -83,7 +83,7 @@ def test_buttons_and_list_actions_are_hidden_without_their_permission(role: str)
     assert ('value="pause_selected"' in listed) is (role == "pauser")
 
 
-def test_only_what_makes_sense_is_offered(admin: Client) -> None:
+def test_only_applicable_actions_are_offered(admin: Client) -> None:
     schedule = make_schedule(state="paused")
     page = admin.get(reverse("admin:distcron_schedule_change", args=[schedule.pk])).text
     assert act("resume") in page and act("pause") not in page
@@ -118,7 +118,7 @@ def test_the_list_asks_before_it_acts(admin: Client) -> None:
     assert rows() == before
 
 
-def test_what_the_page_of_the_list_sends_acts_on_all(admin: Client) -> None:
+def test_confirmed_list_action_applies_to_all_selected_schedules(admin: Client) -> None:
     schedules = [make_schedule(), make_schedule()]
     page = admin.post(
         reverse(LIST),
@@ -131,7 +131,7 @@ def test_what_the_page_of_the_list_sends_acts_on_all(admin: Client) -> None:
     }
 
 
-def test_a_double_click_makes_one_run_and_the_same_answer(admin: Client) -> None:
+def test_a_double_click_creates_one_run_with_the_same_response(admin: Client) -> None:
     schedule = make_schedule()
     first = admin.post(act("run"), sent(schedule), follow=True).text
     second = admin.post(act("run"), sent(schedule), follow=True).text
@@ -171,7 +171,7 @@ def test_a_job_with_a_permission_is_not_run_without_it() -> None:
     assert Run.objects.count() == 0
 
 
-def test_the_run_is_named_without_a_link_to_who_may_not_see_runs() -> None:
+def test_run_link_requires_permission_to_view_runs() -> None:
     page = client_of("runner").post(act("run"), sent(make_schedule()), follow=True).text
     run = Run.objects.get()
     assert f"run {run.pk} is queued" in page

@@ -110,7 +110,7 @@ def test_arguments_and_notes_are_changed_here_and_a_sync_leaves_them(
     )
 
 
-def test_its_page_says_what_code_says_without_secrets(code: Code, admin: Client) -> None:
+def test_page_shows_code_values_with_secrets_masked(code: Code, admin: Client) -> None:
     said = {"arguments": {"batch": 5, "api_token": "s3cret-1"}}
     Schedule.objects.update(arguments={"batch": 7, "api_token": "s3cret-2"}, overridden=said)
     for address in (row().get_absolute_url(), url(row())):
@@ -119,7 +119,7 @@ def test_its_page_says_what_code_says_without_secrets(code: Code, admin: Client)
         assert "s3cret" not in page
 
 
-def test_a_box_takes_back_what_was_changed_here(code: Code, admin: Client) -> None:
+def test_a_checkbox_reverts_an_override(code: Code, admin: Client) -> None:
     admin.post(url(row()), typed(notes="Ask Budi.", arguments='{"batch": 7}'))
     page = admin.get(url(row())).text
     assert "in code: Ask &lt;b&gt;Ratna&lt;/b&gt;." in page
@@ -132,7 +132,7 @@ def test_a_box_takes_back_what_was_changed_here(code: Code, admin: Client) -> No
     assert row().overridden == {"notes": "Ask <b>Ratna</b>."}
 
 
-def test_a_change_made_here_is_taken_back_as_any_other(code: Code, admin: Client) -> None:
+def test_a_change_made_here_is_reverted_as_any_other(code: Code, admin: Client) -> None:
     admin.post(url(row()), typed(notes="Ask Budi."))
     entry = AuditEntry.objects.latest("id")
     sent = {"idempotency_key": "a-key-of-it", "seen_version": row().version, "reason": ""}
@@ -237,7 +237,7 @@ def test_editing_a_schedule_removed_from_code_makes_it_user_managed(
     assert row().cron == "0 9 * * *"
 
 
-def test_what_left_the_code_can_be_deleted(code: Code, admin: Client) -> None:
+def test_schedule_removed_from_code_can_be_deleted(code: Code, admin: Client) -> None:
     code.drop()
     synced()
     sent = {"ids": row().pk, "idempotency_key": "a-key-of-it", "reason": "old", "confirm": "yes"}
@@ -248,7 +248,7 @@ def test_what_left_the_code_can_be_deleted(code: Code, admin: Client) -> None:
 @pytest.mark.parametrize(
     ("value", "keys"), [("yes", [KEY]), ("left", ["gone"]), ("no", ["mine"]), ("x", None)]
 )
-def test_the_list_is_filtered_by_who_defines(
+def test_the_list_is_filtered_by_definition_source(
     code: Code, admin: Client, value: str, keys: list[str] | None
 ) -> None:
     make_schedule(key="mine")
@@ -262,7 +262,7 @@ def test_the_list_is_filtered_by_who_defines(
     assert page.text.count("Defined in code</span>") == (1 if KEY in shown else 0)
 
 
-def test_the_page_of_the_schedule_says_where_it_is_defined(code: Code, admin: Client) -> None:
+def test_the_schedule_page_says_where_it_is_defined(code: Code, admin: Client) -> None:
     page = admin.get(row().get_absolute_url()).text
     assert "<dt>Defined in code</dt><dd><code>shop.jobs:42</code></dd>" in page
     assert "value in code" not in page
@@ -271,7 +271,7 @@ def test_the_page_of_the_schedule_says_where_it_is_defined(code: Code, admin: Cl
     assert "deploy and sync" in page
 
 
-def test_the_page_of_what_left_the_code_says_since_when(code: Code, admin: Client) -> None:
+def test_page_shows_when_the_schedule_was_removed_from_code(code: Code, admin: Client) -> None:
     code.drop()
     synced()
     page = admin.get(row().get_absolute_url()).text

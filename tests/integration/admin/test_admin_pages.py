@@ -39,7 +39,7 @@ def words(html: str) -> str:
 # --- lists -----------------------------------------------------------------------------------
 
 
-def test_each_cell_says_what_it_is_where_the_head_has_no_room(admin: Client) -> None:
+def test_each_cell_has_a_label_for_narrow_screens(admin: Client) -> None:
     make_schedule()
     cells = re.findall(r'class="field-(\w+)"', page(admin, "schedule", "changelist"))
     labelled = re.findall(
@@ -74,7 +74,7 @@ def test_a_cell_without_anything_can_be_left_out_of_a_card(admin: Client) -> Non
     assert empty == ["Next run"]
 
 
-def test_a_filter_is_offered_where_schedules_differ(admin: Client) -> None:
+def test_a_filter_is_offered_if_schedules_differ(admin: Client) -> None:
     make_schedule(key="first", timezone="Asia/Jakarta")
     assert "?timezone=" not in page(admin, "schedule", "changelist")
     make_schedule(key="second", timezone="Europe/Riga")
@@ -85,7 +85,7 @@ def test_a_filter_is_offered_where_schedules_differ(admin: Client) -> None:
 
 
 @pytest.mark.usefixtures("frozen_clock")
-def test_an_instant_that_a_calendar_excludes_is_not_promised(admin: Client) -> None:
+def test_excluded_time_is_not_shown_as_the_next_run(admin: Client) -> None:
     calendar, today = (
         Calendar.objects.create(name="Holidays", timezone="UTC"),
         database_now().date(),
@@ -133,7 +133,7 @@ def test_the_admin_says_how_long_ago_as_the_dashboard_does(admin: Client) -> Non
     assert "2 h 59 min ago" in words(admin.get("/cron/nodes/").text)
 
 
-def test_who_drained_a_node_is_in_its_history(admin: Client) -> None:
+def test_node_history_shows_the_drain_and_its_actor(admin: Client) -> None:
     node = make_node()
     operations.drain_node(node, reason="New kernel", actor="ratna", via="cli")
     assert "ratna command line drain node New kernel" in words(

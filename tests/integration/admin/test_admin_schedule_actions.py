@@ -99,7 +99,7 @@ def test_any_number_is_changed_a_part_in_each_request(
     assert answer.status_code == 302
     paused = Schedule.objects.filter(state="paused")
     assert {each.pk for each in paused} == {each.pk for each in (*wanted[:2], wanted[4])}
-    # By the clock of the first part, as it was typed there.
+    # In the time zone of the first batch, as entered there.
     ends = {f"{each.paused_until:%Y-%m-%d %H:%M}" for each in paused}
     assert ends == {"2090-01-01 02:00"}
 
@@ -193,7 +193,7 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
     [("", False, 0), ("from_now", False, 0), ("misfire", True, 0), ("all", False, 30)],
 )
 @pytest.mark.usefixtures("frozen_clock")
-def test_a_resume_may_say_what_becomes_of_the_pause_once(
+def test_resume_can_override_the_missed_run_policy_once(
     admin: Client, missed: str, is_decided_later: bool, queued: int
 ) -> None:
     schedule = make_schedule(cron="* * * * *")
@@ -244,7 +244,7 @@ def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
     assert listed(admin, "?paused=long") == []
 
 
-def test_a_tag_is_a_whole_word_and_an_owner_is_offered_where_there_is_one(admin: Client) -> None:
+def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: Client) -> None:
     assert "?owner=" not in admin.get(reverse(LIST)).text
     make_schedule(key="till", tags="shop money", owner="Ratna")
     make_schedule(key="bench", tags="workshop")
@@ -276,7 +276,7 @@ def test_the_history_shows_the_reason_and_each_field_that_differs(admin: Client)
     assert "State active → paused" in shown
 
 
-def test_what_a_user_does_from_a_shell_is_in_the_admins_log_too() -> None:
+def test_cli_actions_of_a_user_appear_in_the_admin_log() -> None:
     schedule, user = make_schedule(), make_user(username="budi", is_superuser=True)
     words = ("pause", schedule.key, "--reason", "Vendor outage", "--user", "budi")
     call_command("schedulerctl", *words, stdout=StringIO(), stderr=StringIO())

@@ -41,7 +41,7 @@ def tile(asked: HttpRequest) -> str:
     return " ".join(strip_tags(found[0].replace("<td", " <td")).split()) if found else ""
 
 
-def test_the_tile_says_whether_all_is_well() -> None:
+def test_the_tile_shows_overall_health() -> None:
     asked = request(is_superuser=True)
     shown = tile(asked)
     assert "⚠ No scheduler" in shown and "0 of 0 nodes" in shown
@@ -54,7 +54,7 @@ def test_the_tile_says_whether_all_is_well() -> None:
     assert tile(asked).startswith("distcron ⚠") and tile(asked).endswith(" 1")
 
 
-def test_the_tile_shows_and_links_no_more_than_its_reader_may_see() -> None:
+def test_the_tile_shows_and_links_only_permitted_data() -> None:
     make_node()
     assert tile(request("view_schedule")) == ""
     page = index(request("view_dashboard", "view_node"))

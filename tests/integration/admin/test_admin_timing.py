@@ -176,14 +176,14 @@ def test_nothing_that_was_typed_is_lost_by_an_error(admin: Client) -> None:
         assert f'<option value="{chosen}" selected>' in page
 
 
-def test_what_a_form_leaves_out_keeps_what_is_stored(admin: Client) -> None:
+def test_omitted_fields_keep_their_stored_values(admin: Client) -> None:
     schedule = make_schedule(spread_seconds=600, gap="skip")
     admin.post(url(schedule), change(schedule, notes="n"))
     stored = Schedule.objects.get()
     assert (stored.notes, stored.spread_seconds, stored.gap) == ("n", 600, "skip")
 
 
-def test_an_empty_spread_is_none(admin: Client) -> None:
+def test_blank_start_jitter_means_no_jitter(admin: Client) -> None:
     schedule = make_schedule(spread_seconds=600)
     admin.post(url(schedule), change(schedule, spread_seconds=""))
     assert Schedule.objects.get().spread_seconds == 0

@@ -337,7 +337,7 @@ def test_deleting_a_free_calendar_is_audited(admin: Client) -> None:
     assert "Holidays" in shown.text
 
 
-def test_who_may_change_a_calendar_may_change_its_days() -> None:
+def test_calendar_change_permission_covers_its_days() -> None:
     calendar = make_calendar("2027-01-01")
     client = Client()
     client.force_login(make_user("distcron.change_calendar"))

@@ -67,7 +67,7 @@ def utc(found: Preview) -> list[str]:
 # --- content ------------------------------------------------------------------
 
 
-def test_the_next_ten_instants_are_shown_in_the_zone_in_utc_and_how_soon() -> None:
+def test_the_next_ten_scheduled_times_are_shown_in_the_zone_in_utc_and_how_soon() -> None:
     found = shown()
     assert found.words == "At 02:30 every day"
     assert len(found.rows) == 10
@@ -77,7 +77,7 @@ def test_the_next_ten_instants_are_shown_in_the_zone_in_utc_and_how_soon() -> No
     assert found.notes == [] and first.notes == []
 
 
-def test_several_rules_run_at_the_instants_of_all_of_them() -> None:
+def test_several_rules_run_at_the_scheduled_times_of_all_of_them() -> None:
     found = shown(cron="0 1 * * *\r\n0 2 * * *\r\n\r\n", timezone="UTC")
     assert utc(found)[:3] == ["2027-01-16T01:00", "2027-01-16T02:00", "2027-01-17T01:00"]
 
@@ -91,7 +91,7 @@ def test_a_rule_of_months_is_clamped_and_says_so() -> None:
     assert ["31st" in text for text in texts(found.notes)] == [True]
 
 
-def test_an_instant_moved_out_of_a_gap_says_so() -> None:
+def test_a_scheduled_time_moved_out_of_a_gap_says_so() -> None:
     found = shown(timezone="America/New_York", starts_at="2027-03-13T12:00:00")
     assert found.rows[0].local == "Sun 14 Mar 03:00 EDT"
     (note,) = texts(found.rows[0].notes)
@@ -99,12 +99,12 @@ def test_an_instant_moved_out_of_a_gap_says_so() -> None:
     assert found.rows[1].notes == []
 
 
-def test_a_gap_that_is_skipped_is_not_among_the_instants() -> None:
+def test_a_gap_that_is_skipped_is_not_among_the_scheduled_times() -> None:
     found = shown(timezone="America/New_York", starts_at="2027-03-13T12:00:00", gap="skip")
     assert found.rows[0].local == "Mon 15 Mar 02:30 EDT"
 
 
-def test_an_instant_that_happens_twice_says_which_one_runs() -> None:
+def test_a_scheduled_time_that_dst_repeats_says_which_one_runs() -> None:
     found = shown(cron="30 1 * * *", timezone="America/New_York", starts_at="2027-11-06T12:00:00")
     assert found.rows[0].local == "Sun 7 Nov 01:30 EDT"
     assert "happens twice" in found.rows[0].notes[0].text
@@ -140,7 +140,7 @@ def test_an_excluded_day_is_struck_and_says_why() -> None:
     assert "<script" not in page
 
 
-def test_an_instant_moved_from_an_excluded_day_says_so() -> None:
+def test_a_scheduled_time_moved_from_an_excluded_day_says_so() -> None:
     calendar = holidays(date(2027, 1, 17))
     found = shown(cron="30 2 17 * *", calendar=calendar.pk, calendar_action="next")
     assert found.rows[0].local == "Mon 18 Jan 02:30 WIB"
@@ -161,11 +161,11 @@ def test_schedule_wide_notes_are_shown_first(cron: str, text: Terms) -> None:
     assert any(has_terms(note.text, text) for note in shown(cron=cron).notes)
 
 
-def test_no_more_instants_are_shown_than_the_limit_leaves() -> None:
+def test_no_more_scheduled_times_are_shown_than_the_limit_leaves() -> None:
     assert len(shown(max_runs="3").rows) == 3
 
 
-def test_a_skipped_instant_does_not_count_against_the_limit() -> None:
+def test_a_skipped_scheduled_time_does_not_count_against_the_limit() -> None:
     found = shown(max_runs="2", calendar=holidays(date(2027, 1, 17)).pk)
     assert [bool(row.skipped) for row in found.rows] == [False, True, False]
 
@@ -189,7 +189,7 @@ def test_the_delay_of_a_stored_schedule_is_the_one_that_the_scheduler_takes() ->
     assert texts(found.notes) == [f"Each run starts {delay} s later."]
 
 
-def test_random_delays_are_shown_for_each_instant() -> None:
+def test_random_delays_are_shown_for_each_scheduled_time() -> None:
     schedule = make_schedule(spread_seconds=600, spread_by="random", spread_key="tenant-7")
     found = shown(spread_seconds="600", spread_by="random", spread_key="tenant-7")
     planned = [datetime.fromisoformat(row.at) for row in found.rows]
@@ -213,7 +213,7 @@ def test_simultaneous_schedules_are_counted_in_one_query() -> None:
     assert len([q for q in captured.captured_queries if "next_run_at" in q["sql"]]) == 1
 
 
-def test_the_schedule_itself_and_paused_ones_are_no_herd() -> None:
+def test_simultaneous_count_excludes_the_schedule_itself_and_paused_ones() -> None:
     at = shown().rows[0].at
     for _ in range(20):
         make_schedule()
@@ -223,7 +223,7 @@ def test_the_schedule_itself_and_paused_ones_are_no_herd() -> None:
     assert shown().rows[0].notes == []
 
 
-def test_the_preview_shows_the_instants_that_are_planned() -> None:
+def test_the_preview_shows_the_scheduled_times_that_are_planned() -> None:
     schedule = make_schedule(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", timezone="Europe/London")
     data = posted(cron=schedule.cron, timezone=schedule.timezone)
     planned = [at.isoformat() for at in schedule.upcoming(10)]
@@ -289,13 +289,13 @@ def test_a_hostile_text_costs_less_than_50_ms(rule: str) -> None:
 
 
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
-def test_a_hostile_rule_is_answered_and_inert(admin: Client, rule: str) -> None:
+def test_a_hostile_rule_gets_an_inert_response(admin: Client, rule: str) -> None:
     answer = admin.post(reverse(PREVIEW), typed(cron=rule))
     assert answer.status_code == 200
     assert "<script" not in answer.text
 
 
-def test_an_answer_takes_less_than_30_ms(admin: Client) -> None:
+def test_a_response_takes_less_than_30_ms(admin: Client) -> None:
     calendar = holidays(date(2027, 1, 17))
     sent = typed(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", calendar=calendar.pk)
     admin.post(reverse(PREVIEW), sent)
@@ -313,7 +313,7 @@ def test_hostile_text_is_inert_in_every_field(admin: Client, field: str) -> None
 # --- permissions and cost ------------------------------------------------------------
 
 
-def test_only_a_post_is_answered(admin: Client) -> None:
+def test_only_post_is_allowed(admin: Client) -> None:
     assert admin.get(reverse(PREVIEW)).status_code == 405
 
 
@@ -365,7 +365,7 @@ def test_a_post_without_the_token_is_refused() -> None:
     assert client.post(reverse(PREVIEW), typed()).status_code == 403
 
 
-def test_a_stranger_is_sent_to_sign_in() -> None:
+def test_an_anonymous_user_is_sent_to_sign_in() -> None:
     answer = Client().post(reverse(PREVIEW), typed())
     assert answer.status_code == 302 and "login" in answer.headers["Location"]
 
@@ -374,7 +374,9 @@ def test_a_stranger_is_sent_to_sign_in() -> None:
     ("permission", "for_new", "for_stored"),
     [("add", 200, 403), ("change", 403, 200), ("view", 403, 403)],
 )
-def test_who_may_not_save_gets_no_preview(permission: str, for_new: int, for_stored: int) -> None:
+def test_preview_requires_permission_to_save(
+    permission: str, for_new: int, for_stored: int
+) -> None:
     schedule = make_schedule()
     client = Client()
     client.force_login(make_user(f"distcron.{permission}_schedule"))
@@ -447,7 +449,7 @@ def test_the_button_changes_no_stored_schedule(admin: Client) -> None:
     assert rows() == before
 
 
-def test_the_button_shows_what_is_wrong(admin: Client) -> None:
+def test_the_button_shows_validation_errors(admin: Client) -> None:
     page = admin.post(reverse(ADD), complete(cron="0 25 * * *")).text
     preview_at = page.index("data-distcron-preview")
     assert "<li>Cron expression: " in page[preview_at:]
@@ -477,13 +479,13 @@ def test_the_script_is_small_and_not_inline(admin: Client) -> None:
     assert f'src="{settings.STATIC_URL}distcron_app/admin/schedule.js"' in page
 
 
-def test_the_preview_is_in_the_language_of_the_reader(admin: Client) -> None:
+def test_the_preview_is_in_the_users_language(admin: Client) -> None:
     admin.cookies["django_language"] = "id"
     page = admin.post(reverse(PREVIEW), typed(cron="0 4 * * mon")).text
     assert "Senin" in page
 
 
-def test_the_first_instant_is_later_than_now() -> None:
+def test_the_first_scheduled_time_is_later_than_now() -> None:
     first = shown(kind="interval", cron="", interval_seconds="60").rows[0]
     assert first.at == "2027-01-15T12:01:00+00:00"
 

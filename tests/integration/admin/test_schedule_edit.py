@@ -106,7 +106,9 @@ def test_a_new_time_does_not_rerun_the_day(editor: Client, set_clock: SetClock) 
     assert next_run(schedule) == "2026-12-02 16:34:00"
 
 
-def test_an_edit_brings_no_instant_of_neither_rule(editor: Client, set_clock: SetClock) -> None:
+def test_an_edit_brings_no_scheduled_time_of_neither_rule(
+    editor: Client, set_clock: SetClock
+) -> None:
     # Tuesday 21:00 has run; the edit comes on Friday 02:10.
     set_clock("2026-12-01 12:00:00")
     schedule = make_schedule(cron="0 21 * * tue,fri", timezone="UTC")
@@ -125,7 +127,7 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
     assert next_run(schedule) == "2026-12-02 14:00:00"
 
 
-def test_list_page_and_form_show_the_instant_of_the_runner(
+def test_list_page_and_form_show_the_scheduled_time_of_the_runner(
     editor: Client, set_clock: SetClock
 ) -> None:
     set_clock("2096-12-02 07:00:00")
@@ -187,7 +189,7 @@ def test_every_way_to_resume_continues_with_the_next_slot(
     assert Run.objects.exclude(state="skipped").count() == 0
 
 
-def test_a_bulk_update_never_plans_an_instant_before_itself() -> None:
+def test_a_bulk_update_never_plans_a_scheduled_time_before_itself() -> None:
     schedule = make_schedule(kind="interval", interval_seconds=60, state="paused")
     moment = database_now()
     Schedule.objects.filter(pk=schedule.pk).update(state="active")
@@ -304,7 +306,7 @@ def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> N
     ]
 
 
-def test_a_refused_page_shows_the_next_runs_of_what_is_stored(
+def test_a_refused_page_shows_the_stored_schedules_next_runs(
     editor: Client,
 ) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
@@ -369,7 +371,7 @@ def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     assert schedule.name == "Report"
 
 
-def test_bad_rows_are_shown_as_invalid_and_good_ones_go_on(editor: Client) -> None:
+def test_bad_rows_are_shown_as_invalid_and_good_ones_continue(editor: Client) -> None:
     """In the admin."""
     bad = {
         "never": {"cron": "0 0 31 2 *"},

@@ -147,7 +147,7 @@ def test_a_button_fills_in_the_form_and_stores_nothing(admin: Client) -> None:
     assert Schedule.objects.count() == AuditEntry.objects.count() == 0
 
 
-def test_a_herd_can_be_spread(admin: Client) -> None:
+def test_start_jitter_is_offered_for_a_burst(admin: Client) -> None:
     data = pressed("", kind="cron", cron="0 4 * * *")
     for _ in range(20):
         make_schedule()
@@ -269,7 +269,7 @@ def test_enter_after_a_refused_copy_tries_the_copy_again(admin: Client) -> None:
     assert button is not None and button[1] == "_saveasnew"
 
 
-def test_who_goes_back_and_types_something_else_is_not_taken_for_a_double_click(
+def test_resubmitting_different_data_is_not_treated_as_a_double_click(
     admin: Client,
 ) -> None:
     schedule = make_schedule()
@@ -279,7 +279,7 @@ def test_who_goes_back_and_types_something_else_is_not_taken_for_a_double_click(
     assert "“first”, you entered “second”" in page.text
 
 
-def test_who_may_not_run_schedules_has_no_such_button_and_runs_none() -> None:
+def test_save_and_run_requires_the_run_permission() -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))
     assert "_runonce" not in client.get(reverse(ADD)).text

@@ -66,7 +66,7 @@ def test_a_superuser_creates_one_for_a_service_account(client: Client) -> None:
     assert (token.user, token.expires_at) == (robot, None)
 
 
-def test_an_unknown_user_is_named_with_what_to_do(client: Client) -> None:
+def test_an_unknown_user_is_reported_with_a_hint(client: Client) -> None:
     client.force_login(User.objects.create_superuser("root"))
     for typed in ("siti", "4711"):
         page = client.post(reverse(ADD), {"name": "deploy script", "user": typed})

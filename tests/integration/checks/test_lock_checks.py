@@ -300,7 +300,7 @@ def test_ttl_shorter_than_three_polls(caches, check, settings):
     assert "LOCK_TTL_SECONDS'] is 5 s" in message.msg and "POLL_SECONDS (2 s)" in message.msg
 
 
-def test_redis_alias_is_not_checked_where_locks_are_files(caches, check, settings, tmp_path):
+def test_redis_alias_is_not_checked_with_file_locks(caches, check, settings, tmp_path):
     settings.DISTCRON = {"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path / "locks")}
     del caches["distcron"]
     assert check(caches) == {}
@@ -313,7 +313,7 @@ def test_unsuitable_lock_folder(check, settings, tmp_path):
     assert "mode 777" in message.msg
 
 
-def test_refused_settings_have_checks_of_their_own(check, settings):
+def test_invalid_settings_have_separate_checks(check, settings):
     settings.DISTCRON = {"LOCK_BACKEND": "zookeeper"}
     assert check() == {}
 

@@ -49,7 +49,7 @@ def test_rows_are_those_of_the_queryset_in_its_order() -> None:
     assert asked.rows(0) == []
 
 
-def test_each_answer_is_the_one_of_now(compilations: list[str]) -> None:
+def test_results_are_not_cached(compilations: list[str]) -> None:
     queued = Compiled(Run.objects.filter(state="queued"))
     assert not queued.exists()
     run = make_run(schedule=make_schedule(), state="queued")

@@ -63,7 +63,7 @@ def started(followers: dict[str, Schedule]) -> dict[str, int]:
     return {event: count for event, count in counts.items() if count}
 
 
-class TestWhatFires:
+class TestTriggerEvents:
     """The followers that each outcome triggers."""
 
     @pytest.mark.parametrize(
@@ -219,7 +219,7 @@ class TestWhatFires:
         lifecycle.claim([decide(parent, run_at=None, skips=(skip,))], node.pk)
         assert started(followers) == {"skipped": 1}
 
-    def test_what_a_newer_occurrence_replaces(self) -> None:
+    def test_a_run_replaced_by_a_newer_one(self) -> None:
         node, parent = make_node(), due_schedule(overlap="replace")
         followers = follower_per_event(parent)
         make_run(schedule=parent, state="running", attempt=1)
@@ -228,7 +228,7 @@ class TestWhatFires:
         assert started(followers) == {"skipped": 1}
         assert children(followers["skipped"]).get().parent_id == waiting.pk
 
-    def test_a_spread_occurrence_that_meets_an_active_run(self) -> None:
+    def test_a_jittered_run_that_meets_an_active_run(self) -> None:
         node, parent = make_node(), due_schedule()
         followers = follower_per_event(parent)
         make_run(schedule=parent, state="running", attempt=1)
@@ -236,7 +236,7 @@ class TestWhatFires:
         assert [run.run_id for run in claim_queued(spread, node).skipped] == [spread.pk]
         assert started(followers) == {"skipped": 1}
 
-    def test_a_spread_occurrence_that_is_replaced_for(self) -> None:
+    def test_a_replacement_by_a_jittered_run(self) -> None:
         node, parent = make_node(), due_schedule(overlap="replace")
         followers = follower_per_event(parent)
         make_run(schedule=parent, state="running", attempt=1)
@@ -438,7 +438,7 @@ class TestTheFollower:
         assert (older.state, older.details) == ("skipped", {"blocked_by": None, "replaced": True})
         assert [run.run_id for run in claim_queued(newer, node).runs] == [newer.pk]
 
-    def test_several_ends_in_one_report_are_decided_one_after_the_other(self) -> None:
+    def test_several_ends_in_one_report_are_decided_sequentially(self) -> None:
         node, then = make_node(), follower(overlap="queue_one")
         reports = []
         for _ in range(3):
@@ -502,7 +502,7 @@ class TestTheFollower:
         assert skipped.reason == "paused"
         assert not children(last).exists()
 
-    def test_a_pause_keeps_no_person_from_running_it_again(self) -> None:
+    def test_a_pause_keeps_no_user_from_running_it_again(self) -> None:
         node, parent, then = make_node(), due_schedule(), follower()
         link(parent, "succeeded", then)
         lifecycle.finish([report(start_next(parent, node))])
@@ -522,7 +522,7 @@ class TestTheFollower:
         lifecycle.finish([report(run)])
         assert not ChainStart.objects.exists()
 
-    def test_a_skipped_child_starts_what_follows_a_skip(self) -> None:
+    def test_a_skipped_child_triggers_its_skip_followers(self) -> None:
         node, parent, busy, last = make_node(), due_schedule(), follower(), follower()
         link(parent, "succeeded", busy)
         link(busy, "skipped", last)
@@ -540,7 +540,7 @@ class TestTheFollower:
             make_run(schedule=then, state="failed", trigger="chain", finished_at=database_now())
         assert lifecycle.last_consecutive_failure(then, 2) is not None
 
-    def test_pruning_takes_what_a_pruned_child_was_started_by(self) -> None:
+    def test_pruning_a_child_deletes_its_trigger_record(self) -> None:
         node, parent, then = make_node(), due_schedule(), follower()
         link(parent, "succeeded", then)
         lifecycle.finish([report(start_next(parent, node))])
@@ -558,7 +558,7 @@ class TestCycles:
         with pytest.raises(ChainCycle, match="a → a"):
             link(schedule, "failed", schedule)
 
-    def test_the_way_is_named(self) -> None:
+    def test_the_error_names_the_cycle(self) -> None:
         a, b, c = (follower(key=key) for key in "abc")
         link(b, "succeeded", c)
         link(c, "skipped", a)
@@ -599,7 +599,7 @@ class TestCycles:
         assert sorted(outcomes) == ["refused", "saved"]
         assert ChainLink.objects.count() == 1
 
-    def test_a_cycle_written_past_the_model_ends(self) -> None:
+    def test_a_cycle_written_bypassing_the_model_ends(self) -> None:
         node, first = make_node(), due_schedule(overlap="allow")
         second = follower(overlap="allow")
         ChainLink.objects.bulk_create(
@@ -616,7 +616,7 @@ class TestCycles:
         assert not Run.objects.open().exists()
         assert Run.objects.filter(state="skipped", reason="chain_depth").count() == 1
 
-    def test_a_cycle_of_skips_written_past_the_model_ends_at_once(self) -> None:
+    def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self) -> None:
         node, first, second = make_node(), due_schedule(), follower()
         ChainLink.objects.bulk_create(
             ChainLink(schedule=source, event="skipped", follower=target)
@@ -683,7 +683,7 @@ class TestCost:
         assert counts[1] == counts[0] + inserts
 
 
-def test_a_schedule_without_a_timetable_is_left_alone_by_the_sweep() -> None:
+def test_the_sweep_ignores_a_manual_schedule() -> None:
     schedule = follower()
     assert (schedule.state, schedule.next_run_at) == ("active", None)
     assert not Schedule.objects.unplanned().exists()

@@ -19,7 +19,7 @@ HOUR = 3600
 
 
 def run_after(clock, seconds):
-    """Move the clock, and run what is due; return the scheduled times that ran."""
+    """Move the clock, and run the due schedules; return the scheduled times that ran."""
     clock.advance(seconds)
     member = Member(MemoryLockBackend())
     runs = member.tick().claimed.runs

@@ -94,7 +94,7 @@ class TestOverlap:
             ("replace", 2, "queued"),
         ],
     )
-    def test_what_waits_in_the_scope_fills_one_queue(
+    def test_waiting_runs_of_a_scope_share_one_queue(
         self, overlap: str, waiting: int, state: str
     ) -> None:
         other = due(ago=-60)
@@ -134,7 +134,7 @@ class TestOverlap:
         assert skipped.reason == "overlap"
         assert len(claim(make_node(), due("globex")).runs) == 1
 
-    def test_without_its_key_a_schedule_still_never_runs_beside_itself(self) -> None:
+    def test_without_its_key_a_schedule_still_never_overlaps_itself(self) -> None:
         schedule = due(concurrency_key="")
         make_run(schedule=schedule, state="running", attempt=1, concurrency_key="invoices-acme")
         assert len(claim(make_node(), schedule).skipped) == 1
@@ -285,7 +285,7 @@ class TestQueued:
 
 
 class TestOneTick:
-    def test_two_schedules_of_a_scope_run_one_after_the_other(self) -> None:
+    def test_two_schedules_of_a_scope_run_sequentially(self) -> None:
         backend = MemoryLockBackend()
         member = Member(backend)
         first, second = due(ago=2), due(ago=1)
@@ -294,7 +294,7 @@ class TestOneTick:
         assert (run.schedule_id, tick.wait_seconds) == (first.pk, 0)
         assert list(backend.inspect([scope_lock_name("invoices-acme")])) != []
         assert list(backend.inspect([schedule_lock_name(first.pk)])) == []
-        # Its instant was there before the run began, so for a moment it is behind it.
+        # It was due before the run began, so it briefly waits behind that run.
         assert member.tick().claimed == lifecycle.Claimed()
         member.finish(run)
         (run,) = member.tick().claimed.runs
@@ -391,7 +391,7 @@ def together() -> Iterator[Callable[..., list[Any]]]:
 
 @pytest.mark.databases("postgresql", "mysql")  # SQLite has one writer at a time
 @pytest.mark.django_db(transaction=True)
-class TestAtTheSameMoment:
+class TestConcurrentClaims:
     def test_two_schedules_of_a_scope_never_both_start(
         self, together: Callable[..., list[Any]]
     ) -> None:

@@ -69,7 +69,7 @@ def test_a_restart_is_not_a_change(begin: Begin) -> None:
     assert found() == []
 
 
-def test_a_way_back_is_a_change_too(begin: Begin) -> None:
+def test_a_rollback_is_also_a_change(begin: Begin) -> None:
     begin("2.4.0", 300, state="left")
     begin("2.4.1", 20, state="left")
     begin("2.4.0", 9)
@@ -121,7 +121,7 @@ def test_nodes_that_write_the_same_change_at_once_make_one_mark(begin: Begin) ->
     assert found() == ["2.4.1"]
 
 
-def test_the_page_of_a_schedule_marks_them_in_its_charts_and_changes(
+def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     begin: Begin, client: Client
 ) -> None:
     """The marker appears between runs, on the heatmap day, and in the change history."""

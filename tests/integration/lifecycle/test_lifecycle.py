@@ -104,7 +104,9 @@ class TestClaim:
         node = make_node(expires_at=whole_second(-1))
         assert lifecycle.claim([decide(due_schedule())], node.pk).runs == ()
 
-    def test_an_instant_that_ran_before_is_not_run_again_after_the_cursor_moved_back(self) -> None:
+    def test_a_scheduled_time_that_ran_before_is_not_run_again_after_the_cursor_moved_back(
+        self,
+    ) -> None:
         node = make_node()
         schedule = due_schedule()
         (run,) = lifecycle.claim([decide(schedule)], node.pk).runs
@@ -134,7 +136,7 @@ class TestClaim:
         (skipped,) = lifecycle.claim([decide(schedule)], make_node().pk).skipped
         assert skipped.details == {"blocked_by": waiting.pk}
 
-    def test_a_manual_run_that_has_not_started_does_not_block_the_timetable(self) -> None:
+    def test_a_manual_run_that_has_not_started_does_not_block_scheduled_runs(self) -> None:
         schedule = due_schedule()
         make_run(schedule=schedule, state="queued")
         assert lifecycle.claim([decide(schedule)], make_node().pk).runs
@@ -153,7 +155,7 @@ class TestClaim:
         assert row.details == {"first_at": "a", "last_at": "b", "count": 9}
         assert row.finished_at is not None
 
-    def test_the_last_instant_leaves_the_schedule_finished(self) -> None:
+    def test_the_last_scheduled_time_leaves_the_schedule_finished(self) -> None:
         schedule = due_schedule()
         assert lifecycle.claim([decide(schedule, next_run_at=None)], make_node().pk).runs
         schedule.refresh_from_db()
@@ -199,7 +201,7 @@ class TestClaim:
         assert (run.schedule_name, run.arguments) == ("🚀 𝔅illing", {"name": "🚀"})
         assert Run.objects.get().schedule_name == "🚀 𝔅illing"
 
-    def test_read_back_finds_what_was_committed_and_nothing_else(self) -> None:
+    def test_read_back_finds_only_committed_claims(self) -> None:
         node = make_node()
         run = claimed_run(node)
         found = lifecycle.committed_claims([run.owner_token, new_owner_token()], node.pk)
@@ -267,7 +269,7 @@ class TestStart:
         row = Run.objects.get()
         assert (row.state, row.attempt) == ("running", 1)
 
-    def test_a_draining_node_may_start_what_it_claimed(self) -> None:
+    def test_a_draining_node_may_start_its_claimed_runs(self) -> None:
         node = make_node()
         run = claimed_run(node)
         nodes.drain(node.pk, within_seconds=25)
@@ -449,7 +451,7 @@ class TestRecovery:
         (again,) = lifecycle.claim_queued({run.run_id: new_owner_token()}, other.pk).runs
         assert (again.scheduled_at, again.attempt) == (run.scheduled_at, 0)
 
-    def test_a_start_that_came_with_the_claim_is_taken_back_where_nothing_began(self) -> None:
+    def test_a_start_written_with_the_claim_is_reverted_if_the_job_never_began(self) -> None:
         run = started_run(make_node(), delivery="at_least_once")
         (known,) = lifecycle.committed_claims([run.owner_token], Run.objects.get().node_id)
         assert lifecycle.requeue_unstarted([known]) == 1

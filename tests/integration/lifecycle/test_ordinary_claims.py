@@ -105,9 +105,11 @@ def test_a_node_whose_lease_is_over_claims_nothing() -> None:
     assert lifecycle.claim([knowing(due_schedule())], node.pk) == lifecycle.Claimed()
 
 
-@pytest.mark.databases("postgresql")  # the others are only given what was due when they were read
+@pytest.mark.databases(
+    "postgresql"
+)  # the others only get the times that were due when they were read
 @pytest.mark.parametrize("decision_of", [decide, knowing])
-def test_what_is_not_due_yet_by_the_clock_of_the_database_is_left_alone(decision_of: Any) -> None:
+def test_schedule_not_yet_due_by_the_database_clock_is_not_claimed(decision_of: Any) -> None:
     schedule = due_schedule()
     rows: models.QuerySet[Schedule] = models.QuerySet(Schedule)
     rows.update(next_run_at=database_now() + timedelta(seconds=60))

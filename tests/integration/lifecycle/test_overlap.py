@@ -100,7 +100,7 @@ def test_a_run_that_waits_is_claimed_when_the_active_one_has_ended() -> None:
 
 
 @pytest.mark.parametrize("most", [None, 2])
-def test_the_next_attempt_of_a_run_goes_before_what_waits_for_that_run(most: int | None) -> None:
+def test_a_retry_precedes_the_runs_waiting_for_it(most: int | None) -> None:
     """The waiting run is due earlier. If it had priority, neither run would ever start."""
     schedule = due_schedule(overlap="queue_all", max_active=most)
     now = database_now()
@@ -117,7 +117,7 @@ def test_the_next_attempt_of_a_run_goes_before_what_waits_for_that_run(most: int
     assert list(Run.objects.queued_due().startable()) == [waiting]
 
 
-def test_replace_asks_the_active_run_to_stop_and_skips_what_waited() -> None:
+def test_replace_asks_the_active_run_to_stop_and_skips_waiting_runs() -> None:
     schedule = due_schedule(overlap="replace")
     active, older = occupy(schedule, 1, 1)
     claim_next(schedule, make_node())
@@ -132,7 +132,7 @@ def test_replace_asks_the_active_run_to_stop_and_skips_what_waited() -> None:
 
 
 @pytest.mark.parametrize("is_spread", [False, True])
-def test_what_waits_is_replaced_by_a_newer_one_that_need_not_wait(is_spread: bool) -> None:
+def test_waiting_run_is_replaced_by_a_newer_one_that_need_not_wait(is_spread: bool) -> None:
     """Otherwise it would run after the newer one."""
     node = make_node()
     schedule = due_schedule(overlap="replace")
@@ -184,7 +184,7 @@ def test_an_occurrence_that_waits_counts_towards_the_limit_of_runs() -> None:
     ("policy", "state"),
     [("skip", "skipped"), ("queue_one", "queued"), ("replace", "queued"), ("allow", "claimed")],
 )
-def test_a_spread_occurrence_meets_the_policy_when_it_is_due(policy: str, state: str) -> None:
+def test_a_jittered_run_meets_the_policy_when_it_is_due(policy: str, state: str) -> None:
     node = make_node()
     schedule = due_schedule(overlap=policy)
     (active,) = occupy(schedule, 1, 0)

@@ -5,8 +5,8 @@ import pytest
 from distcron_app.checks.doctor.database import check_database
 from tests.integration.lifecycle.test_lifecycle import *  # noqa: F403
 from tests.integration.lifecycle.test_pruning import (  # noqa: F401
-    TestWhatGoes,
-    TestWhatStays,
+    TestDeletedRuns,
+    TestRetainedRuns,
     test_a_stale_planner_cannot_run_a_pruned_occurrence_again,
     thirty_and_ninety_days,
 )

@@ -22,7 +22,7 @@ from distcron_app.models import Attempt, Backfill, Run, RunDay, RunOutput, Sched
 from distcron_app.queries.statistics import daily_counts
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.lifecycle.test_pruning import HandClock
+from tests.integration.lifecycle.test_pruning import ManualClock
 from tests.integration.partitioned import partition_as_if_earlier
 
 pytestmark = [pytest.mark.django_db, pytest.mark.databases("postgresql")]
@@ -73,8 +73,8 @@ def indexes_of(table: str) -> dict[str, int]:
     )
 
 
-class TestThereAndBack:
-    def test_every_run_stays_where_it_is_and_numbers_go_on(self) -> None:
+class TestEnableAndDisable:
+    def test_existing_runs_stay_in_place_and_ids_continue(self) -> None:
         runs = [occurrence(make_schedule(), days=days) for days in (0, 40)] + [make_run()]
         before = indexes_of("distcron_run")
         enable()
@@ -136,7 +136,7 @@ class TestThereAndBack:
             enable()
         assert lifecycle.partitions() is None
 
-    def test_whoever_could_read_runs_still_can(self) -> None:
+    def test_read_privileges_on_runs_are_preserved(self) -> None:
         ask("CREATE ROLE distcron_reader; GRANT SELECT ON distcron_run TO distcron_reader")
         enable()
         assert ask("SELECT has_table_privilege('distcron_reader', 'distcron_run', 'SELECT')") == [
@@ -161,7 +161,7 @@ class TestPlaces:
         assert Run.objects.bulk_create([again], ignore_conflicts=True)
         assert Run.objects.count() == 1
 
-    def test_an_instant_of_a_backfill_is_there_once(self) -> None:
+    def test_a_scheduled_time_of_a_backfill_is_there_once(self) -> None:
         schedule, at = make_schedule(), database_now()
         backfill = Backfill.objects.create(
             schedule=schedule, first_at=at, last_at=at, planned=1, created_at=at
@@ -171,7 +171,7 @@ class TestPlaces:
         with pytest.raises(IntegrityError, match="distcron_run_backfill"), transaction.atomic():
             make_run(**facts)
 
-    def test_an_instant_without_a_partition_has_a_place_until_there_is_one(self) -> None:
+    def test_a_scheduled_time_without_a_partition_has_a_place_until_there_is_one(self) -> None:
         run = occurrence(make_schedule(), days=-200)
         assert place_of(run) == "distcron_run_late"
         made = lifecycle.extend_partitions(10)
@@ -224,12 +224,12 @@ class TestDropping:
         assert list(RunOutput.objects.values_list("run", flat=True)) == [kept.pk]
         assert list(Attempt.objects.values_list("run", flat=True)) == [kept.pk]
 
-    def test_what_has_to_stay_stays(self) -> None:
+    def test_retained_runs_survive_the_drop(self) -> None:
         now = database_now()
         schedule, longer = make_schedule(), make_schedule(keep_days=20)
         forever, edited = make_schedule(keep_days=0), make_schedule()
         staying = [
-            occurrence(schedule, days=14),  # the newest instant of its schedule
+            occurrence(schedule, days=14),  # its schedule's newest scheduled time
             occurrence(schedule, days=17, state="running", attempt=1),
             occurrence(schedule, days=18, due_at=now, finished_at=now),  # run again today
             occurrence(longer, days=19),
@@ -299,17 +299,17 @@ class TestDropping:
         assert not lifecycle.has_partitions()
         assert summed() == 300
 
-    def test_a_node_leaves_to_the_partition_what_soon_goes_with_it(self) -> None:
+    def test_node_does_not_prune_rows_of_a_partition_that_is_dropped_soon(self) -> None:
         schedule = make_schedule()
         occurrence(schedule, days=1)
-        soon, by_hand = occurrence(schedule, days=3.5), make_run(schedule=schedule)
+        soon, manual = occurrence(schedule, days=3.5), make_run(schedule=schedule)
         at = database_now() - timedelta(days=3.5)
-        Run.objects.filter(pk=by_hand.pk).update(finished_at=at)
+        Run.objects.filter(pk=manual.pk).update(finished_at=at)
         assert lifecycle.prune().count == 1
         assert Run.objects.filter(pk=soon.pk).exists()
         assert lifecycle.prune(limits=lifecycle.PruneOptions()).count == 1
 
-    def test_nothing_is_dropped_where_runs_are_kept_for_ever(self) -> None:
+    def test_nothing_is_dropped_if_runs_are_kept_forever(self) -> None:
         with override_settings(DISTCRON=settings.DISTCRON | {"KEEP_DAYS": 0}):
             assert lifecycle.drop_partitions() == []
 
@@ -349,7 +349,7 @@ def reader() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("one_table_afterwards")
-def test_where_runs_are_in_use_it_gives_way_and_leaves_nothing_behind(
+def test_it_aborts_cleanly_if_the_runs_table_is_in_use(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(partitions_module, "_INTERACTIVE_TRIES", 1)
@@ -374,7 +374,7 @@ def test_where_runs_are_in_use_it_gives_way_and_leaves_nothing_behind(
 class TestNode:
     def sweep(self) -> None:
         """Sweep as a node does after a quarter of an hour, and wait for the thread."""
-        clock = HandClock()
+        clock = ManualClock()
         sweeper = Sweeper(config=Config(processes=1, threads=1), clock=clock)
         clock.seconds += 901
         sweeper.sweep(make_node().pk, (), 0.0)
@@ -394,7 +394,7 @@ class TestNode:
     @pytest.mark.slow
     def test_gives_up_on_a_connection_that_does_not_reply(self, caplog):
         partition_as_if_earlier(days=110)
-        clock = HandClock()
+        clock = ManualClock()
         sweeper = Sweeper(config=Config(processes=1, threads=1), clock=clock)
         clock.seconds += 901
         with transaction.atomic():

@@ -65,7 +65,7 @@ def find_expired(schedule_id: Any) -> dict[int, str]:
 
 
 @pytest.mark.every_database
-class TestWhatGoes:
+class TestDeletedRuns:
     def test_runs_older_than_the_projects_days(self) -> None:
         schedule = make_schedule()
         for state in ("succeeded", "skipped", "cancelled"):
@@ -102,7 +102,7 @@ class TestWhatGoes:
             assert prune_all() == 0
         assert prune_all() == 2
 
-    def test_only_the_newest_so_many_stay(self) -> None:
+    def test_only_the_newest_n_runs_are_kept(self) -> None:
         schedule = make_schedule(keep_succeeded=2, keep_failed=1)
         ended(schedule, days=3)
         ended(schedule, "skipped", days=2)
@@ -184,7 +184,7 @@ class TestWhatGoes:
         rest = lifecycle.prune(schedules[49].pk)
         assert (rest.count, rest.after) == (5, None)
 
-    def test_a_step_deletes_a_batch_at_most_and_stays_where_more_is_left(self) -> None:
+    def test_a_step_deletes_one_batch_and_does_not_advance_if_more_remain(self) -> None:
         schedule = make_schedule()
         for _ in range(5):
             ended(schedule, days=31)
@@ -206,14 +206,14 @@ class TestWhatGoes:
 
 
 @pytest.mark.every_database
-class TestWhatStays:
+class TestRetainedRuns:
     @pytest.mark.parametrize("state", ["queued", "claimed", "running"])
     def test_open_runs_stay_however_old(self, state: str) -> None:
         ended(make_schedule(keep_succeeded=1, keep_failed=1), state, days=4000, finished_at=None)
         assert lifecycle.count_prunable() == 0
         assert prune_all() == 0
 
-    def test_an_instant_that_may_still_be_planned_stays(self) -> None:
+    def test_a_scheduled_time_that_may_still_be_planned_stays(self) -> None:
         schedule = make_schedule()
         at = database_now() - timedelta(days=40)
         runs = [
@@ -225,14 +225,14 @@ class TestWhatStays:
         assert prune_all() == 1
         assert left() == {runs[1].pk, runs[2].pk}
 
-    def test_the_newest_instant_of_a_schedule_stays(self) -> None:
+    def test_the_newest_scheduled_time_of_a_schedule_stays(self) -> None:
         schedule = make_schedule()
         newest = ended(schedule, days=31, scheduled_at=database_now() - timedelta(days=31))
         ended(schedule, days=32, scheduled_at=database_now() - timedelta(days=32))
         assert prune_all() == 1
         assert left() == {newest.pk}
 
-    def test_planning_after_a_raw_change_does_not_go_back_behind_what_was_pruned(self) -> None:
+    def test_planning_after_a_raw_change_does_not_return_to_pruned_times(self) -> None:
         schedule = make_schedule(kind="interval", cron="", interval_seconds=86_400)
         start = database_now() - timedelta(days=40)
         for number in range(10):
@@ -253,7 +253,7 @@ class TestWhatStays:
         assert find_expired(schedule.pk) == {}
         assert not RunDay.objects.exists()
 
-    def test_a_run_that_a_person_started_again_meanwhile_stays(self) -> None:
+    def test_a_run_that_a_user_started_again_meanwhile_stays(self) -> None:
         run = ended(make_schedule(), "failed", days=91)
         found = find_expired(run.schedule_id)
         assert set(found) == {run.pk}
@@ -344,7 +344,7 @@ class TestDays:
         assert (day.timed, day.total_seconds, day.longest_seconds) == (2, 4.25, 4.0)
 
 
-class HandClock(Clock):
+class ManualClock(Clock):
     """A clock that stands still until the test moves it."""
 
     def __init__(self) -> None:
@@ -391,7 +391,7 @@ def test_two_pruners_at_once_delete_each_run_once() -> None:
         thread.start()
     for thread in threads:
         thread.join(120)
-    rest = prune_all()  # what each skipped since the other one had it
+    rest = prune_all()  # rows that each skipped because the other had locked them
 
     assert len(counts) == 2
     assert sum(counts) + rest == 3000

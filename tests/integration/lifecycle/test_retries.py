@@ -71,7 +71,7 @@ def test_a_failed_attempt_is_recorded_and_the_run_queued_again() -> None:
     assert (attempt.number, attempt.reason, attempt.error) == (1, "error", "OSError: no route")
 
 
-def test_each_attempt_has_a_larger_fencing_token_and_the_same_instant() -> None:
+def test_each_attempt_has_a_larger_fencing_token_and_the_same_scheduled_time() -> None:
     node = make_node()
     first = started(node)
     lifecycle.finish([failed(first)])
@@ -108,7 +108,7 @@ def test_a_report_that_was_superseded_queues_nothing() -> None:
     assert Run.objects.get().state == "lost"
 
 
-def test_a_run_that_was_asked_to_stop_is_not_tried_again() -> None:
+def test_a_run_that_was_asked_to_stop_is_not_retried() -> None:
     run = started(make_node())
     lifecycle.request_cancel([run.run_id], cause="by siti")
     assert lifecycle.finish([failed(run)]).accepted == {run.run_id}

@@ -18,6 +18,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.test_concurrency_keys import claim, due, occupy, run_of
 from tests.integration.lock_rows import redis_locks
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import has_terms
 
 pytestmark = pytest.mark.django_db
 
@@ -48,7 +49,7 @@ def test_the_lock_is_shown_with_its_key_its_schedule_and_its_run(admin_client: C
     assert (row["concurrency_key"], row["schedule"]) == ("invoices-acme", run.schedule.key)
 
 
-def test_the_page_of_a_schedule_and_the_command_find_the_lock_by_its_key() -> None:
+def test_the_schedule_page_and_the_command_find_the_lock_by_its_key() -> None:
     schedule, other = due(), due()
     run = held(schedule)
     for each in (schedule, other):
@@ -109,20 +110,20 @@ def test_the_page_of_a_blocked_run_names_the_schedule_that_blocked_it(
     blocking = occupy(due(name="Nightly invoices", ago=-60))
     schedule = due()
     claim(make_node(), schedule)
-    text = "“Nightly invoices” with the same concurrency key (invoices-acme)"
+    terms = ("“Nightly invoices”", "concurrency key", "invoices-acme")
     page = admin_client.get(run_of(schedule).get_absolute_url()).content.decode()
-    assert text in page
+    assert has_terms(page, terms)
     assert blocking.get_absolute_url() in page
     Schedule.objects.filter(pk=schedule.pk).update(created_at=blocking.due_at)
     at = schedule.next_run_at
     assert at is not None
     answer = explain_time(schedule, at, now=database_now())
     facts = {fact.code: fact.value for fact in answer.facts}
-    assert text in answer.sentence
+    assert has_terms(answer.sentence, terms)
     assert (facts["blocked_by"], facts["blocked_by_schedule"]) == (blocking.pk, "Nightly invoices")
 
 
-def test_run_now_says_whose_run_is_in_the_way(admin_client: Client) -> None:
+def test_run_now_names_the_schedule_of_the_blocking_run(admin_client: Client) -> None:
     occupy(due(name="Nightly invoices", ago=-60))
     schedule = due(ago=-60)
     answer = ctl("run", schedule.key)

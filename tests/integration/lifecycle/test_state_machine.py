@@ -234,7 +234,7 @@ class Machine(RuleBasedStateMachine):
             self.start(pick)
 
     @rule(pick=PICK, is_committed=st.booleans())
-    def tick_without_answer(self, pick: int, is_committed: bool) -> None:
+    def tick_without_response(self, pick: int, is_committed: bool) -> None:
         process = self.process(pick)
         if process.is_slow:
             return
@@ -251,7 +251,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(pick=PICK, node=PICK)
     def read_then_claim(self, pick: int, node: int) -> None:
-        """A node reads what is due, is stopped, and claims it much later, without a lock."""
+        """A node reads due schedules, is stopped, and claims them much later, without a lock."""
         if self.stale and pick % 2:
             self.claim_what_was_read(node)
         else:
@@ -266,11 +266,11 @@ class Machine(RuleBasedStateMachine):
         for _ in range(2):
             # Observe as after any step, so that rows are seen before they are pruned.
             self.time_passes_and_nodes_work(pick, 10)
-            self.the_promises_hold()
+            self.invariants_hold()
             for process in self.processes:
                 while process.executing:
                     self.end_job(process, process.executing[0], "succeeded")
-            self.the_promises_hold()
+            self.invariants_hold()
         self.prune()
         self.claim_what_was_read(pick)
 
@@ -327,7 +327,7 @@ class Machine(RuleBasedStateMachine):
     def a_run_is_taken_from_its_job(self, pick: int, what: str) -> None:
         """An old attempt reports after another one may have started."""
         self.time_passes_and_nodes_work(pick, 10)
-        self.the_promises_hold()
+        self.invariants_hold()
         process = self.process(pick, "executing")
         if not process.executing:
             return
@@ -338,10 +338,10 @@ class Machine(RuleBasedStateMachine):
             self.expire_lease(process)
             nodes.declare_dead()
             self.grant(lifecycle.recover().requeued)
-        self.the_promises_hold()
+        self.invariants_hold()
         process.is_slow = True
         self.time_passes_and_nodes_work(pick, 3)
-        self.the_promises_hold()
+        self.invariants_hold()
         self.end_job(process, run_id, "succeeded")
         process.is_slow = False
         self.beat(process)
@@ -561,7 +561,7 @@ class Machine(RuleBasedStateMachine):
     # --- invariants -------------------------------------------------------------------------------
 
     @invariant()
-    def the_promises_hold(self) -> None:
+    def invariants_hold(self) -> None:
         runs = list(Run.objects.filter(schedule__in=self.schedules))
         schedules = list(Schedule.objects.filter(pk__in=self.schedules))
         self.states_change_as_the_table_says(runs)
@@ -569,7 +569,7 @@ class Machine(RuleBasedStateMachine):
         self.one_attempt_at_most_may_write(runs)
         for schedule in schedules:
             own = [run for run in runs if run.schedule_id == schedule.pk]
-            self.every_instant_has_its_row(schedule, own)
+            self.every_scheduled_time_has_a_row(schedule, own)
             self.no_more_runs_are_active_than_may_be(schedule, own)
             assert schedule.fencing_token >= self.tokens[schedule.pk]
 
@@ -604,12 +604,12 @@ class Machine(RuleBasedStateMachine):
         ]
         assert len(owners) == len(set(owners))
 
-    def every_instant_has_its_row(self, schedule: Schedule, runs: list[Run]) -> None:
+    def every_scheduled_time_has_a_row(self, schedule: Schedule, runs: list[Run]) -> None:
         decided = self.decided[schedule.pk]
         for run in runs:
             if run.pk not in self.looked_at:
                 self.looked_at.add(run.pk)
-                decided |= {at + self.moved for at in _instants(schedule, run)}
+                decided |= {at + self.moved for at in _scheduled_times(schedule, run)}
         since = self.since.get(schedule.pk)
         if schedule.next_run_at is None or since is None:
             return
@@ -697,7 +697,7 @@ def _reachable(state: str) -> set[str]:
     return set(once).union(*(lifecycle.TRANSITIONS[after] for after in once))
 
 
-def _instants(schedule: Schedule, run: Run) -> list[datetime]:
+def _scheduled_times(schedule: Schedule, run: Run) -> list[datetime]:
     """Return the scheduled times that a newly written row covers."""
     if run.scheduled_at is None:
         return []

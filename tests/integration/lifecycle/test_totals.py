@@ -39,7 +39,7 @@ def write(
     return node
 
 
-def test_every_minute_is_there_with_what_all_nodes_decided(
+def test_every_minute_has_the_totals_of_all_nodes(
     django_assert_num_queries: Any,
 ) -> None:
     write(("succeeded", NOON), ("succeeded", NOON), ("failed", NOON - timedelta(minutes=2)))
@@ -89,7 +89,7 @@ def test_a_start_before_its_time_and_one_after_an_hour_have_a_bucket() -> None:
     assert minute.lag_p99_ms == 2**18
 
 
-def test_a_write_whose_answer_was_lost_counts_nothing_twice(
+def test_a_write_whose_response_was_lost_counts_nothing_twice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = NodeTotals(Clock())
@@ -97,12 +97,12 @@ def test_a_write_whose_answer_was_lost_counts_nothing_twice(
     node.ended("succeeded", NOON, 3)
     upsert = totals._upsert
 
-    def lose_the_answer(rows: Iterable[RunTotal]) -> None:
+    def lose_the_response(rows: Iterable[RunTotal]) -> None:
         upsert(rows)
         raise OperationalError("server closed the connection")
 
     with monkeypatch.context() as patch:
-        patch.setattr(totals, "_upsert", lose_the_answer)
+        patch.setattr(totals, "_upsert", lose_the_response)
         with pytest.raises(OperationalError):
             node.write(force=True)
     node.ended("succeeded", NOON)
@@ -167,7 +167,7 @@ def test_pruning_keeps_every_day_in_one_row_and_no_old_minute() -> None:
     assert (days[0].succeeded, days[0].failed, days[-1].succeeded) == (2, 1, 2)
 
 
-def test_the_last_hour_of_claims_forgets_what_is_older() -> None:
+def test_the_last_hour_of_claims_excludes_older_claims() -> None:
     node = NodeTotals(Clock())
     node.claimed(5, NOON - timedelta(minutes=61))
     node.claimed(2, NOON - timedelta(minutes=59))

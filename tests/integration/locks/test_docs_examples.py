@@ -20,7 +20,7 @@ PAGE = (Path(__file__).resolve().parents[3] / "docs/how-to/locks.md").read_text(
 
 
 def execute(first_line: str, **names: Any) -> dict[str, Any]:
-    """Execute the block that begins with this comment; return what it defines."""
+    """Execute the block that begins with this comment; return its namespace."""
     found = re.search(rf"```python\n({re.escape(first_line)}\n.*?)```", PAGE, re.DOTALL)
     assert found, f"docs/how-to/locks.md has no block that begins with {first_line!r}."
     exec(compile(found[1], first_line, "exec"), names)
@@ -78,7 +78,7 @@ def test_write_of_a_newer_holder_changes_the_row(table: None, close_account: Any
     assert rows() == [(1, 80, 8), (2, 0, 0)]
 
 
-def test_holder_writes_again_also_what_is_there_already(table: None, close_account: Any) -> None:
+def test_holder_can_rewrite_identical_values(table: None, close_account: Any) -> None:
     for _ in range(2):
         close_account(context(7), account=1, total=70)
     assert rows() == [(1, 70, 7), (2, 0, 0)]

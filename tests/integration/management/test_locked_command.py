@@ -45,7 +45,7 @@ def environ(folder: Path) -> dict[str, str]:
 
 @pytest.fixture
 def start(environ: dict[str, str]) -> Iterator[Start]:
-    """Start ``locked`` with these words; it and its command are killed after the test."""
+    """Start ``locked`` with these arguments; it and its command are killed after the test."""
     processes: list[subprocess.Popen[str]] = []
 
     def start(*words: str, **changes: str) -> subprocess.Popen[str]:
@@ -147,7 +147,7 @@ def test_lock_is_free_after_a_command_that_failed(run):
     assert run("nightly", "--", "true")[0] == 0
 
 
-def test_taken_lock_says_who_holds_it_and_exits_0(run, holder):
+def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     code, out, err = run("nightly", "--", "echo", "two inside")
     assert (code, out) == (0, "")
     assert re.fullmatch(
@@ -164,7 +164,7 @@ def test_taken_lock_is_silent_when_asked_for(run, holder):
     assert run("nightly", "-v", "0", "--", "echo", "two inside") == (0, "", "")
 
 
-def test_other_name_runs_beside_it(run, holder):
+def test_other_name_runs_concurrently(run, holder):
     assert run("hourly", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
@@ -216,7 +216,7 @@ def test_killed_process_frees_the_lock(run, start):
     assert run("nightly", "--wait", "10", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
-def test_lost_lock_stops_the_command_and_what_it_started(start, folder):
+def test_lost_lock_stops_the_command_and_its_children(start, folder):
     process = start("nightly", "--ttl", "1", "--", "sh", "-c", "sleep 60 & echo $!; wait")
     started = int(line_of(process))
     lose(folder)
@@ -240,7 +240,7 @@ def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     assert not is_running(command)
 
 
-def test_lost_lock_is_only_reported_where_it_is_asked_for(start, folder):
+def test_lost_lock_is_only_reported_on_request(start, folder):
     process = start("nightly", "--ttl", "1", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
     assert line_of(process) == "on"
     lose(folder)

@@ -31,7 +31,7 @@ def call_partner(api_token: str) -> None:
 
 @job(name="tests.guarded", permission="auth.view_group")
 def guarded() -> None:
-    """Do what only some may start."""
+    """Require an extra permission."""
 
 
 def make_user(name: str, *permissions: str) -> None:
@@ -81,7 +81,7 @@ class TestRun:
         assert answer.code == 5
         assert "'invoice-close': busy" in answer.error and f"run {run.pk}" in answer.error
 
-    def test_on_a_terminal_a_busy_schedule_names_the_way_out(self) -> None:
+    def test_on_a_terminal_a_busy_schedule_gets_a_hint(self) -> None:
         make_run(make_schedule(), "running")
 
         with pytest.raises(Exit) as refused:
@@ -392,7 +392,7 @@ class TestCancel:
             (["7", "--reason", " "], 2),
         ],
     )
-    def test_what_cannot_be_cancelled_has_its_exit_code(self, words: list[str], code: int) -> None:
+    def test_each_cancel_error_has_its_exit_code(self, words: list[str], code: int) -> None:
         assert ctl("cancel", *words).code == code
 
     @pytest.mark.parametrize(
@@ -403,7 +403,7 @@ class TestCancel:
             (["9" * 30, "--reason", "x"], "numeric ID"),
         ],
     )
-    def test_a_command_line_that_is_wrong_says_what(self, words: list[str], problem: str) -> None:
+    def test_invalid_command_line_is_reported(self, words: list[str], problem: str) -> None:
         answer = ctl("cancel", *words)
 
         assert problem in answer.error
@@ -498,7 +498,7 @@ class TestDrain:
 
         assert (answer.code, Node.objects.get().state) == (5, "active")
 
-    def test_a_rehearsal_names_the_node_and_asks_nothing_of_it(self) -> None:
+    def test_a_dry_run_names_the_node_and_asks_nothing_of_it(self) -> None:
         make_node("web-1")
 
         answer = ctl("drain", "web-1", "--reason", "new kernel", "--dry-run", "--wait")
@@ -595,7 +595,7 @@ class TestResumeMissed:
     @pytest.mark.parametrize(
         ("missed", "minutes"), [("skip", []), ("latest", [30]), ("all", [10, 20, 30])]
     )
-    def test_what_came_due_meanwhile_is_run_as_wanted(
+    def test_missed_runs_follow_the_selected_policy(
         self,
         paused: Schedule,
         missed: str,

@@ -37,7 +37,7 @@ def test_dry_run_prints_the_same_result_and_creates_nothing() -> None:
     assert not AuditEntry.objects.exists()
 
 
-def test_another_timetable_is_set_by_its_column() -> None:
+def test_other_schedule_kinds_are_set_by_field() -> None:
     words = ("--arg", "name=Siti", "--set", "interval_seconds=90")
     assert ctl(*GREET, *words).code == 0
     assert Schedule.objects.get(key="hello").kind == "interval"
@@ -54,7 +54,7 @@ def test_another_timetable_is_set_by_its_column() -> None:
         (("project.demo.heartbeat", "0 2 * * *", "--user", "siti"), 5, "lacks the permission"),
     ],
 )
-def test_what_cannot_be_is_named_and_makes_nothing(
+def test_invalid_input_is_reported_and_creates_nothing(
     words: tuple[str, ...], code: int, problem: str
 ) -> None:
     get_user_model().objects.create_user("siti")

@@ -45,7 +45,7 @@ def test_exclusions_are_reported() -> None:
     assert backfill("--dry-run", "--repeat", "failed").lines[0].startswith("2 runs")
 
 
-def test_it_queues_what_was_counted_and_says_how_to_follow_it() -> None:
+def test_it_queues_the_counted_runs_and_shows_how_to_follow_them() -> None:
     make_schedule()
     answer = backfill("--yes", "--reason", "after the outage")
     row = Backfill.objects.get()
@@ -116,7 +116,7 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
         ((*RANGE, "--user", "nobody"), 4, "user 'nobody': not found"),
     ],
 )
-def test_what_is_wrong_is_named(words: tuple[str, ...], code: int, text: Terms) -> None:
+def test_invalid_input_is_reported(words: tuple[str, ...], code: int, text: Terms) -> None:
     make_schedule()
     answer = ctl("backfill", "invoice-close", "--yes", *words)
     assert answer.code == code
@@ -183,7 +183,7 @@ def test_cancel_requires_confirmation_and_a_reason() -> None:
     assert (again.code, "it has ended" in again.error) == (5, True)
 
 
-def test_a_rehearsed_cancel_says_what_would_end_and_ends_nothing() -> None:
+def test_cancel_dry_run_reports_the_affected_runs_and_changes_nothing() -> None:
     make_schedule()
     backfill("--yes")
     number = str(Backfill.objects.get().pk)
@@ -210,23 +210,23 @@ def run_at(text: str, **fields: Any) -> Answer:
     return ctl("run", "invoice-close", "--at", text, "--json")
 
 
-def test_run_at_an_instant_is_in_the_zone_of_the_schedule() -> None:
+def test_run_at_a_scheduled_time_is_in_the_zone_of_the_schedule() -> None:
     answer = run_at("2026-06-01T02:30")
     assert answer.code == 0
     assert answer.data["run"]["scheduled_at"] == "2026-05-31T19:30:00Z"
     assert answer.data["run"]["trigger"] == "manual"
 
 
-def test_run_at_an_instant_with_an_offset() -> None:
+def test_run_at_a_scheduled_time_with_an_offset() -> None:
     assert run_at("2026-06-01T02:30Z").data["run"]["scheduled_at"] == "2026-06-01T02:30:00Z"
 
 
-def test_run_at_a_time_that_comes_twice_means_the_first() -> None:
+def test_run_at_a_time_that_dst_repeats_means_the_first() -> None:
     answer = run_at("2026-11-01T01:30", timezone="America/New_York")
     assert answer.data["run"]["scheduled_at"] == "2026-11-01T05:30:00Z"
 
 
-def test_run_at_a_time_that_is_jumped_over_is_refused() -> None:
+def test_run_at_a_time_that_dst_skips_is_refused() -> None:
     answer = run_at("2026-03-08T02:30", timezone="America/New_York")
     assert answer.code == 2
     assert "--at: '2026-03-08T02:30': does not exist in America/New_York" in answer.error

@@ -55,7 +55,7 @@ def level(answer: Answer, code: str) -> str | None:
 
 @contextmanager
 def locks_on(*urls: str, **settings: Any) -> Iterator[None]:
-    """Let the locks use these Redis servers, the further ones as the instances of a quorum."""
+    """Use these Redis servers for locks; additional ones form a quorum."""
     caches = cache_settings(urls[0])
     for number, url in enumerate(urls[1:], 1):
         caches[f"quorum-{number}"] = cache_settings(url)["distcron"]
@@ -81,7 +81,7 @@ def healthy(good_redis: RedisServer) -> Iterator[None]:
 # --- exit codes and output --------------------------------------------------------------
 
 
-def test_where_all_is_well_it_exits_with_0(healthy: None) -> None:
+def test_it_exits_with_0_if_all_checks_pass(healthy: None) -> None:
     answer = doctor()
 
     assert (answer.code, answer.data["healthy"], answer.data["problems"]) == (0, True, 0)
@@ -101,7 +101,7 @@ def test_json_has_the_documented_keys(healthy: None) -> None:
     }
 
 
-def test_without_a_node_it_exits_with_1_and_says_what_to_do() -> None:
+def test_without_a_node_it_exits_with_1_and_shows_the_fix() -> None:
     answer = ctl("doctor")
 
     assert answer.code == 1
@@ -123,7 +123,7 @@ def test_warnings_count_with_strict_alone(healthy: None, flags: tuple[str, ...],
     assert (answer.code, answer.data["healthy"]) == (code, code == 0)
 
 
-def test_what_is_well_about_one_subject_is_one_paragraph(healthy: None) -> None:
+def test_passed_checks_of_one_subject_form_one_paragraph(healthy: None) -> None:
     lines = [line for line in ctl("doctor").lines if line.startswith("✔ ok       redis")]
 
     assert len(lines) == 1
@@ -446,7 +446,7 @@ def test_a_good_database(healthy: None) -> None:
     assert level(answer, "database.read_only") is None
 
 
-def test_the_hints_are_what_is_to_be_done_each_thing_once(healthy: None) -> None:
+def test_each_fix_is_listed_once(healthy: None) -> None:
     Schedule.objects.all().delete()
     for key in ("first", "second"):
         schedule = make_schedule(key)
@@ -568,7 +568,7 @@ def run_doctor(environment: dict[str, str], *words: str, **changes: str) -> Answ
 
 
 def on_terminal(environment: dict[str, str], *words: str, columns: int) -> str:
-    """Run with all streams on one terminal; return what it showed."""
+    """Run with all streams on one terminal; return its output."""
     ours, theirs = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "manage.py", "schedulerctl", "doctor", "--no-color", *words],
@@ -599,7 +599,7 @@ def migrate(environment: dict[str, str]) -> None:
     )
 
 
-def test_a_dead_database_is_a_finding_and_redis_is_still_looked_at(
+def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     environment: dict[str, str],
 ) -> None:
     answer = run_doctor(environment, DATABASE_URL="postgres://nobody@127.0.0.1:1/none")
@@ -787,7 +787,7 @@ def test_a_supervisor_file_that_is_missing_is_wrong_usage(healthy: None, tmp_pat
     assert "No such file" in answer.error
 
 
-def test_deploy_adds_what_django_asks_of_pages_on_the_internet() -> None:
+def test_deploy_adds_djangos_deployment_checks() -> None:
     def codes(*flags: str) -> set[str]:
         findings = ctl("doctor", "--json", *flags).data["findings"]
         return {each["code"] for each in findings if each["area"] == "security"}
@@ -796,7 +796,7 @@ def test_deploy_adds_what_django_asks_of_pages_on_the_internet() -> None:
     assert "security.W008" in codes("--deploy")  # the tests redirect nothing to HTTPS
 
 
-def test_a_history_that_grows_for_ever_is_a_warning_where_it_is_long(
+def test_unlimited_retention_is_a_warning_if_the_history_is_long(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(schedules, "_MANY_RUNS", 2)

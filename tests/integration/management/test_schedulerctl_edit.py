@@ -19,10 +19,10 @@ AUTHOR = Actor("ratna", user=None, via="cli", reason="")
 
 @job(name="tests.report_to")
 def report_to(api_token: str) -> None:
-    """Have a secret."""
+    """Take a secret."""
 
 
-def test_changes_the_named_columns_and_says_who_did_it() -> None:
+def test_changes_the_named_fields_and_records_the_actor() -> None:
     schedule = make_schedule()
 
     answer = ctl(
@@ -128,7 +128,7 @@ def test_arguments_and_notes_of_a_schedule_in_code_are_changed_here() -> None:
     assert Schedule.objects.get().overridden is None
 
 
-def test_in_the_editor_a_deleted_line_goes_back_to_what_code_says() -> None:
+def test_deleting_a_line_in_the_editor_restores_the_code_value() -> None:
     said = {"arguments": {"batch": 5}, "notes": "Ask Budi."}
     schedule = make_schedule(
         defined_in="billing/jobs.py:41", arguments={"batch": 7}, notes="mine", overridden=said
@@ -148,7 +148,7 @@ def test_in_the_editor_a_deleted_line_goes_back_to_what_code_says() -> None:
     assert Schedule.objects.get().overridden is None
 
 
-def test_who_edits_what_left_the_code_makes_it_their_own() -> None:
+def test_editing_a_schedule_removed_from_code_makes_it_user_managed() -> None:
     make_schedule(defined_in="billing/jobs.py:41", left_code_at=database_now())
     assert ctl("edit", "invoice-close", "--set", "priority=1").code == 0
     assert (Schedule.objects.get().defined_in, Schedule.objects.get().priority) == ("", 1)

@@ -52,7 +52,7 @@ DOCUMENT = {
 
 @job(name="invoice_close")
 def invoice_close() -> None:
-    """Be named by the examples of the imports."""
+    """Stand in for the task in the import examples."""
 
 
 def prepare(verb: str) -> None:

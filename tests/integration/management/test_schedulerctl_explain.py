@@ -27,7 +27,7 @@ NOW = datetime(2026, 11, 30, 3, 0, tzinfo=UTC)
 # 02:00 in Jakarta, a time that the rule of make_schedule names.
 NIGHT = datetime(2026, 11, 27, 19, 0, tzinfo=UTC)
 NEXT_NIGHT = datetime(2026, 11, 30, 19, 0, tzinfo=UTC)
-WALL = datetime(2026, 11, 28, 2, 0)  # noqa: DTZ001 - NIGHT, as a person writes it
+WALL = datetime(2026, 11, 28, 2, 0)  # noqa: DTZ001 - NIGHT, as a user types it
 
 
 def old_schedule(key: str = "invoice-close", **fields: Any) -> Schedule:
@@ -95,7 +95,7 @@ class TestARowExists:
 
         assert (answer.code, answer.sentence) == ("queued", "Waiting for a node.")
 
-    def test_a_spread_run_waits_for_its_time(self) -> None:
+    def test_a_jittered_run_waits_for_its_time(self) -> None:
         schedule, due_at = old_schedule(), NIGHT + timedelta(seconds=300)
         make_run(schedule, "queued", scheduled_at=NIGHT, due_at=due_at, owner_token="")
 
@@ -195,7 +195,7 @@ class TestARowExists:
         assert facts(answer)["occurrences"] == 3
         assert facts(answer)["last_at"] == NIGHT
 
-    def test_the_first_instant_of_an_excluded_stretch_has_the_reason_of_its_day(self) -> None:
+    def test_the_first_time_of_an_excluded_range_has_the_reason_of_its_day(self) -> None:
         schedule = old_schedule()
         details = {"why": "2026-11-28 is excluded: Nyepi"}
         make_run(schedule, "skipped", reason="calendar", scheduled_at=NIGHT, details=details)
@@ -218,7 +218,7 @@ class TestARowExists:
 
         assert asked(schedule).code == "unknown"
 
-    def test_a_stretch_of_another_rule_is_not_taken_for_the_answer(self) -> None:
+    def test_a_range_of_another_rule_is_not_used_as_the_explanation(self) -> None:
         replanned = datetime(2026, 11, 29, tzinfo=UTC)
         schedule = old_schedule(planned_from=replanned)
         make_run(
@@ -284,7 +284,7 @@ class TestARowExists:
 
         assert asked(schedule).code == "ran"
 
-    def test_an_instant_with_a_fraction_is_found_by_its_second(self) -> None:
+    def test_a_scheduled_time_with_a_fraction_is_found_by_its_second(self) -> None:
         anchor = datetime(2026, 11, 27, 19, 0, 0, 250_000, tzinfo=UTC)
         schedule = old_schedule(
             kind="interval", cron="", interval_seconds=60, interval_anchor=anchor
@@ -294,7 +294,7 @@ class TestARowExists:
         assert (asked(schedule).at, asked(schedule).code) == (anchor, "ran")
 
 
-class TestTheRuleDoesNotPlanIt:
+class TestNotScheduled:
     def test_another_time_of_day_is_not_in_the_rule(self) -> None:
         answer = asked(old_schedule(), datetime(2026, 11, 27, 20, 0, tzinfo=UTC))
 
@@ -315,7 +315,7 @@ class TestTheRuleDoesNotPlanIt:
         assert "current settings" in answer.sentence and "At 02:00 every day" in answer.sentence
         assert facts(answer)["planned_from"] == resumed
 
-    def test_an_instant_to_come_that_the_rule_does_not_name(self) -> None:
+    def test_a_scheduled_time_to_come_that_the_rule_does_not_name(self) -> None:
         answer = asked(old_schedule(), datetime(2026, 12, 1, 20, 0, tzinfo=UTC))
 
         assert answer.code == "not_in_rule"
@@ -355,8 +355,8 @@ def holiday() -> Calendar:
     return calendar
 
 
-class TestClockChanges:
-    """New York: 02:00 to 03:00 does not exist on 8 March 2026; 01:00 comes twice on 1 November."""
+class TestDst:
+    """New York: 02:00 to 03:00 does not exist on 8 March 2026; 01:00 repeats on 1 November."""
 
     GAP = datetime(2026, 3, 8, 2, 30)  # noqa: DTZ001 - wall time
     FOLD = datetime(2026, 11, 1, 1, 30)  # noqa: DTZ001 - wall time
@@ -364,14 +364,14 @@ class TestClockChanges:
     def rule(self, cron: str, **fields: Any) -> Schedule:
         return old_schedule(cron=cron, timezone="America/New_York", **fields)
 
-    def test_a_time_that_is_jumped_over_and_left_out(self) -> None:
+    def test_a_time_that_dst_skips_and_left_out(self) -> None:
         answer = asked(self.rule("30 2 * * *", gap="skip"), self.GAP)
 
         assert answer.code == "clock_gap"
         assert facts(answer)["policy"] == "gap = skip"
         assert "does not exist" in str(facts(answer)["wall_time"])
 
-    def test_a_time_that_is_jumped_over_and_made_up_for(self) -> None:
+    def test_a_time_that_dst_skips_and_made_up_for(self) -> None:
         schedule = self.rule("30 2 * * *")
         make_run(schedule, "succeeded", scheduled_at=datetime(2026, 3, 8, 7, 0, tzinfo=UTC))
 
@@ -380,7 +380,7 @@ class TestClockChanges:
         assert (answer.at, answer.code) == (datetime(2026, 3, 8, 7, 0, tzinfo=UTC), "ran")
         assert "does not exist" in str(facts(answer)["wall_time"])
 
-    def test_a_time_that_is_jumped_over_and_not_in_the_rule(self) -> None:
+    def test_a_time_that_dst_skips_and_not_in_the_rule(self) -> None:
         answer = asked(self.rule("45 4 * * *"), self.GAP)
 
         assert answer.code == "not_in_rule"
@@ -392,7 +392,7 @@ class TestClockChanges:
         assert facts(answer)["policy"] == "fold = first"
 
     @pytest.mark.parametrize(("fold", "hour"), [("first", 5), ("second", 6)])
-    def test_a_wall_time_that_comes_twice_means_the_one_of_the_rule(
+    def test_a_wall_time_that_dst_repeats_means_the_one_of_the_rule(
         self, fold: str, hour: int
     ) -> None:
         schedule = self.rule("30 1 * * *", fold=fold)
@@ -413,7 +413,7 @@ class TestThePast:
         assert answer.code == "before_creation"
         assert facts(answer)["created_at"] == created
 
-    def test_while_a_person_had_paused_it(self) -> None:
+    def test_while_a_user_had_paused_it(self) -> None:
         paused, resumed = NIGHT - timedelta(hours=5), NIGHT + timedelta(hours=7)
         schedule = old_schedule(planned_from=resumed)
         active, held = {"state": "active"}, {"state": "paused"}
@@ -427,7 +427,7 @@ class TestThePast:
         assert facts(answer)["paused_from"] == paused
         assert facts(answer)["paused_until"] == resumed
 
-    def test_what_no_node_had_claimed_before_a_pause_has_the_row_of_the_pause(self) -> None:
+    def test_time_unclaimed_before_a_pause_is_explained_by_the_pause_row(self) -> None:
         first, last, resumed = (NIGHT + timedelta(days=days) for days in (-2, 1, 2))
         schedule = old_schedule(planned_from=resumed)
         stretch = {"first_at": first.isoformat(), "last_at": last.isoformat(), "count": 4}
@@ -479,7 +479,7 @@ class TestThePast:
         assert facts(answer)["edited_by"] == "ana"
         assert facts(answer)["edit"] == "cron: 0 4 * * * → 0 2 * * *"
 
-    def test_a_change_before_the_instant_is_not_the_answer(self) -> None:
+    def test_a_change_before_the_scheduled_time_is_not_the_explanation(self) -> None:
         edited = NIGHT - timedelta(days=1)
         schedule = old_schedule(planned_from=edited)
         audited(schedule, "change", edited, before={"cron": "0 4 * * *"}, after={"cron": "x"})
@@ -535,14 +535,14 @@ class TestThePast:
         assert has_terms(answer.sentence, ("timing", "invalid"))
         assert "Mars/Base" in answer.sentence
 
-    def test_what_nothing_proves_is_not_known(self) -> None:
+    def test_a_time_without_evidence_is_unknown(self) -> None:
         answer = asked(old_schedule())
 
         assert answer.code == "unknown"
         assert facts(answer)["next_run_at"] == NEXT_NIGHT
 
 
-class TestDueAndToCome:
+class TestDueAndUpcoming:
     def due(self, **fields: Any) -> TimeExplanation:
         schedule = old_schedule(next_run_at=NIGHT, **fields)
         return asked(schedule, now=NIGHT + timedelta(seconds=95))
@@ -612,7 +612,7 @@ class TestDueAndToCome:
     def test_to_come_when_finished(self) -> None:
         schedule = old_schedule()
         Schedule.objects.filter(pk=schedule.pk).write_plan(
-            Schedule(state="exhausted", state_reason="No instant of the timetable is left.")
+            Schedule(state="exhausted", state_reason="No scheduled time is left.")
         )
 
         answer = asked(schedule, NEXT_NIGHT)
@@ -629,7 +629,7 @@ class TestDueAndToCome:
 
 
 class TestTheCommand:
-    def test_says_one_sentence_and_then_what_is_known(self) -> None:
+    def test_prints_a_summary_and_then_the_details(self) -> None:
         old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
 
         answer = ctl("explain", "invoice-close", "--at", "2020-11-28 03:00")
@@ -644,7 +644,7 @@ class TestTheCommand:
             "  next scheduled time: Sun 29 Nov 2020 02:00 WIB",
         ]
 
-    def test_a_time_of_day_is_the_last_one_where_the_schedule_is(self) -> None:
+    def test_a_time_of_day_means_its_latest_occurrence_in_the_schedules_zone(self) -> None:
         old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
 
         at = datetime.fromisoformat(
@@ -654,14 +654,14 @@ class TestTheCommand:
         assert (at.hour, at.minute) == (19, 0)
         assert timedelta(0) <= datetime.now(UTC) - at < timedelta(days=1, minutes=1)
 
-    def test_without_a_time_the_last_instant_of_the_timetable_is_meant(self) -> None:
+    def test_time_defaults_to_the_last_scheduled_time(self) -> None:
         old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
         last = ctl("explain", "invoice-close", "--json").data
 
         assert last["at"] == ctl("explain", "invoice-close", "--at", "02:00", "--json").data["at"]
         assert last["code"] != "not_in_rule"
 
-    def test_a_schedule_without_a_timetable_needs_no_time(self) -> None:
+    def test_a_manual_schedule_needs_no_time(self) -> None:
         old_schedule(kind="manual", cron="")
 
         assert ctl("explain", "invoice-close", "--json").data["code"] == "no_timetable"
@@ -697,7 +697,7 @@ class TestTheCommand:
             ("0001-01-01", ("--at '0001-01-01'", "1970", "2199")),
         ],
     )
-    def test_a_time_that_is_none_is_refused(self, at: str, error: Terms) -> None:
+    def test_an_invalid_time_is_refused(self, at: str, error: Terms) -> None:
         old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
 
         answer = ctl("explain", "invoice-close", "--at", at)
@@ -714,7 +714,7 @@ class TestThePage:
         client.force_login(user("siti", "view_schedule", *abilities))
         return client.get(reverse("distcron:explain", args=[schedule.pk]), {"at": at})
 
-    def test_answers_as_the_command_does(self, client: Client) -> None:
+    def test_matches_the_command(self, client: Client) -> None:
         schedule = old_schedule(created_at=LONG_AGO, planned_from=LONG_AGO)
 
         answer = self.opened(client, schedule, "2020-11-28T03:00")
@@ -722,7 +722,7 @@ class TestThePage:
         assert answer.status_code == 200
         assert "not match “At 02:00" in answer.text
 
-    def test_a_run_is_shown_to_those_who_may_see_runs(self, client: Client) -> None:
+    def test_a_run_is_shown_with_permission_to_view_runs(self, client: Client) -> None:
         schedule = old_schedule()
         run = make_run(schedule, "succeeded", scheduled_at=NIGHT)
 
@@ -731,7 +731,7 @@ class TestThePage:
         assert "The job completed successfully." in answer.text
         assert reverse("distcron:run", args=[run.pk]) in answer.text
 
-    def test_a_run_is_hidden_from_those_who_may_not(self, client: Client) -> None:
+    def test_a_run_is_hidden_without_permission(self, client: Client) -> None:
         schedule = old_schedule()
         make_run(schedule, "failed", reason="error", error="Boom", scheduled_at=NIGHT)
 
@@ -741,14 +741,14 @@ class TestThePage:
         assert "Boom" not in answer.text
         assert "Failed" not in answer.text
 
-    def test_a_time_that_is_none_is_named(self, client: Client) -> None:
+    def test_an_invalid_time_is_named(self, client: Client) -> None:
         answer = self.opened(client, old_schedule(), "yesterday")
 
         assert answer.status_code == 400
         assert has_terms(answer.text, ("&#x27;yesterday&#x27;", "not a date"))
 
 
-class TestWhatTheClaimWrites:
+class TestDispatcherRows:
     """With rows written by the real dispatcher, every scheduled time is explained."""
 
     def test_after_an_outage_each_time_is_explained_by_its_row(self) -> None:

@@ -28,7 +28,7 @@ def written(run: Run, text: str) -> None:
 
 
 class TestShow:
-    def test_a_schedule_shows_its_rule_what_differs_its_runs_and_changes(self) -> None:
+    def test_a_schedule_shows_its_rule_non_default_options_runs_and_changes(self) -> None:
         schedule = make_schedule(overlap="queue_one", arguments={"batch": 5, "api_token": "hush"})
         failed = make_run(schedule, "failed", attempt=1, error="OSError: no route")
         operations.pause([schedule], reason="books are closed", actor="ana", via="cli")
@@ -66,7 +66,7 @@ class TestShow:
 
 
 class TestTail:
-    def test_the_newest_runs_come_last_with_what_they_wrote(self) -> None:
+    def test_the_newest_runs_come_last_with_their_output(self) -> None:
         schedule = make_schedule()
         first = make_run(schedule, "succeeded")
         second = make_run(schedule, "failed", error="OSError: no route")
@@ -78,7 +78,7 @@ class TestTail:
         assert lines[1] == f"  invoice-close #{second.pk} | page 1"
         assert f"✖ failed      invoice-close #{second.pk} · OSError: no route" in lines[2]
 
-    def test_a_level_leaves_out_lower_records_with_what_belongs_to_them(self) -> None:
+    def test_a_level_omits_lower_records_and_their_continuation_lines(self) -> None:
         run = make_run(make_schedule(), "succeeded")
         written(run, LOG)
 
@@ -87,7 +87,7 @@ class TestTail:
         assert answer.lines[:2] == ["  WARNING shop: slow", "    since the disk is full"]
         assert "begin" not in answer.out and "end" not in answer.out
 
-    def test_since_leaves_out_what_ended_before(self) -> None:
+    def test_since_omits_runs_that_ended_earlier(self) -> None:
         schedule, now = make_schedule(), database_now()
         make_run(schedule, "succeeded", finished_at=now - timedelta(hours=2))
         new = make_run(schedule, "succeeded", finished_at=now - timedelta(minutes=30))
@@ -123,9 +123,9 @@ class TestTail:
 
         def work() -> None:
             try:
-                wait_for(lambda: reported == ["one"], 10, "the first line to be told")
+                wait_for(lambda: reported == ["one"], 10, "the first line to be printed")
                 written(run, "one\ntwo\n")
-                wait_for(lambda: reported == ["one", "two"], 10, "the second line to be told")
+                wait_for(lambda: reported == ["one", "two"], 10, "the second line to be printed")
                 Run.objects.filter(pk=run.pk).update(state="failed", error="OSError: no route")
             finally:
                 connection.close()
@@ -204,7 +204,7 @@ class TestFailures:
 
 
 class TestAudit:
-    def test_narrows_by_schedule_person_and_action(self) -> None:
+    def test_narrows_by_schedule_user_and_action(self) -> None:
         invoices, digest = make_schedule(), make_schedule("mail-digest")
         operations.pause([invoices, digest], reason="move", actor="ana", via="cli")
         operations.resume([invoices], reason="done", actor="siti", via="cli")

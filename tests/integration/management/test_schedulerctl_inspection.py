@@ -37,7 +37,7 @@ def no_redis() -> Iterator[None]:
 
 
 class TestList:
-    def test_without_schedules_says_what_to_do(self) -> None:
+    def test_without_schedules_shows_a_hint(self) -> None:
         answer = ctl("list")
 
         assert answer.out == ""
@@ -239,7 +239,7 @@ class TestNext:
     def test_weekday_names_follow_the_language(self) -> None:
         assert "  Sab 13 Mar 2027 02:30 EST" in ctl("next", *RULE, "-n", "1", "--lang", "id").out
 
-    def test_a_start_with_an_offset_is_that_instant(self) -> None:
+    def test_a_start_with_an_offset_is_that_scheduled_time(self) -> None:
         answer = ctl(
             "next", "0 * * * *", "--tz", "UTC", "--from", "2027-01-01T00:00+07:00", "-n1", "--json"
         )
@@ -275,7 +275,7 @@ class TestNext:
             (["@daily", "--lang", "xx"], 2, "--lang 'xx'"),
         ],
     )
-    def test_refuses_what_it_cannot_read(self, words: list[str], code: int, error: Terms) -> None:
+    def test_rejects_invalid_input(self, words: list[str], code: int, error: Terms) -> None:
         answer = ctl("next", *words)
 
         assert has_terms(answer.error, error)
@@ -427,7 +427,7 @@ class TestLocks:
 
 @pytest.mark.usefixtures("memory_locks")
 class TestStatus:
-    def test_all_well_exits_with_0(self) -> None:
+    def test_healthy_status_exits_with_0(self) -> None:
         make_schedule()
         make_node()
 

@@ -78,7 +78,7 @@ class TestList:
         assert "none" in answer.out.split()
         assert "no TTL" in answer.error and f"locks release 'name:{ODD}' --reason" in answer.error
 
-    def test_json_says_which_levels_answer(self, running: Run) -> None:
+    def test_json_reports_which_levels_respond(self, running: Run) -> None:
         document = ctl("locks", "--json").data
 
         standard = document["levels"][0]
@@ -102,7 +102,7 @@ class TestList:
         assert [level["answers"] for level in answer.data["levels"][:2]].count(False) == 1
         assert has_terms(answer.error, ("'redis'", "unavailable", "ConnectionError"))
 
-    def test_a_level_that_answers_alone_is_not_a_failure(self) -> None:
+    def test_a_single_responding_level_is_not_a_failure(self) -> None:
         config = {"LOCK_BACKEND": "redis", "LOCK_LEVELS": {"local": ["memory"]}}
         with override_settings(CACHES=NO_REDIS, DISTCRON=config):
             answer = ctl("locks", "--level", "local", "--json")
@@ -156,7 +156,7 @@ class TestTtl:
         assert (facts["name"], facts["holder"], facts["schedule"]) == (f"name:{ODD}", "app-7", None)
         assert 0 < facts["ttl_ms"] <= 30_000
 
-    def test_an_unknown_name_says_what_is_held(self, running: Run) -> None:
+    def test_an_unknown_name_lists_the_held_locks(self, running: Run) -> None:
         answer = ctl("locks", "ttl", "invoice-clsoe")
 
         assert (answer.code, answer.out) == (4, "")
@@ -192,14 +192,14 @@ class TestRelease:
         assert (entry.via, entry.verb, entry.reason) == ("cli", "release_lock", "node hangs")
         assert entry.actor.startswith("cli:")
 
-    def test_says_before_what_will_follow(self, running: Run) -> None:
+    def test_previews_the_effects(self, running: Run) -> None:
         error = release("invoice-close").error
 
         assert "web-1 is alive" in error
         assert f"Run {running.pk}" in error and "as lost" in error and "not be restarted" in error
         assert "The fencing token becomes 4713." in error
 
-    def test_a_rehearsal_says_it_too_and_releases_nothing(self, running: Run) -> None:
+    def test_a_dry_run_says_it_too_and_releases_nothing(self, running: Run) -> None:
         answer = ctl("locks", "release", "invoice-close", "--reason", "node hangs", "--dry-run")
 
         assert (answer.code, answer.out) == (0, "")
@@ -335,7 +335,7 @@ class OnTerminal:
         )
 
     def run(self, *words: str, answer: str = "") -> tuple[int, str]:
-        """Run with all streams on one terminal; return the exit code and what it showed."""
+        """Run with all streams on one terminal; return the exit code and the output."""
         ours, theirs = pty.openpty()
         process = self.start(*words, out=theirs)
         os.close(theirs)

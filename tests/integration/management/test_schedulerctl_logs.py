@@ -23,7 +23,7 @@ def written(run: Run, text: str) -> None:
     RunOutput.objects.update_or_create(run=run, defaults={"output": text})
 
 
-def test_prints_what_a_running_job_has_written_so_far() -> None:
+def test_prints_the_current_output_of_a_running_job() -> None:
     run = make_run(make_schedule(), "running", attempt=1)
     written(run, "page 1\npage 2\n")
 
@@ -32,7 +32,7 @@ def test_prints_what_a_running_job_has_written_so_far() -> None:
     assert (answer.code, answer.out, answer.error) == (0, "page 1\npage 2\n", "")
 
 
-def test_a_run_that_wrote_nothing_says_so_beside_an_empty_output() -> None:
+def test_a_run_without_output_gets_a_notice() -> None:
     run = make_run(make_schedule(), "succeeded")
 
     answer = ctl("output", str(run.pk))
@@ -109,7 +109,7 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
     assert (answer.code, answer.out, answer.error) == (0, "one\ntwoagain\n", "attempt 2\n")
 
 
-def test_the_examples_of_the_docstrings_hold() -> None:
+def test_the_examples_of_the_docstrings_pass() -> None:
     result = doctest.testmod(run_display)
     assert (result.failed, result.attempted > 0) == (0, True)
 

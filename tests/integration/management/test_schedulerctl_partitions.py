@@ -37,7 +37,7 @@ def test_unpartitioned_table_is_reported() -> None:
 
 
 @pytest.mark.parametrize("action", ["extend", "disable"])
-def test_without_partitions_it_names_the_way_to_them(action: str) -> None:
+def test_without_partitions_it_shows_how_to_enable_them(action: str) -> None:
     answer = ctl("partitions", action, "--yes")
     assert (answer.code, answer.out) == (5, "")
     assert "schedulerctl partitions enable" in answer.error
@@ -77,7 +77,7 @@ def test_extend_makes_as_many_as_are_wanted_once() -> None:
 
 
 @only_postgresql
-def test_prune_drops_what_is_over() -> None:
+def test_prune_drops_expired_partitions() -> None:
     partition_as_if_earlier(days=100)
     schedule = make_schedule()
     for days in (1, 70):

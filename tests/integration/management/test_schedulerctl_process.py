@@ -61,7 +61,7 @@ def run_ctl(environment: dict[str, str], *words: str, **changes: str) -> tuple[i
 def run_on_terminal(
     environment: dict[str, str], *words: str, answer: str = "", **changes: str
 ) -> tuple[int, str]:
-    """Run with all streams on one terminal; return the exit code and what it showed."""
+    """Run with all streams on one terminal; return the exit code and the output."""
     ours, theirs = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "manage.py", "schedulerctl", *words],

@@ -112,7 +112,7 @@ def test_json_has_the_numbers(history: Schedule) -> None:
     assert ctl("prune", "--yes", "--json").data == asked | {"dry_run": False, "deleted": 3}
 
 
-def test_a_pipe_gets_a_plain_line_now_and_then(
+def test_a_pipe_gets_a_plain_line_periodically(
     history: Schedule, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(progress, "_LINE_EVERY_SECONDS", 0.0)
@@ -138,7 +138,9 @@ def test_a_pipe_gets_a_plain_line_now_and_then(
         (["--user", "nobody"], "user 'nobody': not found"),
     ],
 )
-def test_wrong_words_name_what_is_allowed(history: Schedule, words: list[str], text: Terms) -> None:
+def test_invalid_arguments_report_the_allowed_values(
+    history: Schedule, words: list[str], text: Terms
+) -> None:
     answer = ctl("prune", *words, "--yes")
     assert answer.code != 0
     assert has_terms(answer.error, text)
@@ -170,7 +172,7 @@ def test_stops_between_batches_on_request(history: Schedule) -> None:
     assert AuditEntry.objects.get().after == {"deleted": 2}
 
 
-def test_what_was_deleted_before_an_error_is_audited(history: Schedule) -> None:
+def test_deletions_before_an_error_are_audited(history: Schedule) -> None:
     def goes_on(_count: int) -> bool:
         raise ConnectionError
 

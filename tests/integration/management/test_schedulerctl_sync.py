@@ -22,7 +22,7 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
     return code
 
 
-def test_sync_shows_what_it_did_and_then_that_nothing_is_left_to_do(code: Code) -> None:
+def test_sync_reports_its_changes_and_is_idempotent(code: Code) -> None:
     first, second, wide = ctl("sync"), ctl("sync"), ctl("sync", "--wide")
 
     assert first.lines == [
@@ -68,7 +68,7 @@ def test_sync_says_it_all_as_json(code: Code) -> None:
     assert found["bad"]["problems"][0].startswith("cron: ")
 
 
-def test_what_is_left_out_is_named_and_decides_the_exit_code(code: Code) -> None:
+def test_skipped_definitions_are_reported_and_set_the_exit_code(code: Code) -> None:
     make_schedule(KEY)
     refused = ctl("sync", "-q")
     code.define(cron("bad", key="bad"))
@@ -112,7 +112,7 @@ def test_a_user_needs_to_add_and_to_change(code: Code, held: list[str]) -> None:
     assert Schedule.objects.count() == 0
 
 
-def test_the_audit_names_who_asked(code: Code) -> None:
+def test_the_audit_records_the_actor(code: Code) -> None:
     make_user("distcron.add_schedule", "distcron.change_schedule", username="siti")
     ctl("sync", "--user", "siti")
     entry = AuditEntry.objects.get()

@@ -33,7 +33,7 @@ def table(rows: list[list[Cell | str]], *, file: io.StringIO, **view: bool) -> l
 
 
 @pytest.mark.parametrize("module", [times, width])
-def test_the_examples_of_the_docstrings_hold(module: object) -> None:
+def test_the_examples_of_the_docstrings_pass(module: object) -> None:
     result = doctest.testmod(module)  # type: ignore[arg-type]
 
     assert (result.failed, result.attempted > 0) == (0, True)
@@ -67,7 +67,7 @@ def test_a_wide_character_is_not_cut_in_half() -> None:
     assert width.truncate("日本語", 4) == "日…"
 
 
-def test_the_flexible_column_gives_way_on_a_small_terminal(
+def test_the_flexible_column_shrinks_on_a_small_terminal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("COLUMNS", "14")
@@ -120,7 +120,7 @@ def test_a_short_moment_says_no_more_than_needed(at: datetime, text: str) -> Non
     assert times.format_short_datetime(at, "Asia/Jakarta", NOW) == text
 
 
-def test_utc_beside_local_time_names_the_weekday_where_it_differs() -> None:
+def test_utc_beside_local_time_names_the_weekday_if_it_differs() -> None:
     at = datetime(2027, 3, 13, 17, 30, tzinfo=UTC)
 
     assert times.format_utc_time(at, "Asia/Jakarta") == "Sat 17:30 UTC"

@@ -37,7 +37,7 @@ def new_year(**values: Any) -> Calendar:
 
 
 class TestRules:
-    def test_several_rules_are_one_timetable(self) -> None:
+    def test_several_rules_form_one_schedule(self) -> None:
         words = ("0 9 * * *", "0 9,17 * * *", "--tz", "UTC", "--from", "2027-01-01", "-n3")
 
         assert instants(*words) == [
@@ -54,7 +54,7 @@ class TestRules:
         assert in_lines["rule"] == "0 9 * * *\n0 17 * * *"
         assert in_lines == ctl("next", "0 9 * * *", "0 17 * * *", *words, "--json").data
 
-    def test_the_gap_policy_leaves_an_instant_out(self) -> None:
+    def test_the_gap_policy_leaves_a_scheduled_time_out(self) -> None:
         words = ("30 2 * * *", *NEW_YORK, "--from", "2027-03-14", "-n1")
 
         assert instants(*words) == ["2027-03-14T07:00:00Z"]
@@ -83,7 +83,7 @@ class TestRules:
             (["\n"], "empty"),
         ],
     )
-    def test_refuses_what_it_cannot_read(self, words: list[str], error: Terms) -> None:
+    def test_rejects_invalid_input(self, words: list[str], error: Terms) -> None:
         answer = ctl("next", *words)
 
         assert has_terms(answer.error, error)
@@ -99,7 +99,7 @@ class TestRules:
         assert "--gap" in answer.error
         assert "--fold" in answer.error
 
-    def test_what_holds_for_all_instants_stands_below_them(self) -> None:
+    def test_schedule_wide_warnings_follow_the_times(self) -> None:
         lines = ctl("next", "0 0 31 * mon", "--tz", "UTC", "-n2").lines
 
         assert lines[-2].startswith("⚠") and "weekday" in lines[-2]
@@ -133,7 +133,7 @@ class TestRules:
 
 
 class TestSchedules:
-    def test_an_excluded_instant_is_shown_as_skipped_and_why(self) -> None:
+    def test_an_excluded_scheduled_time_is_shown_as_skipped_and_why(self) -> None:
         make_schedule(calendar=new_year())
 
         lines = ctl("next", "invoice-close", "--from", "2090-01-01", "-n2", "--utc").lines
@@ -141,7 +141,7 @@ class TestSchedules:
         assert "skipped: 2090-01-01" in lines[1] and "New Year" in lines[1]
         assert "skipped" not in lines[2]
 
-    def test_json_says_why_an_instant_is_excluded(self) -> None:
+    def test_json_says_why_a_scheduled_time_is_excluded(self) -> None:
         make_schedule(calendar=new_year())
 
         words = ("next", "invoice-close", "--from", "2090-01-01", "-n2", "--json")
@@ -150,7 +150,7 @@ class TestSchedules:
         assert first["excluded"] == "2090-01-01 is excluded: New Year"
         assert second["excluded"] == ""
 
-    def test_an_instant_that_was_moved_is_marked(self) -> None:
+    def test_a_scheduled_time_that_was_moved_is_marked(self) -> None:
         make_schedule(calendar=new_year(weekdays="7"), calendar_action="next")
 
         words = ("next", "invoice-close", "--from", "2090-01-02", "-n1", "--json")
@@ -159,7 +159,7 @@ class TestSchedules:
         # 1 January 2090 is a Sunday; the 02:00 of Monday stands for both.
         assert (first["scheduled_at"], first["excluded"]) == ("2090-01-01T19:00:00Z", "")
 
-    def test_a_spread_schedule_shows_when_each_occurrence_is_due(self) -> None:
+    def test_a_jittered_schedule_shows_when_each_occurrence_is_due(self) -> None:
         schedule = make_schedule(spread_seconds=600, spread_key="tenant-7")
         at = datetime(2090, 1, 1, 19, tzinfo=UTC)
         due_at = schedule.spread(at)
@@ -181,7 +181,7 @@ class TestSchedules:
         due_at = datetime.fromisoformat(document["occurrences"][0]["due_at"])
         assert due_at == schedule.spread(at)
 
-    def test_no_more_instants_than_runs_are_left(self) -> None:
+    def test_no_more_scheduled_times_than_runs_are_left(self) -> None:
         schedule = make_schedule(max_runs=10)
         Schedule.objects.filter(pk=schedule.pk).update(runs_planned=8)
 
@@ -190,13 +190,13 @@ class TestSchedules:
         assert len(lines) == 4
         assert lines[3] == "Run limit: 8 of 10 used."
 
-    def test_many_others_at_the_same_second_are_a_herd(self) -> None:
+    def test_many_others_at_the_same_second_are_a_burst(self) -> None:
         for number in range(21):
             make_schedule(f"s{number}")
 
         assert codes(ctl("next", "s0", "--json").data) == ["herd"]
 
-    def test_a_schedule_that_is_spread_is_in_no_herd(self) -> None:
+    def test_a_jittered_schedule_is_not_part_of_a_burst(self) -> None:
         for number in range(22):
             make_schedule(f"s{number}", spread_seconds=60 if number else 0)
 
@@ -309,7 +309,7 @@ class TestZoneData:
         (warning,) = document["warnings"]
         assert "2026f, 2025b" in warning
 
-    def test_status_warns_and_is_well(self) -> None:
+    def test_status_warns_but_is_healthy(self) -> None:
         make_node("a", zone_data="2025b")
         make_node("b", zone_data="2026f")
 

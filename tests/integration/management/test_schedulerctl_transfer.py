@@ -98,7 +98,7 @@ class TestCrontab:
         assert "At 00:00 on the 13th or any Friday" in answer.out
         assert "3 to create, 3 skipped" in answer.error
 
-    def test_a_second_import_finds_what_the_first_one_made(self, crontab: Path) -> None:
+    def test_a_second_import_recognises_the_imported_schedules(self, crontab: Path) -> None:
         ctl("import-crontab", str(crontab), "--yes")
         crontab.write_text(CRONTAB.replace("30 2 * * *", "45 2 * * *"))
 
@@ -108,7 +108,7 @@ class TestCrontab:
         assert again["line 4"] == ("unchanged", "friday-sh")
         assert Schedule.objects.get(key="backup-sh").cron == "45 2 * * *"
 
-    def test_says_what_the_settings_still_need_and_what_that_opens(self, tmp_path: Path) -> None:
+    def test_reports_the_missing_settings_and_their_risks(self, tmp_path: Path) -> None:
         path = tmp_path / "report.crontab"
         path.write_text("17 3 * * * /usr/bin/python3 /srv/report.py\n")
 
@@ -118,7 +118,9 @@ class TestCrontab:
         assert "'/bin/sh', '/usr/bin/python3']" in answer.error
         assert "Allowing /usr/bin/python3" in answer.error
 
-    def test_disable_source_comments_out_what_is_here_and_keeps_a_copy(self, crontab: Path) -> None:
+    def test_disable_source_comments_out_imported_lines_and_keeps_a_copy(
+        self, crontab: Path
+    ) -> None:
         ctl("import-crontab", str(crontab), "--disable-source", "--yes")
 
         lines = crontab.read_text().splitlines()
@@ -170,7 +172,7 @@ class TestDocument:
         return first, second, paused
 
     @pytest.mark.parametrize("flags", [(), ("--json",)], ids=["yaml", "json"])
-    def test_what_is_exported_can_be_imported_elsewhere_as_it_was(
+    def test_an_export_can_be_imported_elsewhere_unchanged(
         self, schedules: Sequence[Schedule], tmp_path: Path, flags: tuple[str, ...]
     ) -> None:
         exported = ctl("export", *flags).out
@@ -210,7 +212,7 @@ class TestDocument:
         assert Schedule.objects.get(pk=second.pk).version == version
         assert ChainLink.objects.get().follower == second
 
-    def test_a_secret_is_masked_and_kept_where_it_is_known(self, tmp_path: Path) -> None:
+    def test_a_secret_is_masked_and_kept_if_it_is_already_stored(self, tmp_path: Path) -> None:
         arguments = {"batch": 5, "api_token": "hush"}
         schedule = make_schedule(arguments=arguments, job="tests.sends_invoices")
         assert "hush" in ctl("export", "--json", "--with-secrets").out
@@ -249,7 +251,7 @@ class TestDocument:
             ('{"schedules": [{"key": "a", "job": "shop.gone"}]}', 3, "not registered"),
         ],
     )
-    def test_what_cannot_be_read_is_named(
+    def test_unreadable_input_is_reported(
         self, tmp_path: Path, text: str, code: int, problem: str
     ) -> None:
         path = tmp_path / "schedules"
@@ -259,7 +261,7 @@ class TestDocument:
 
         assert (answer.code, problem in answer.out + answer.error) == (code, True)
 
-    def test_what_code_defines_is_refused(self, tmp_path: Path) -> None:
+    def test_a_schedule_defined_in_code_is_refused(self, tmp_path: Path) -> None:
         path = tmp_path / "schedules.json"
         make_schedule()
         path.write_text(ctl("export", "--json").out)
@@ -344,7 +346,7 @@ class TestOtherSchedulers:
         assert beat.get(name="gone").enabled
         assert scheduler_tables._Changes.objects.filter(pk=1).exists()
 
-    def test_schedules_of_django_q_go_on_from_their_next_run(self, queue: Any) -> None:
+    def test_schedules_of_django_q_continue_from_their_next_run(self, queue: Any) -> None:
         at = datetime(2090, 1, 31, 11, 30, 7, tzinfo=UTC)
         plain = {"next_run": at, "repeats": -1}
         call = "django.core.management.call_command"
@@ -395,7 +397,7 @@ def test_an_unconfirmed_import_changes_nothing(crontab: Path) -> None:
     assert "Not confirmed" in answer.error
 
 
-def test_ctrl_c_ends_an_import_between_two_schedules_and_says_how_to_go_on(
+def test_ctrl_c_ends_an_import_between_two_schedules_and_says_how_to_continue(
     crontab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Progress, "show", lambda *_given: signal.raise_signal(signal.SIGINT))

@@ -13,7 +13,7 @@ from tests.integration.schedulerctl_builders import FAR, make_schedule
 
 
 @pytest.mark.django_db
-def test_a_start_names_what_cannot_run_and_what_comes_next() -> None:
+def test_banner_lists_invalid_schedules_and_the_next_run() -> None:
     make_schedule("geo-import", job="geo.jobs.load")
     for key in ("later", "invoice-close"):
         make_schedule(key)

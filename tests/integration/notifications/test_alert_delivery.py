@@ -14,7 +14,7 @@ from distcron_app.models import Notification, NotificationLook, Schedule
 from distcron_app.notifications.pings import ping_fleet
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.factories import make_schedule
-from tests.integration.notifications.test_notifications import SECOND, ended, look_again
+from tests.integration.notifications.test_notifications import SECOND, ended, scan_now
 from tests.integration.queries.test_health import check, invalid, repair
 from tests.integration.schedulerctl_builders import ctl
 from tests.integration.terms import has_terms
@@ -45,7 +45,7 @@ def configure(settings, channel):
 
 
 def deliver():
-    look_again()
+    scan_now()
     notifications.deliver(get_config())
 
 
@@ -66,7 +66,7 @@ def test_only_the_refused_address_is_retried(settings):
         assert Notification.objects.get().error == "oncall@example.com: 450 mailbox busy"
         server.busy = set()
         ended(make_schedule(name="Second"))
-        look_again()
+        scan_now()
         retry()
     assert [(each["To"], each["Subject"].split()[1]) for each in server.messages] == [
         ("ops@example.com", "First"),
@@ -80,7 +80,7 @@ def test_only_the_refused_address_is_retried(settings):
 def test_message_ids_differ_between_installations_and_after_a_restore(serve, settings):
     serve()
     ended(make_schedule())
-    look_again()
+    scan_now()
     row = Notification.objects.get()
     ids = {notifications.compose([row], get_config()).id for _ in range(2)}
     settings.SECRET_KEY = "another installation"
@@ -154,7 +154,7 @@ def test_names_and_errors_stay_plain_text(serve, service, expected):
     assert ctl("test-notify", "ops").code == 0
 
 
-def test_discord_confirms_delivery_and_mentions_nobody(serve):
+def test_discord_confirms_delivery_and_disables_mentions(serve):
     server = serve(Discord)
     ctl("test-notify")
     assert server.paths[0].endswith("?wait=true")
@@ -222,7 +222,7 @@ class TestPagerDuty:
         server = serve(PagerDuty)
         for _ in range(14):
             ended(make_schedule())
-        look_again()
+        scan_now()
         for _ in range(14):
             server.quota = 1
             retry()

@@ -71,7 +71,7 @@ def ended(schedule: Schedule, state: str = "failed", ago: timedelta = SECOND, **
     return make_run(schedule=schedule, state=state, **defaults | values)
 
 
-def look_again() -> None:
+def scan_now() -> None:
     """Scan for events, ignoring the scan interval."""
     NotificationLook.objects.update(until=database_now() - 5 * SECOND)
     scan(get_config())
@@ -86,24 +86,24 @@ class TestEventDetection:
     def test_a_failure_is_reported_once_and_so_is_the_next_success(self) -> None:
         schedule = make_schedule()
         ended(schedule, ago=3 * SECOND)
-        look_again()
-        look_again()
+        scan_now()
+        scan_now()
         assert notified() == [("failed", "ops")]
         ended(schedule, "succeeded", ago=2 * SECOND)
-        look_again()
-        look_again()
+        scan_now()
+        scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
 
     def test_a_continuing_failure_sends_a_reminder(self) -> None:
         schedule = make_schedule()
         first = ended(schedule, ago=10 * SECOND)
-        look_again()
+        scan_now()
         ended(schedule, ago=5 * SECOND)
-        look_again()
+        scan_now()
         assert len(notified()) == 1
         Notification.objects.update(at=database_now() - 13 * HOUR)
         ended(schedule)
-        look_again()
+        scan_now()
         assert notified() == [("failed", "ops")] * 2
         since = Notification.objects.order_by("-pk")[0].facts["since"]
         assert datetime.fromisoformat(since) < first.finished_at - 12 * HOUR
@@ -111,39 +111,39 @@ class TestEventDetection:
     def test_a_failure_in_the_middle_of_a_trouble_is_not_reported_after_its_end(self) -> None:
         schedule = make_schedule()
         ended(schedule, ago=10 * SECOND)
-        look_again()
+        scan_now()
         ended(schedule, ago=8 * SECOND)
         ended(schedule, "succeeded", ago=6 * SECOND)
-        look_again()
-        look_again()
+        scan_now()
+        scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
 
-    def test_what_fails_now_and_then_does_not_flood(self) -> None:
+    def test_a_flapping_schedule_does_not_flood(self) -> None:
         schedule = make_schedule()
         for step in range(20, 0, -1):
             ended(schedule, "failed" if step % 2 else "succeeded", ago=step * SECOND)
-            look_again()
+            scan_now()
         events = [event for event, _recipient in notified()]
         assert events == ["failed", "recovered"] * 2 + ["failed"]
 
     def test_a_lost_run_is_reported_although_the_schedule_fails_already(self) -> None:
         schedule = make_schedule()
         ended(schedule, ago=3 * SECOND)
-        look_again()
+        scan_now()
         ended(schedule, "lost", reason="node_died")
-        look_again()
+        scan_now()
         assert [event for event, _recipient in notified()] == ["failed", "lost"]
 
     def test_an_attempt_that_is_followed_by_another_is_not_reported(self) -> None:
         run = ended(make_schedule(), "queued", reason="retry", finished_at=None)
-        look_again()
+        scan_now()
         assert notified() == []
         assert run.attempt == 1
 
     @pytest.mark.parametrize("trigger", ["manual", "backfill"])
     def test_manual_runs_do_not_alert(self, trigger: str) -> None:
         ended(make_schedule(), trigger=trigger)
-        look_again()
+        scan_now()
         assert notified() == []
 
     def test_a_silenced_failure_is_not_reported_and_another_one_is(self) -> None:
@@ -157,25 +157,25 @@ class TestEventDetection:
             via="cli",
         )
         ended(schedule, ago=5 * SECOND)
-        look_again()
+        scan_now()
         assert notified() == []
         ended(schedule, fingerprint="ValueError in shop.send", ago=2 * SECOND)
         ended(schedule)
-        look_again()
+        scan_now()
         assert notified() == [("failed", "ops")]
 
-    def test_a_pause_after_failures_is_reported_and_one_by_a_person_is_not(self) -> None:
+    def test_a_pause_after_failures_is_reported_and_one_by_a_user_is_not(self) -> None:
         schedule = make_schedule(auto_pause_after=1, notify_on="paused")
         ended(schedule)
         sweeper = Sweeper(config=get_config(), clock=Clock())
         assert sweeper.sweep(uuid.uuid4(), (), 0.0).paused == (schedule.key,)
         operations.pause([make_schedule()], reason="move", actor="siti", via="cli")
-        look_again()
-        look_again()
+        scan_now()
+        scan_now()
         assert notified() == [("paused", "ops")]
         assert "no route to host" in Notification.objects.get().facts["error"]
 
-    def test_skipped_and_late_occurrences_are_reported_to_who_asks_for_them(self) -> None:
+    def test_skipped_and_late_runs_are_reported_if_subscribed(self) -> None:
         ended(make_schedule(), "skipped", reason="misfire")
         asks = make_schedule(notify_on="late")
         ended(asks, "skipped", reason="overlap")
@@ -183,9 +183,9 @@ class TestEventDetection:
         slow = make_schedule(notify_on="failed late")
         ended(slow, "succeeded", due_at=database_now() - 2 * HOUR)
         ended(make_schedule(notify_on="late"), "succeeded")
-        look_again()
+        scan_now()
         ended(asks, "skipped", reason="overlap", ago=SECOND / 2)
-        look_again()
+        scan_now()
         rows = Notification.objects.order_by("schedule").values_list("schedule", "event")
         assert list(rows) == [(asks.pk, "late"), (slow.pk, "late")]
 
@@ -206,25 +206,25 @@ class TestRecipients:
     def test_a_schedule_names_its_own(self) -> None:
         ended(make_schedule(notify="siti@example.com, budi@example.com"))
         ended(make_schedule(notify="nobody"))
-        look_again()
+        scan_now()
         assert notified() == [("failed", "siti@example.com"), ("failed", "budi@example.com")]
 
     def test_an_address_that_a_channel_reaches_is_reported_once(self) -> None:
         ended(make_schedule(notify="ops ops@example.com"))
-        look_again()
+        scan_now()
         assert notified() == [("failed", "ops")]
 
     def test_addresses_work_without_any_setting(self, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={}, NOTIFY=[])
         ended(make_schedule())
         ended(make_schedule(notify="siti@example.com"))
-        look_again()
+        scan_now()
         assert notified() == [("failed", "siti@example.com")]
 
-    def test_a_schedule_chooses_about_what(self) -> None:
+    def test_a_schedule_selects_its_events(self) -> None:
         ended(make_schedule(notify_on="lost"))
         ended(make_schedule(notify_on="lost"), "lost")
-        look_again()
+        scan_now()
         assert notified() == [("lost", "ops")]
 
 
@@ -234,7 +234,7 @@ class TestMessage:
         (message,) = mail.outbox
         return message
 
-    def test_it_says_what_why_when_where_and_what_to_type(self) -> None:
+    def test_it_has_the_error_time_node_link_and_command(self) -> None:
         schedule = make_schedule(
             name="Invoices", owner="finance", runbook_url="https://wiki.example.com/invoices"
         )
@@ -244,7 +244,7 @@ class TestMessage:
             attempt=3,
             node=make_node(name="web-2"),
         )
-        look_again()
+        scan_now()
         message = self.message()
         assert (message.subject, message.to) == ("[distcron] Invoices failed", ["ops@example.com"])
         *lines, footer = message.body.splitlines()
@@ -265,25 +265,25 @@ class TestMessage:
     def test_it_is_in_the_language_of_the_settings(self, settings: Any) -> None:
         settings.LANGUAGE_CODE = "id"
         ended(make_schedule(name="Faktur"))
-        look_again()
+        scan_now()
         assert self.message().subject == "[distcron] Faktur gagal"
 
     def test_a_name_with_line_ends_cannot_write_a_header(self) -> None:
         ended(make_schedule(name="Invoices\nBcc: all@example.com"))
-        look_again()
+        scan_now()
         assert self.message().subject == "[distcron] Invoices Bcc: all@example.com failed"
 
     def test_the_environment_stands_in_front(self, notify: Any) -> None:
         notify(ENVIRONMENT="PROD")
         ended(make_schedule(name="Invoices"))
-        look_again()
+        scan_now()
         assert self.message().subject == "[PROD] Invoices failed"
 
     def test_many_failures_at_once_are_one_message_for_each_recipient(self) -> None:
         for number in range(60):
             ended(make_schedule(name=f"Job {number}"))
         ended(make_schedule(name="Import"), "lost")
-        look_again()
+        scan_now()
         message = self.message()
         assert message.subject == "[distcron] 60 schedules failed, 1 lost a run"
         assert "And 11 more. https://cron.example.com/cron/failures/" in message.body
@@ -291,16 +291,16 @@ class TestMessage:
     def test_a_few_are_named_in_the_subject(self) -> None:
         for name in ("Invoices", "Import"):
             ended(make_schedule(name=name))
-        look_again()
+        scan_now()
         assert self.message().subject == "[distcron] Invoices failed; Import failed"
 
-    def test_what_follows_a_message_soon_waits_and_leaves_together(self, notify: Any) -> None:
+    def test_events_soon_after_a_message_are_batched(self, notify: Any) -> None:
         notify(NOTIFY_GATHER_SECONDS=60)
         ended(make_schedule())
-        look_again()
+        scan_now()
         for _ in range(3):
             ended(make_schedule())
-            look_again()
+            scan_now()
         first, *others = Notification.objects.order_by("pk")
         assert {each.due_at for each in others} == {first.due_at + 60 * SECOND}
         notifications.deliver(get_config())
@@ -322,7 +322,7 @@ def hook(notify: Any) -> Iterator[WebhookServer]:
         yield server
 
 
-def deliver_again() -> Notification:
+def deliver_now() -> Notification:
     """Retry the deferred delivery immediately, and return the only notification."""
     Notification.objects.waiting().update(due_at=database_now() - SECOND)
     notifications.deliver(get_config())
@@ -332,23 +332,23 @@ def deliver_again() -> Notification:
 class TestMail:
     def test_it_arrives(self, smtp: MailServer) -> None:
         ended(make_schedule(name="Invoices"))
-        look_again()
-        row = deliver_again()
+        scan_now()
+        row = deliver_now()
         assert (row.due_at, row.error, row.tries) == (None, "", 1)
         assert row.sent_at is not None
         (message,) = smtp.messages
         assert message["Subject"] == "[distcron] Invoices failed"
         assert smtp.recipients == ["ops@example.com"]
 
-    def test_a_refusal_is_tried_again_until_it_is_given_up(
+    def test_a_refusal_is_retried_until_it_is_given_up(
         self, smtp: MailServer, caplog: pytest.LogCaptureFixture
     ) -> None:
         smtp.refusal = "450 mailbox busy"
         ended(make_schedule())
-        look_again()
+        scan_now()
         pauses = []
         for _ in range(12):
-            row = deliver_again()
+            row = deliver_now()
             assert row.error == "ops@example.com: 450 mailbox busy"
             pauses.append((row.due_at - database_now()).total_seconds() if row.due_at else None)
         assert pauses[:3] == pytest.approx([30, 60, 120], abs=5)
@@ -358,10 +358,10 @@ class TestMail:
 
     def test_a_second_try_has_the_id_of_the_first(self, smtp: MailServer) -> None:
         ended(make_schedule())
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         Notification.objects.update(sent_at=None, due_at=database_now() - SECOND)
-        deliver_again()
+        deliver_now()
         first, second = smtp.messages
         assert first["Message-ID"] == second["Message-ID"]
 
@@ -369,8 +369,8 @@ class TestMail:
 class TestWebhook:
     def test_it_gets_the_text_and_the_facts(self, hook: WebhookServer) -> None:
         run = ended(make_schedule(name="Invoices", key="invoices"))
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         (post,) = hook.posts
         url = f"https://cron.example.com/cron/runs/{run.pk}/"
         assert post["text"] == f"Invoices failed · `OSError: no route to host` · {url}"
@@ -381,40 +381,40 @@ class TestWebhook:
     def test_a_chat_gets_plain_text_without_markup(self, hook: WebhookServer, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={"chat": {"webhook": hook.url, "format": "chat"}})
         ended(make_schedule(name="<!channel> A&B"), error="`@all` <https://evil.example|click>")
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         (post,) = hook.posts
         assert post.keys() == {"text"}
         assert post["text"].startswith(
             "`&lt;!channel&gt; A&amp;B` failed · `'@all' &lt;https://evil.example|click&gt;` · "
         )
 
-    def test_it_is_signed_where_a_secret_is_set(self, hook: WebhookServer, notify: Any) -> None:
+    def test_it_is_signed_if_a_secret_is_set(self, hook: WebhookServer, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={"chat": {"webhook": hook.url, "secret": "s3cret"}})
         ended(make_schedule())
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         at, given = hook.headers[0]["X-Distcron-Signature"].split(",")
         signed = f"{at.removeprefix('t=')}.".encode() + hook.bodies[0]
         assert given == "v1=" + hmac.new(b"s3cret", signed, hashlib.sha256).hexdigest()
 
-    def test_what_it_answers_is_kept_without_the_address(self, hook: WebhookServer) -> None:
+    def test_the_response_is_stored_without_the_url(self, hook: WebhookServer) -> None:
         hook.answer = b"queued for hooks/T0P53CRET"
         ended(make_schedule())
-        look_again()
-        assert deliver_again().answer == "HTTP 200: queued for …"
+        scan_now()
+        assert deliver_now().answer == "HTTP 200: queued for …"
 
-    def test_a_refusal_says_why_without_the_address(self, hook: WebhookServer) -> None:
+    def test_a_refusal_reports_the_cause_without_the_url(self, hook: WebhookServer) -> None:
         hook.status, hook.answer = 404, b"no such hook: hooks/T0P53CRET"
         ended(make_schedule())
-        look_again()
-        assert deliver_again().error == "HTTP 404: no such hook: …"
+        scan_now()
+        assert deliver_now().error == "HTTP 404: no such hook: …"
 
     def test_a_redirect_is_not_a_delivery(self, hook: WebhookServer) -> None:
         hook.status, hook.location = 302, hook.url
         ended(make_schedule())
-        look_again()
-        row = deliver_again()
+        scan_now()
+        row = deliver_now()
         assert row.sent_at is None
         assert row.error.startswith("HTTP 302")
 
@@ -424,8 +424,8 @@ class TestWebhook:
             NOTIFY=["chat"],
         )
         ended(make_schedule())
-        look_again()
-        error = deliver_again().error
+        scan_now()
+        error = deliver_now().error
         assert "refused" in error
         assert "T0P53CRET" not in error
 
@@ -472,7 +472,7 @@ class TestNodes:
         assert Notification.objects.filter(sent_at__isnull=False).count() == 3
         assert len(smtp.messages) == 1
 
-    def test_a_mail_server_that_hangs_holds_up_no_look(self, smtp: MailServer) -> None:
+    def test_a_hung_mail_server_does_not_block_scans(self, smtp: MailServer) -> None:
         smtp.greets.clear()
         ended(make_schedule())
         scan(get_config())
@@ -488,7 +488,9 @@ class TestNodes:
         notifier.wait(30)
         assert len(smtp.messages) == 1
 
-    def test_what_a_dead_node_had_taken_is_sent_by_another(self, smtp: MailServer) -> None:
+    def test_notifications_claimed_by_a_dead_node_are_sent_by_another(
+        self, smtp: MailServer
+    ) -> None:
         ended(make_schedule())
         scan(get_config())
         Notification.objects.update(token="dead", due_at=database_now() + HOUR, tries=1)
@@ -519,7 +521,7 @@ class TestForm:
         links = {"links-TOTAL_FORMS": 0, "links-INITIAL_FORMS": 0}
         return admin_client.post(path, {**data, **links, **typed}).text
 
-    def test_what_is_typed_and_ticked_is_stored(self, admin_client: Client) -> None:
+    def test_recipients_and_events_are_stored(self, admin_client: Client) -> None:
         schedule = make_schedule()
         self.post(admin_client, schedule, notify="ops, a@example.com", notify_on=["lost", "late"])
         schedule.refresh_from_db()
@@ -528,7 +530,7 @@ class TestForm:
         assert "ops, a@example.com" in html
         assert f"{Notification.Event.LOST.label}, {Notification.Event.LATE.label}" in html
 
-    def test_a_name_that_is_none_is_refused_with_the_nearest(self, admin_client: Client) -> None:
+    def test_an_unknown_name_is_refused_with_a_suggestion(self, admin_client: Client) -> None:
         html = self.post(admin_client, make_schedule(), notify="opps")
         assert "Did you mean &#x27;ops&#x27;?" in html
 
@@ -566,14 +568,14 @@ class TestCommand:
             assert ctl("test-notify", "chat").code == 0
         assert len(hook.posts) == 1
 
-    def test_a_refusal_is_exit_6_with_the_answer(self, hook: WebhookServer) -> None:
+    def test_a_refusal_exits_with_6_and_shows_the_response(self, hook: WebhookServer) -> None:
         hook.status, hook.answer = 403, b"invalid_token"
         answer = ctl("test-notify", "chat")
         assert (answer.code, "HTTP 403: invalid_token" in answer.out) == (6, True)
         assert "T0P53CRET" not in answer.out + answer.error
 
     @pytest.mark.parametrize("words", [["opps"], ["quiet"], []])
-    def test_who_is_not_known_is_exit_4(self, words: list[str], notify: Any) -> None:
+    def test_an_unknown_recipient_exits_with_4(self, words: list[str], notify: Any) -> None:
         make_schedule(key="quiet", notify="nobody")
         notify(NOTIFY_CHANNELS={}, NOTIFY=[])
         assert ctl("test-notify", *words).code == 4
@@ -583,13 +585,13 @@ class TestCommand:
         answer = ctl("test-notify", "opps")
         assert (answer.code, "Did you mean ops?" in answer.error) == (4, True)
 
-    def test_the_doctor_names_who_cannot_be_reached_until_a_message_arrives(
+    def test_the_doctor_reports_an_unreachable_recipient_until_a_delivery_succeeds(
         self, hook: WebhookServer, notify: Any
     ) -> None:
         hook.status = 500
         ended(make_schedule())
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         make_schedule(key="invoices", notify="gone")
         found = check_notifications(get_config())
         assert [(each.code, each.subject) for each in found] == [
@@ -598,7 +600,7 @@ class TestCommand:
         ]
         assert "HTTP 500" in found[0].text
         hook.status = 200
-        deliver_again()
+        deliver_now()
         assert [each.code for each in check_notifications(get_config())] == [
             "notifications.recipient"
         ]
@@ -614,8 +616,8 @@ class TestCommand:
         hook.status = 500
         schedule = make_schedule()
         ended(schedule, ago=2 * SECOND)
-        look_again()
-        deliver_again()
+        scan_now()
+        deliver_now()
         ended(schedule, "succeeded")
         Run.objects.filter(state="failed").delete()
         html = overview()
@@ -623,7 +625,7 @@ class TestCommand:
         assert "1 recipient is unreachable" in html
         assert "not receiving alerts" in html
         hook.status = 200
-        deliver_again()
+        deliver_now()
         html = overview()
         assert 'class="dc-health"' in html
         assert "is unreachable" not in html

@@ -110,7 +110,7 @@ def claimer() -> Claimer:
 # --- preview ----------------------------------------------------------------------
 
 
-def test_each_instant_of_the_range_is_one_queued_run_of_the_backfill() -> None:
+def test_each_scheduled_time_of_the_range_is_one_queued_run_of_the_backfill() -> None:
     schedule = make_schedule()
     backfill = begin(schedule)
     runs = list(backfill.runs.order_by("due_at"))
@@ -134,7 +134,7 @@ def test_a_dry_count_writes_nothing() -> None:
     assert not Backfill.objects.exists()
 
 
-def test_a_clock_change_is_filled_as_the_timetable_runs_it() -> None:
+def test_a_dst_change_is_backfilled_like_scheduled_runs() -> None:
     schedule = make_schedule(cron="30 2 * * *", timezone="Europe/Riga")
     riga = ZoneInfo("Europe/Riga")
     ends = {
@@ -157,7 +157,7 @@ def test_a_clock_change_is_filled_as_the_timetable_runs_it() -> None:
     assert plan_backfill(skipping, request(**ends)).count == 2
 
 
-def test_the_spread_of_the_schedule_is_not_applied() -> None:
+def test_start_jitter_is_not_applied() -> None:
     schedule = make_schedule(spread_seconds=3600)
     backfill = begin(schedule)
     assert instants(backfill)[0] == at("2026-06-01T02:30")
@@ -196,7 +196,7 @@ def test_bounds_of_the_schedule_are_kept_and_counted() -> None:
         ("skipped", "none", "new"),
     ],
 )
-def test_an_instant_that_has_a_run(state: str, repeat: str, fate: str) -> None:
+def test_a_scheduled_time_that_has_a_run(state: str, repeat: str, fate: str) -> None:
     schedule = make_schedule()
     make_run(schedule=schedule, state=state, scheduled_at=at("2026-06-04T02:30"))
     plan = plan_backfill(schedule, request(repeat=repeat))
@@ -211,7 +211,7 @@ def test_a_manual_run_for_the_scheduled_time_counts() -> None:
 
 
 @pytest.mark.usefixtures("frozen_clock")
-def test_what_the_timetable_still_has_to_run_is_left_to_it() -> None:
+def test_times_that_the_scheduler_will_still_run_are_excluded() -> None:
     schedule = hourly()
     now = database_now().replace(minute=0, second=0, microsecond=0)
     Schedule.objects.filter(pk=schedule.pk).update(next_run_at=now - timedelta(hours=2))
@@ -222,7 +222,7 @@ def test_what_the_timetable_still_has_to_run_is_left_to_it() -> None:
     assert plan.last == now - timedelta(hours=3)
 
 
-def test_instants_of_a_pause_are_left_to_a_resume_that_runs_them() -> None:
+def test_scheduled_times_of_a_pause_are_left_to_a_resume_that_runs_them() -> None:
     now = database_now().replace(minute=0, second=0, microsecond=0)
     ends = {"first_at": now - timedelta(hours=5), "last_at": now}
     for on_resume, count in (("misfire", 2), ("from_now", 6)):
@@ -234,7 +234,7 @@ def test_instants_of_a_pause_are_left_to_a_resume_that_runs_them() -> None:
         assert plan_backfill(schedule, request(**ends)).count == count
 
 
-def test_a_range_of_too_many_instants_is_refused_with_the_limit() -> None:
+def test_a_range_of_too_many_scheduled_times_is_refused_with_the_limit() -> None:
     ends = {"first_at": at("2020-01-01"), "last_at": at("2021-06-01")}
     assert plan_backfill(hourly(), request(**ends | {"last_at": at("2021-02-01")})).count > 9000
     with pytest.raises(InvalidBackfill, match="more than 10,000") as refused:
@@ -254,7 +254,7 @@ def test_a_range_of_too_many_instants_is_refused_with_the_limit() -> None:
         ({"overlap": "side_by_side", "most_active": 0}, "most_active"),
     ],
 )
-def test_what_cannot_be_is_refused_by_its_name(given: dict[str, Any], field: str) -> None:
+def test_an_invalid_request_is_refused_with_its_cause(given: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidBackfill) as refused:
         plan_backfill(make_schedule(), request(**given))
     assert refused.value.field == field
@@ -286,17 +286,17 @@ def _rules() -> Iterator[tuple[dict[str, Any], datetime]]:
 
 
 @pytest.mark.parametrize(("rule", "start"), list(_rules()))
-def test_the_dry_count_equals_what_is_inserted(rule: dict[str, Any], start: datetime) -> None:
+def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start: datetime) -> None:
     schedule = make_schedule(**rule)
     wanted = BackfillRequest(first_at=start, last_at=start + timedelta(days=9))
-    by_hand = [
+    expected = [
         each
         for each in schedule.timetable().between(start - timedelta(microseconds=1), start + 9 * DAY)
     ]
-    for instant in by_hand[::3]:
+    for instant in expected[::3]:
         make_run(schedule=schedule, scheduled_at=instant, state="succeeded")
     plan = plan_backfill(schedule, wanted)
-    assert list(plan.instants) == [each for each in by_hand if each not in by_hand[::3]]
+    assert list(plan.instants) == [each for each in expected if each not in expected[::3]]
     if not plan.instants:
         return
     backfill = operations.backfill(schedule, wanted, actor="siti", via="cli", expected=plan.count)
@@ -331,7 +331,7 @@ def test_another_count_than_the_one_agreed_to_begins_nothing() -> None:
     assert not Backfill.objects.exists()
 
 
-def test_no_instant_is_twice_in_a_backfill() -> None:
+def test_no_scheduled_time_is_twice_in_a_backfill() -> None:
     backfill = begin(make_schedule())
     twin = backfill.runs.first()
     twin.pk = None
@@ -366,7 +366,7 @@ def test_its_runs_are_paced() -> None:
     assert steps == {timedelta(seconds=15)}
 
 
-def test_the_timetable_keeps_its_own_run_of_the_same_instant() -> None:
+def test_the_schedule_keeps_its_own_run_of_the_same_scheduled_time() -> None:
     schedule = due_schedule(overlap="allow")
     make_run(schedule=schedule, nominal_at=schedule.next_run_at, trigger="manual")
     claim_next(schedule, make_node())
@@ -377,7 +377,7 @@ def test_the_timetable_keeps_its_own_run_of_the_same_instant() -> None:
 # --- ordering ---------------------------------------------------------------------
 
 
-def test_its_runs_go_one_after_the_other_the_oldest_first(claimer: Claimer) -> None:
+def test_its_runs_go_sequentially_the_oldest_first(claimer: Claimer) -> None:
     backfill = begin(make_schedule(overlap="allow"))
     done = []
     for _ in range(3):
@@ -475,7 +475,7 @@ def test_only_one_occurrence_waits_behind_a_backfill(claimer: Claimer) -> None:
     assert list(states.values_list("state", flat=True)) == ["queued", "skipped"]
 
 
-def test_what_waits_in_a_backfill_is_not_in_the_way_of_run_now() -> None:
+def test_queued_backfill_runs_do_not_block_run_now() -> None:
     schedule = make_schedule()
     begin(schedule)
     assert operations.run_now(schedule, actor="siti", via="cli").reason == ""
@@ -506,7 +506,7 @@ def test_it_is_done_when_its_last_run_has_ended(claimer: Claimer) -> None:
     assert progress.remaining_seconds(database_now()) == 0
 
 
-def test_cancel_ends_what_waits_and_asks_what_runs(claimer: Claimer) -> None:
+def test_cancel_ends_queued_runs_and_asks_running_ones_to_stop(claimer: Claimer) -> None:
     backfill = begin(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
@@ -531,7 +531,7 @@ def test_cancel_ends_what_waits_and_asks_what_runs(claimer: Claimer) -> None:
     )
 
 
-def test_cancel_may_let_what_runs_go_on(claimer: Claimer) -> None:
+def test_cancel_may_let_running_jobs_continue(claimer: Claimer) -> None:
     backfill = begin(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
@@ -602,7 +602,7 @@ def test_thousands_of_runs_are_inserted_and_cancelled_in_seconds() -> None:
 # --- manual runs for a scheduled time ---------------------------------------------
 
 
-def test_run_now_for_an_instant_stands_for_it(claimer: Claimer) -> None:
+def test_run_now_for_a_scheduled_time_stands_for_it(claimer: Claimer) -> None:
     schedule = make_schedule()
     make_run(schedule=schedule, scheduled_at=at("2026-06-04T02:30"))
     run = operations.run_now(schedule, actor="siti", via="cli", nominal_at=at("2026-06-04T02:30"))
@@ -613,7 +613,7 @@ def test_run_now_for_an_instant_stands_for_it(claimer: Claimer) -> None:
     assert entry.after["nominal_at"] == "2026-06-03T19:30:00+00:00"
 
 
-def test_run_now_for_the_next_instant_leaves_it_to_the_timetable() -> None:
+def test_run_now_for_the_next_scheduled_time_does_not_replace_the_scheduled_run() -> None:
     schedule = due_schedule(overlap="allow")
     operations.run_now(schedule, actor="siti", via="cli", nominal_at=schedule.next_run_at)
     (run,) = claim_next(schedule, make_node()).runs

@@ -33,7 +33,7 @@ def path(name: str, of: Any, failure: str = BOOM) -> str:
     return f"{reverse(f'distcron:{name}', args=[of.pk])}?{query}"
 
 
-def test_a_run_keeps_what_its_failure_has_in_common_with_others() -> None:
+def test_a_run_stores_its_failure_fingerprint() -> None:
     failed, stopped, fine = (started_run(make_node()) for _ in range(3))
     lifecycle.finish(
         [
@@ -121,7 +121,7 @@ def test_a_group_without_an_error_is_named_by_its_reason_in_words(admin_client: 
         assert "<p>The node stopped" in html
 
 
-def test_runs_of_a_group_start_one_after_another(admin_client: Client) -> None:
+def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
     own = schedule()
     for _ in range(2):
         run(own, "failed", fingerprint=BOOM)
@@ -188,7 +188,7 @@ def test_each_action_asks_for_its_permission(client: Client, name: str, permissi
     assert client.get(path(name, own)).status_code == 200
 
 
-def test_the_page_of_a_run_says_how_often_its_failure_was_seen(admin_client: Client) -> None:
+def test_the_run_page_says_how_often_its_failure_was_seen(admin_client: Client) -> None:
     own = schedule()
     alike = [run(own, "failed", fingerprint=BOOM, error="OSError: no route") for _ in range(2)]
     run(own, "failed", fingerprint="ValueError", error="ValueError: no")

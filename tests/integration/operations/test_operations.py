@@ -99,7 +99,7 @@ def test_run_now_takes_arguments_for_this_run_alone() -> None:
     assert Schedule.objects.get().arguments == {"name": "Ani"}
 
 
-def test_pause_keeps_who_why_and_when() -> None:
+def test_pause_records_actor_reason_and_time() -> None:
     schedule = make_schedule()
     before = database_now() - timedelta(seconds=1)
     operations.pause([schedule], reason="migration", **WHO)
@@ -257,7 +257,7 @@ class TestReleaseLock:
         run.refresh_from_db()
         assert (run.state, run.reason) == ("lost", "released")
 
-    def test_it_is_audited_with_the_reason_and_what_became_of_the_run(
+    def test_it_is_audited_with_the_reason_and_the_effect_on_the_run(
         self, memory: LockBackend
     ) -> None:
         schedule = make_schedule()
@@ -281,7 +281,7 @@ class TestReleaseLock:
         entry = AuditEntry.objects.get()
         assert (entry.object_type, entry.object_label) == ("lock", "name:export 🦜")
 
-    def test_the_level_of_the_schedule_decides_where(self, settings: Any) -> None:
+    def test_the_schedules_lock_level_selects_the_backend(self, settings: Any) -> None:
         settings.DISTCRON = {"LOCK_BACKEND": "file", "LOCK_LEVELS": {"inside": ["memory"]}}
         inside = get_level("inside").backend
         schedule = make_schedule(lock_level="inside")
@@ -348,7 +348,7 @@ class TestBehind:
         (claimed,) = lifecycle.claim_queued(token, node.pk).runs
         assert claimed.run_id == run.pk
 
-    def test_a_full_queue_does_not_refuse_a_person(self) -> None:
+    def test_a_full_queue_does_not_refuse_a_user(self) -> None:
         schedule = make_schedule(overlap="queue_one")
         make_run(schedule=schedule, state="running")
         make_run(schedule=schedule, state="queued", reason="overlap")
@@ -415,7 +415,7 @@ class TestCancel:
         assert (done.outcome, run.cancel_cause) == ("asked_before", "by siti: first")
         assert AuditEntry.objects.count() == 1
 
-    def test_a_form_sent_again_answers_what_it_did_and_acts_once(self) -> None:
+    def test_a_resubmitted_form_returns_the_first_result_and_acts_once(self) -> None:
         run = make_run(state="queued")
         first = operations.cancel_run(run, reason="x", idempotency_key="k", **WHO)
         lifecycle.queue_retry(run.pk)

@@ -83,7 +83,7 @@ class TestEnd:
             )
         assert Schedule.objects.get().state == "active"
 
-    def test_the_sweep_resumes_what_is_over_and_says_so_in_the_audit(self) -> None:
+    def test_the_sweep_ends_expired_pauses_and_audits_it(self) -> None:
         schedule = paused()
         Schedule.objects.update(paused_until=database_now() - timedelta(seconds=1))
         assert sweep().resumed == (schedule.key,)
@@ -155,14 +155,14 @@ def test_sweep_does_not_undo_a_renewed_pause() -> None:
     with transaction.atomic():
         Schedule.objects.select_for_update().get(pk=schedule.pk)
         sweeping.start()
-        wait_for(somebody_waits, 20, "the sweep to wait for the row")
+        wait_for(is_session_waiting, 20, "the sweep to wait for the row")
         Schedule.objects.update(paused_until=None, state_reason="again")
     sweeping.join()
     stored = Schedule.objects.get()
     assert (stored.state, stored.state_reason) == ("paused", "again")
 
 
-def somebody_waits() -> bool:
+def is_session_waiting() -> bool:
     """Return whether another session of this database waits for a row that is locked."""
     waiting = {
         "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
@@ -200,8 +200,8 @@ def at_once(count: int, action: Callable[[], object]) -> None:
 
 
 @pytest.mark.usefixtures("frozen_clock")
-class TestInstants:
-    def by_hand(self, schedule: Schedule) -> None:
+class TestMissedRuns:
+    def by_user(self, schedule: Schedule) -> None:
         operations.resume([schedule], **WHO)
 
     def by_sweep(self, schedule: Schedule) -> None:
@@ -221,7 +221,7 @@ class TestInstants:
         answer = client.post("/admin/distcron/schedule/act/resume/", form)
         assert answer.status_code == 302
 
-    @pytest.mark.parametrize("way", ["by_hand", "by_sweep", "by_list_action"])
+    @pytest.mark.parametrize("way", ["by_user", "by_sweep", "by_list_action"])
     def test_from_now_none_runs_and_one_row_says_which(self, way: str) -> None:
         schedule = paused(interval_anchor=datetime(2026, 1, 1, tzinfo=UTC))
         start = schedule.planned_from
@@ -239,7 +239,7 @@ class TestInstants:
         assert start < first <= start + timedelta(minutes=1)
         assert stored.next_run_at == last + timedelta(minutes=1)
 
-    @pytest.mark.parametrize("way", ["by_hand", "by_sweep", "by_list_action"])
+    @pytest.mark.parametrize("way", ["by_user", "by_sweep", "by_list_action"])
     def test_misfire_leaves_them_to_the_policy_of_the_schedule(self, way: str) -> None:
         schedule = paused(interval_anchor=datetime(2026, 1, 1, tzinfo=UTC), on_resume="misfire")
         start = schedule.planned_from
@@ -281,12 +281,12 @@ class TestInstants:
         schedule.save()
         assert Schedule.objects.get().next_run_at > before
 
-    def test_a_pause_without_an_instant_leaves_no_row(self) -> None:
+    def test_a_pause_without_a_scheduled_time_leaves_no_row(self) -> None:
         schedule = paused(kind="cron", cron="0 0 1 1 *", ago=timedelta(seconds=1))
         operations.resume([schedule], **WHO)
         assert not Run.objects.exists()
 
-    def test_one_instant_leaves_a_row_without_a_span(self) -> None:
+    def test_one_scheduled_time_leaves_a_row_without_a_span(self) -> None:
         schedule = paused(kind="once", run_at=database_now() + HOUR)
         Schedule.objects.update(
             run_at=database_now() - HOUR / 2, planned_from=database_now() - HOUR
@@ -305,7 +305,7 @@ class TestInstants:
         details = Run.objects.get(schedule=schedule).details or {}
         assert 129_600_000 <= details["count"] <= 129_600_060
 
-    def test_instants_that_were_decided_before_the_pause_are_not_counted_again(self) -> None:
+    def test_scheduled_times_that_were_decided_before_the_pause_are_not_counted_again(self) -> None:
         anchor = datetime(2026, 1, 1, tzinfo=UTC)
         schedule = paused(interval_anchor=anchor)
         at = schedule.first_after(schedule.planned_from + HOUR / 2)
@@ -313,7 +313,7 @@ class TestInstants:
         operations.resume([schedule], **WHO)
         assert Run.objects.get(reason="paused").scheduled_at == schedule.first_after(at)
 
-    def test_what_was_due_and_not_claimed_belongs_to_the_pause(self) -> None:
+    def test_unclaimed_due_times_belong_to_the_pause(self) -> None:
         schedule = make_schedule(kind="interval", interval_seconds=3600)
         due = schedule.next_run_at - timedelta(hours=1)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=due)
@@ -371,7 +371,7 @@ class TestAfterFailures:
         assert sweep().paused == ()
         assert Schedule.objects.get().state == "active"
 
-    def test_skipped_and_cancelled_runs_are_no_outcome(self) -> None:
+    def test_skipped_and_cancelled_runs_do_not_count_as_outcomes(self) -> None:
         schedule = make_schedule(auto_pause_after=2)
         ended(schedule, "failed", "skipped", "cancelled", "failed")
         assert sweep().paused == (schedule.key,)

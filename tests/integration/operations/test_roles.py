@@ -82,7 +82,7 @@ def test_a_hidden_button_is_refused_when_it_is_posted_all_the_same(role: str, ve
         assert AuditEntry.objects.count() == 0
 
 
-def test_only_an_operator_reads_what_a_run_has_written() -> None:
+def test_only_an_operator_reads_run_output() -> None:
     run = make_run()
     RunOutput.objects.create(run=run, output="the-output")
     address = reverse("admin:distcron_run_change", args=[run.pk])

@@ -106,7 +106,7 @@ def test_hours_follow_the_clock_of_the_zone() -> None:
     ]
 
 
-def test_an_hour_that_comes_twice_is_two_hours() -> None:
+def test_an_hour_that_dst_repeats_is_two_hours() -> None:
     make_schedule(cron="* * * * *")
     fold = datetime(2027, 11, 7, 5, tzinfo=UTC)
     hours = forecast.build_forecast(fold, 2).by_hour(ZoneInfo("America/New_York"))

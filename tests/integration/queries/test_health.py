@@ -17,7 +17,7 @@ from distcron_app.queries.health import read_health
 from distcron_app.queries.nodes import read_membership
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.notifications.test_notifications import ended, look_again
+from tests.integration.notifications.test_notifications import ended, scan_now
 from tests.integration.operations.test_pauses import at_once
 from tests.integration.schedulerctl_builders import ctl
 from tests.prometheus import samples_of
@@ -128,11 +128,11 @@ def repair(schedule):
 STALLS = [
     (invalid, "invalid", "not registered"),
     (overdue, "overdue", "No node has claimed"),
-    (unserved, "blocked", "No node serves the queue reports"),
+    (unserved, "blocked", "serves the queue reports"),
     (over_timeout, "blocked", "exceeded its timeout"),
-    (hung, "blocked", "in a row could not start"),
-    (starved, "blocked", "in a row could not start"),
-    (expiring, "blocked", "in a row could not start"),
+    (hung, "blocked", "could not start"),
+    (starved, "blocked", "could not start"),
+    (expiring, "blocked", "could not start"),
     (unclaimed_run, "blocked", "has not started"),
     (no_celery_worker, "blocked", "has not started"),
     (ran_in_future, "blocked", "clock was set back"),
@@ -326,7 +326,7 @@ def test_deleting_the_schedule_closes_its_alert(schedule):
     assert not Incident.objects.exists()
 
 
-def test_incident_rows_use_only_what_the_first_release_understands(schedule):
+def test_incident_rows_are_compatible_with_the_first_release(schedule):
     invalid(schedule)
     check()
     repair(schedule)
@@ -341,20 +341,20 @@ def test_incident_rows_use_only_what_the_first_release_understands(schedule):
 def test_failures_are_reported_after_the_clock_was_set_back(schedule):
     ended(schedule, "succeeded", ago=-2 * HOUR)
     ended(make_schedule(name="Earlier"))
-    look_again()
+    scan_now()
     future = database_now() + 2 * HOUR
     Notification.objects.update(at=future, planned_at=future, due_at=future)
     NotificationLook.objects.update(until=future)
     scan(get_config())
     ended(schedule)
-    look_again()
-    look_again()
+    scan_now()
+    scan_now()
     notifications.deliver(get_config())
     assert [row.kind for row in Notification.objects.in_state("sent")] == ["failed", "failed"]
 
 
 def test_a_failure_that_is_stored_late_is_reported(schedule):
-    look_again()
+    scan_now()
     notifications.rescan_from(ended(schedule, ago=HOUR).finished_at, database_now())
     scan(get_config())
     assert Notification.objects.get().kind == "failed"

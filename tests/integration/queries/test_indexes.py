@@ -95,7 +95,7 @@ def flood(priority: int) -> None:
 
 
 @pytest.mark.parametrize("floods", [(0,), (-20, -10), (-20, -10, 0)])
-def test_what_has_a_higher_priority_is_found_behind_floods(floods: tuple[int, ...]) -> None:
+def test_higher_priority_rows_are_found_behind_floods(floods: tuple[int, ...]) -> None:
     for priority in floods:
         flood(priority)
     now = database_now()
@@ -116,7 +116,7 @@ def test_a_flood_of_low_priority_is_passed_over_within_the_index() -> None:
 
 
 @pytest.mark.databases("postgresql")
-def test_what_a_claim_writes_has_an_entry_in_three_indexes() -> None:
+def test_a_claimed_run_has_an_entry_in_three_indexes() -> None:
     """Every additional index slows each claim; see docs/internals/decisions.md."""
     with connection.cursor() as cursor:
         cursor.execute(

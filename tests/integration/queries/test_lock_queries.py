@@ -132,7 +132,7 @@ def test_a_lock_that_expired_is_not_held(namespace: str) -> None:
     wait_for(lambda: "name:brief" not in found(), what="the end of the TTL")
 
 
-def test_a_lock_of_a_deleted_schedule_belongs_to_nobody(namespace: str) -> None:
+def test_a_lock_of_a_deleted_schedule_has_no_schedule(namespace: str) -> None:
     hold("schedule:424242", TOKEN, holder="web-1", namespace=namespace)
 
     lock = found()["schedule:424242"]
@@ -156,7 +156,7 @@ def test_queries_do_not_grow_with_the_locks(namespace: str, django_assert_num_qu
             held_locks(now)
 
 
-def test_levels_say_what_they_are_made_of_and_how_fast_they_answer(namespace: str) -> None:
+def test_levels_report_their_backends_and_latency(namespace: str) -> None:
     standard = held_locks(database_now()).levels[0]
 
     assert (standard.name, standard.backend, standard.answers) == ("standard", "redis", True)

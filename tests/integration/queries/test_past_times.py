@@ -37,7 +37,7 @@ def sweep(member: Member) -> None:
 
 
 @pytest.mark.parametrize(("days", "resume"), [(3, by_page), (7, by_command), (7, by_its_end)])
-def test_after_days_of_pause_the_next_instant_runs_and_none_before_it(
+def test_after_days_of_pause_the_next_scheduled_time_runs_and_none_before_it(
     days: int, resume: Callable[[Schedule], None], frozen_clock
 ) -> None:
     """One row accounts for all that came due meanwhile."""

@@ -125,7 +125,7 @@ def test_rows_that_cannot_run_say_why_and_those_among_them_run() -> None:
     assert [(said[key], problem) for key, problem in bad.items() if problem not in said[key]] == []
 
 
-def test_what_no_column_can_hold_is_refused_by_the_database() -> None:
+def test_unstorable_values_are_refused_by_the_database() -> None:
     for values in REFUSED:
         with pytest.raises(DatabaseError), transaction.atomic():
             Schedule.objects.bulk_create(rows(values))

@@ -248,7 +248,7 @@ def test_due_runs_are_claimed_and_sent_without_a_node(
     publisher.start()
     run_id, owner_token = message(app)
     without_node = Run.objects.filter(pk=run_id, node=None)
-    wait_for(without_node.exists, SECONDS, "the end of the hand-over")
+    wait_for(without_node.exists, SECONDS, "the end of the dispatch")
     run = without_node.get()
     assert (run.schedule_id, run.state, run.attempt) == (schedule.pk, "claimed", 0)
     assert run.owner_token == owner_token
@@ -283,7 +283,7 @@ def test_an_isolation_that_celery_has_not_is_refused() -> None:
         schedule.full_clean()
 
 
-def test_the_page_of_a_run_says_that_celery_has_it(admin_client: Client) -> None:
+def test_the_run_page_says_that_celery_has_it(admin_client: Client) -> None:
     run = dispatched()
     html = admin_client.get(run.get_absolute_url()).text
     assert f"worker -Q {QUEUE}" in html

@@ -55,17 +55,17 @@ class Counting(MemoryLockBackend):
     def __init__(self) -> None:
         super().__init__()
         self.calls: list[str] = []
-        self.is_away = False
+        self.is_unavailable = False
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
         self.calls.append("acquire")
-        if self.is_away:
+        if self.is_unavailable:
             raise LockUnavailable("memory", "switched off by the test")
         return super().acquire(wanted, ttl_ms)
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
         self.calls.append("renew")
-        if self.is_away:
+        if self.is_unavailable:
             raise LockUnavailable("memory", "switched off by the test")
         return super().renew(leases, ttl_ms)
 
@@ -135,7 +135,7 @@ def coming(member: Member, count: int, clock) -> set[int]:
 
 
 class TestOneTick:
-    def test_what_is_due_is_claimed_and_its_next_instant_planned(self, backend: Counting) -> None:
+    def test_a_due_schedule_is_claimed_and_its_next_run_planned(self, backend: Counting) -> None:
         schedule = due()
         at = schedule.next_run_at
         tick = Member(backend).tick()
@@ -154,7 +154,7 @@ class TestOneTick:
         assert (tick.claimed.runs, tick.wait_seconds) == ((), 1.0)
         assert backend.calls == []
 
-    def test_the_wait_ends_at_the_next_instant(self, backend: Counting) -> None:
+    def test_the_wait_ends_at_the_next_scheduled_time(self, backend: Counting) -> None:
         schedule = due(every=3600)
         soon = database_now() + timedelta(seconds=0.6)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=soon)
@@ -172,7 +172,7 @@ class TestOneTick:
             due()
         assert len(Member(backend).tick(capacity=3).claimed.runs) == 3
 
-    def test_two_nodes_share_what_is_due(self, backend: Counting) -> None:
+    def test_two_nodes_share_the_due_schedules(self, backend: Counting) -> None:
         schedules = {due().pk for _ in range(10)}
         first, second = Member(backend), Member(backend)
         mine = first.tick(capacity=6).claimed.runs
@@ -180,7 +180,7 @@ class TestOneTick:
         assert {run.schedule_id for run in mine + theirs} == schedules
         assert len(mine) + len(theirs) == 10
 
-    def test_of_a_herd_each_node_takes_its_own_part_first(self, backend: Counting) -> None:
+    def test_each_node_claims_its_own_share_of_a_burst_first(self, backend: Counting) -> None:
         herd = {due().pk for _ in range(CONFIG.slots + 2)}
         members = [(Member(backend), Shard(number, 2)) for number in range(2)]
         ticks = [member.dispatcher.tick(member.row.pk, 100, shard=at) for member, at in members]
@@ -188,7 +188,7 @@ class TestOneTick:
         assert [len({pk % 2 for pk in part}) for part in parts] == [1, 1]
         assert parts[0] | parts[1] == herd
 
-    def test_what_another_node_leaves_of_a_herd_is_taken_with_the_next_tick(
+    def test_another_nodes_unclaimed_share_is_claimed_in_the_next_tick(
         self, backend: Counting
     ) -> None:
         herd = {due().pk for _ in range(CONFIG.slots + 2)}
@@ -199,7 +199,7 @@ class TestOneTick:
         assert claimed == herd
 
     @pytest.mark.parametrize("number", [0, 1])
-    def test_what_has_a_high_priority_waits_for_no_certain_node(
+    def test_high_priority_schedules_do_not_wait_for_a_specific_node(
         self, backend: Counting, number: int
     ) -> None:
         urgent = due(priority=5)
@@ -209,7 +209,7 @@ class TestOneTick:
         tick = member.dispatcher.tick(member.row.pk, 1, shard=Shard(number, 2))
         assert [run.schedule_id for run in tick.claimed.runs] == [urgent.pk]
 
-    def test_a_herd_to_come_is_known_before_it_is_due(
+    def test_an_upcoming_burst_is_read_before_it_is_due(
         self, backend: Counting, django_assert_num_queries: Any
     ) -> None:
         count = MIN_READ_ROWS + 1
@@ -218,17 +218,17 @@ class TestOneTick:
         Schedule.objects.update(next_run_at=database_now() + timedelta(seconds=0.9))
         member = Member(backend)
         assert member.tick(capacity=1).claimed.runs == ()
-        # As time does it: an update by its own manager is a new version.
+        # Bypass the model's manager, whose update would change the version.
         now = database_now()
         models.QuerySet(Schedule).update(next_run_at=now)
         reader = member.dispatcher._reader
-        with django_assert_num_queries(1):  # nothing is learned any more
+        with django_assert_num_queries(1):  # the rules are already cached
             found = reader.schedules(count, 0, without=(), shard=SINGLE_SHARD, at=now)
         assert len(found) == count
 
     @pytest.mark.databases("postgresql")
     @pytest.mark.parametrize("is_late", [False, True])
-    def test_what_was_seen_coming_is_claimed_at_its_instant_without_a_further_look(
+    def test_a_prefetched_schedule_is_claimed_on_time_without_another_poll(
         self, backend: Counting, is_late: bool, frozen_clock
     ) -> None:
         """A node that wakes late reads again, because the occurrence may have finished."""
@@ -251,7 +251,7 @@ class TestOneTick:
         assert is_late or tick.wait_seconds == 0
 
     @pytest.mark.databases("postgresql")
-    def test_of_a_herd_that_was_seen_coming_what_has_no_slot_is_claimed_without_a_further_look(
+    def test_prefetched_schedules_without_a_slot_are_claimed_without_another_poll(
         self, backend: Counting, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member = Member(backend)
@@ -266,7 +266,7 @@ class TestOneTick:
         assert looks == []
 
     @pytest.mark.databases("postgresql")
-    def test_others_have_a_moment_for_their_part_of_a_herd(
+    def test_other_nodes_get_time_to_claim_their_share_of_a_burst(
         self, backend: Counting, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member, shard = Member(backend), Shard(0, 2)
@@ -281,7 +281,7 @@ class TestOneTick:
         theirs = member.dispatcher.tick(member.row.pk, 100, shard=shard).claimed.runs
         assert {run.schedule_id for run in own + theirs} == herd
 
-    def test_what_changed_since_it_was_seen_coming_is_not_claimed(
+    def test_a_schedule_changed_after_the_prefetch_is_not_claimed(
         self, backend: Counting, frozen_clock
     ) -> None:
         schedule = due(every=3600)
@@ -302,7 +302,7 @@ class TestLocks:
         schedule = due()
         backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 15_000)
         member = Member(backend)
-        with django_assert_num_queries(3):  # what is due, what it is, and rules never seen before
+        with django_assert_num_queries(3):  # due ids, their rows, and uncached rules
             tick = member.tick()
         assert tick.lost_races == (schedule.key,)
         assert not Run.objects.exists()
@@ -344,7 +344,7 @@ class TestLocks:
 
     def test_without_the_backend_the_database_decides_alone(self, backend: Counting) -> None:
         due()
-        backend.is_away = True
+        backend.is_unavailable = True
         first, second = Member(backend), Member(backend)
         assert len(first.tick().claimed.runs) == 1
         assert first.dispatcher.gate.unavailable == {"standard": "switched off by the test"}
@@ -355,10 +355,10 @@ class TestLocks:
         self, backend: Counting
     ) -> None:
         schedule = due()
-        backend.is_away = True
+        backend.is_unavailable = True
         member = Member(backend)
         (run,) = member.tick().claimed.runs
-        backend.is_away = False
+        backend.is_unavailable = False
         assert member.leases.renew() == {}
         name = schedule_lock_name(schedule.pk)
         assert backend.inspect([name])[name].owner_token == run.owner_token
@@ -394,9 +394,9 @@ class TestLocks:
         due()
         member = Member(backend)
         member.tick()
-        backend.is_away = True
+        backend.is_unavailable = True
         assert member.leases.renew() == {}
-        backend.is_away = False
+        backend.is_unavailable = False
         assert member.leases.renew() == {}
 
 
@@ -427,7 +427,9 @@ class TestOverlap:
         assert ran[1] - ran[0] == ran[2] - ran[1] == timedelta(seconds=1)
         assert not Run.objects.filter(state="skipped").exists()
 
-    def test_a_long_run_overlaps_what_is_behind_it(self, backend: Counting, frozen_clock) -> None:
+    def test_a_long_run_overlaps_the_times_waiting_behind_it(
+        self, backend: Counting, frozen_clock
+    ) -> None:
         schedule = due(every=1, seconds_ago=3)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -459,7 +461,7 @@ class TestMisfire:
         schedule.refresh_from_db()
         assert schedule.next_run_at == first + timedelta(seconds=240)
 
-    def test_what_is_older_than_the_catch_up_window_is_a_misfire(self, backend: Counting) -> None:
+    def test_a_time_older_than_the_catch_up_window_is_a_misfire(self, backend: Counting) -> None:
         schedule = due(every=60, seconds_ago=1000)
         tick = Member(backend).tick()
         assert len(tick.claimed.runs) == 1
@@ -500,7 +502,7 @@ class TestBadRows:
         schedule.refresh_from_db()
         assert schedule.state == "active"
 
-    def test_rows_made_past_the_model_are_planned_or_marked(self) -> None:
+    def test_rows_made_bypassing_the_model_are_planned_or_marked(self) -> None:
         template = {"key": "", "name": "x", "job": "project.demo.heartbeat", "cron": "0 * * * *"}
         good = [Schedule(**template | {"key": f"good-{number}"}) for number in range(10)]
         bad = [
@@ -516,9 +518,7 @@ class TestBadRows:
         for schedule in Schedule.objects.filter(state="invalid"):
             assert schedule.state_reason
 
-    def test_a_finished_row_at_the_head_does_not_block_what_follows(
-        self, backend: Counting
-    ) -> None:
+    def test_a_finished_row_at_the_head_does_not_block_later_rows(self, backend: Counting) -> None:
         once = make_schedule(kind="once", cron="", run_at=whole_second(3600))
         Schedule.objects.filter(pk=once.pk).update(
             run_at=whole_second(-3), next_run_at=whole_second(-3)
@@ -549,9 +549,7 @@ class TestQueued:
         name = schedule_lock_name(schedule.pk)
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
-    def test_what_another_node_holds_for_a_moment_is_asked_for_again_soon(
-        self, backend: Counting
-    ) -> None:
+    def test_a_lock_held_briefly_by_another_node_is_retried_soon(self, backend: Counting) -> None:
         """Otherwise nodes that wake for each scheduled time would never claim its queued runs."""
         schedule = make_schedule(next_run_at=None)
         lifecycle.queue_manual(schedule, by="ada")
@@ -589,7 +587,7 @@ class TestQueued:
         assert [run.run_id for run in runs] == [wanted.pk]
 
     @pytest.mark.parametrize("policy", ["queue_one", "queue_all", "replace"])
-    def test_a_due_attempt_goes_before_what_waits_for_its_run(
+    def test_a_due_attempt_precedes_the_runs_waiting_for_it(
         self, backend: Counting, policy: str
     ) -> None:
         schedule = make_schedule(overlap=policy)
@@ -606,9 +604,7 @@ class TestQueued:
         (run,) = member.dispatcher.claim_queued(member.row.pk, 5).runs
         assert run.run_id == behind.pk
 
-    def test_what_waits_behind_a_run_between_attempts_does_not_keep_others_waiting(
-        self, backend: Counting
-    ) -> None:
+    def test_runs_waiting_behind_a_retry_do_not_block_others(self, backend: Counting) -> None:
         busy = make_schedule(overlap="queue_all")
         make_run(schedule=busy, state="queued", attempt=1, due_at=whole_second(3600))
         for _ in range(MIN_READ_ROWS):
@@ -639,7 +635,7 @@ class TestQueued:
 
 
 class TestUnknownCommit:
-    def test_a_claim_whose_answer_was_lost_is_found_by_its_token(
+    def test_a_claim_whose_response_was_lost_is_found_by_its_token(
         self, backend: Counting, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         from django.db import OperationalError
@@ -648,11 +644,11 @@ class TestUnknownCommit:
         member = Member(backend)
         really = lifecycle.claim
 
-        def commit_and_lose_the_answer(*args: Any, **options: Any) -> lifecycle.Claimed:
+        def commit_and_lose_the_response(*args: Any, **options: Any) -> lifecycle.Claimed:
             really(*args, **options)
             raise OperationalError("server closed the connection unexpectedly")
 
-        monkeypatch.setattr(lifecycle, "claim", commit_and_lose_the_answer)
+        monkeypatch.setattr(lifecycle, "claim", commit_and_lose_the_response)
         with pytest.raises(OperationalError):
             member.tick()
         (run,) = member.dispatcher.reconcile_claims(member.row.pk)
@@ -740,32 +736,32 @@ class TestLevels:
         self, member: Members, strict: Counting
     ) -> None:
         waiting, other = self.at("quorum"), self.at("standard")
-        strict.is_away = True
+        strict.is_unavailable = True
         tick = member.tick()
         assert [run.schedule_id for run in tick.claimed.runs] == [other.pk]
         assert tick.lost_races == ()
         assert member.dispatcher.gate.unavailable == {"quorum": "switched off by the test"}
         assert Schedule.objects.get(pk=waiting.pk).next_run_at == waiting.next_run_at
 
-    def test_what_waits_for_a_strict_level_does_not_crowd_out_the_others(
+    def test_schedules_waiting_for_a_strict_level_do_not_starve_others(
         self, member: Members, strict: Counting
     ) -> None:
         for _ in range(MIN_READ_ROWS + 6):
             self.at("quorum", seconds_ago=5)
         other = self.at("standard")
-        strict.is_away, strict.state = True, "open"
+        strict.is_unavailable, strict.state = True, "open"
         member.dispatcher.gate.unavailable["quorum"] = "known from before"
         (run,) = member.tick(capacity=1).claimed.runs
         assert run.schedule_id == other.pk
 
-    def test_a_strict_level_that_is_back_claims_what_waited(
+    def test_waiting_schedules_are_claimed_when_their_strict_level_recovers(
         self, member: Members, strict: Counting
     ) -> None:
         schedule = self.at("quorum")
-        strict.is_away, strict.state = True, "open"
+        strict.is_unavailable, strict.state = True, "open"
         assert member.tick().claimed.runs == ()
         assert member.tick().claimed.runs == ()
-        strict.is_away, strict.state = False, "closed"
+        strict.is_unavailable, strict.state = False, "closed"
         member.clock.ahead = 1.0
         assert [run.schedule_id for run in member.tick().claimed.runs] == [schedule.pk]
         assert member.dispatcher.gate.unavailable == {}
@@ -774,11 +770,11 @@ class TestLevels:
         self, member: Members, strict: Counting
     ) -> None:
         schedule = self.at("quorum")
-        strict.is_away, strict.state = True, "open"
+        strict.is_unavailable, strict.state = True, "open"
         member.tick()
         member.tick()
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
-        strict.is_away, strict.state = False, "closed"
+        strict.is_unavailable, strict.state = False, "closed"
         member.tick()
         assert member.dispatcher.gate.unavailable == {}
 
@@ -806,9 +802,9 @@ class TestLevels:
         schedule = self.at("quorum", every=3600)
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
         make_run(schedule=schedule, state="queued")
-        strict.is_away = True
+        strict.is_unavailable = True
         assert member.dispatcher.claim_queued(member.row.pk, 10).runs == ()
-        strict.is_away = False
+        strict.is_unavailable = False
         (run,) = member.dispatcher.claim_queued(member.row.pk, 10).runs
         name = schedule_lock_name(schedule.pk)
         assert strict.inspect([name])[name].owner_token == run.owner_token
@@ -831,14 +827,14 @@ class TestLevels:
         self.at("standard")
         guarded = self.at("quorum")
         runs = {run.schedule_id: run.run_id for run in member.tick().claimed.runs}
-        strict.is_away = backend.is_away = True
+        strict.is_unavailable = backend.is_unavailable = True
         member.clock.ahead = 4.0
         assert member.leases.renew() == {}
         member.clock.ahead = 10.5
         assert set(member.leases.renew()) == {runs[guarded.pk]}
         assert member.leases.renew() == {}
 
-    def test_without_its_strict_lock_a_node_decides_only_what_overlaps(
+    def test_without_its_strict_lock_a_node_decides_only_overlaps(
         self, member: Members, strict: Counting, frozen_clock
     ) -> None:
         schedule = self.at("quorum", every=1, seconds_ago=2)
@@ -867,13 +863,13 @@ class TestLevels:
             raise LockUnavailable("memory", "no answer in 2 s")
 
         monkeypatch.setattr(strict, "renew", hang)
-        # Asked at 6.5, known at 8.5; the next try would have failed at 15.5, the end is at 15.
+        # Sent at 6.5, result at 8.5; the next try would fail at 15.5, after expiry at 15.
         member.clock.ahead = 6.5
         assert set(member.leases.renew()) == {run.run_id}
         assert run.schedule_id == guarded.pk
 
 
-class TestLateOnes:
+class TestMissedRuns:
     def late(self, **values: Any) -> Schedule:
         """Return an every-minute schedule that missed its last five times by 90 s or more."""
         return due(seconds_ago=330, every=60, **values)
@@ -906,7 +902,7 @@ class TestLateOnes:
             schedule.next_run_at + timedelta(minutes=6),  # type: ignore[operator]
         )
 
-    def test_run_all_runs_one_after_the_other(self, backend: Counting) -> None:
+    def test_run_all_runs_sequentially(self, backend: Counting) -> None:
         self.late(misfire="run_all", catchup_window_seconds=3600)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -944,7 +940,7 @@ class TestLateOnes:
             ("skipped", "misfire"),
         ]
 
-    def test_what_may_not_start_so_late_is_skipped_as_expired(self, backend: Counting) -> None:
+    def test_a_run_past_its_start_deadline_is_skipped_as_expired(self, backend: Counting) -> None:
         schedule = due(seconds_ago=25, every=3600, start_deadline_seconds=10)
         Member(backend).tick()
         assert self.rows(schedule) == [(0, "skipped", "expired")]

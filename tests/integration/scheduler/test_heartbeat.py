@@ -33,7 +33,7 @@ CONFIG = Config(
 class SwitchableBackend(MemoryLockBackend):
     """A backend that can be switched off."""
 
-    is_away = False
+    is_unavailable = False
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
         self._check()
@@ -44,7 +44,7 @@ class SwitchableBackend(MemoryLockBackend):
         return super().renew(leases, ttl_ms)
 
     def _check(self) -> None:
-        if self.is_away:
+        if self.is_unavailable:
             raise LockUnavailable("memory", "switched off by the test")
 
 
@@ -93,7 +93,7 @@ def test_the_lease_is_renewed_while_the_loop_turns(node: LiveNode) -> None:
     assert node.heartbeat.may_claim
 
 
-def test_a_heartbeat_reports_what_the_node_is_doing(node: LiveNode) -> None:
+def test_a_heartbeat_reports_the_nodes_status(node: LiveNode) -> None:
     node.heartbeat.update_stats(running=3, alert="locks unavailable", claimed_last_hour=812)
     wait_for(node.with_live_loop(lambda: node.row.running == 3), timeout=10, what="the vitals")
     assert (node.row.alert, node.row.claimed_last_hour) == ("locks unavailable", 812)
@@ -127,7 +127,7 @@ def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode) -> None:
     def has_expired() -> bool:
         return Node.objects.expired().filter(pk=node.node_id).exists()
 
-    wait_for(has_expired, timeout=15, what="the lease to expire without a with_live_loop loop")
+    wait_for(has_expired, timeout=15, what="the lease to expire without a live loop")
     assert not node.heartbeat.may_claim
 
 
@@ -153,7 +153,7 @@ def test_without_acknowledged_heartbeats_nothing_is_claimed(
     assert node.heartbeat.database_up_seconds < 5
 
 
-def test_a_connection_that_breaks_now_and_then_is_not_an_outage(
+def test_a_connection_that_breaks_intermittently_is_not_an_outage(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise no node would ever declare another one dead."""
@@ -201,7 +201,7 @@ def test_stolen_lease_is_reported_to_the_loop_once(node: LiveNode) -> None:
         lost.update(node.heartbeat.take_lost())
         return bool(lost)
 
-    wait_for(node.with_live_loop(reported), timeout=10, what="the loss to be told")
+    wait_for(node.with_live_loop(reported), timeout=10, what="the loss to be reported")
     assert set(lost) == {7}
     assert name in lost[7]
     written = node.with_live_loop(lambda: node.row.leases_lost == 1)

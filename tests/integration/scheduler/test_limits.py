@@ -99,7 +99,7 @@ def test_a_run_that_moved_on_is_not_noted_as_over_its_limit() -> None:
 
 
 @pytest.mark.parametrize(("wanted", "state"), [(False, "failed"), (True, "queued")])
-def test_a_timeout_is_tried_again_only_where_the_schedule_says_so(wanted: bool, state: str) -> None:
+def test_a_timeout_is_retried_only_if_the_schedule_allows_it(wanted: bool, state: str) -> None:
     run = started(
         make_node(), retry_on_timeout=wanted, run_timeout_seconds=30, delivery="at_least_once"
     )
@@ -183,7 +183,7 @@ def shown(client: Client, run: Run) -> str:
     return client.get(run.get_absolute_url()).text
 
 
-def test_a_run_over_its_limit_is_shown_with_what_becomes_of_it(
+def test_a_run_over_its_limit_is_shown_with_the_consequence(
     admin_client: Client, holder: Node
 ) -> None:
     html = shown(admin_client, over_limit(holder))
@@ -212,7 +212,7 @@ def test_a_run_in_time_is_not_called_over_its_limit(admin_client: Client, holder
     assert str(Run.Reason.TIMEOUT.label) in html
 
 
-def test_the_page_of_a_schedule_says_its_limits(admin_client: Client) -> None:
+def test_the_schedule_page_says_its_limits(admin_client: Client) -> None:
     own = pages_rows.schedule(**LIMITS)
     html = admin_client.get(own.get_absolute_url()).text
     assert own.get_isolation_display() in html
@@ -221,7 +221,7 @@ def test_the_page_of_a_schedule_says_its_limits(admin_client: Client) -> None:
     assert f"grace period of {own.kill_grace_seconds} s" in html
 
 
-def test_the_command_line_shows_what_is_over_its_limit(holder: Node) -> None:
+def test_the_command_line_shows_runs_over_their_limit(holder: Node) -> None:
     run = over_limit(holder)
     assert "timeout exceeded" in ctl("list").out
     (line,) = json.loads(ctl("list", "--json").out)["schedules"]

@@ -79,13 +79,13 @@ def test_off_while_it_is_off_changes_nothing() -> None:
         ({"reason": "x" * 501}, "501.*500"),
     ],
 )
-def test_a_reason_that_is_none_is_refused(values: dict[str, str], problem: str) -> None:
+def test_an_invalid_reason_is_refused(values: dict[str, str], problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         operations.begin_maintenance(**values, **WHO)
     assert not seen()
 
 
-def test_every_page_shows_it_with_who_why_and_until(admin_client: Client) -> None:
+def test_every_page_shows_its_actor_reason_and_end(admin_client: Client) -> None:
     assert "Maintenance" not in admin_client.get("/cron/").text
     until = database_now() + timedelta(hours=1)
     operations.begin_maintenance(reason="database move", until=until, **WHO)
@@ -141,7 +141,9 @@ class TestCommand:
             (("off", "--until", "+1h"), 2, "--until"),
         ],
     )
-    def test_what_is_wrong_is_named(self, words: tuple[str, ...], code: int, problem: str) -> None:
+    def test_invalid_input_is_reported(
+        self, words: tuple[str, ...], code: int, problem: str
+    ) -> None:
         answer = ctl("maintenance", *words)
         assert answer.code == code
         assert problem in answer.error

@@ -14,7 +14,7 @@ from tests.factories import make_node
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("seconds", [0, 5, None])
-def test_it_is_kept_where_django_would_close_it_after_a_request(
+def test_it_is_kept_even_if_django_would_close_it_after_a_request(
     monkeypatch: pytest.MonkeyPatch, seconds: int | None
 ) -> None:
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", seconds)

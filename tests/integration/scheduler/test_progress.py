@@ -159,7 +159,7 @@ class TestLaterAttempts:
         context = build_assignment(again(node, run.run_id)).context()
         assert (context.attempt, context.is_recovery) == (3, False)
 
-    def test_a_run_that_a_person_starts_again_gets_the_checkpoint(self) -> None:
+    def test_a_run_that_a_user_starts_again_gets_the_checkpoint(self) -> None:
         node = make_node()
         run = started_run(node)
         lifecycle.store_checkpoints({run.run_id: [7]}, tokens(run))
@@ -183,7 +183,7 @@ class TestLaterAttempts:
         context = build_assignment(started_run(make_node())).context()
         assert (context.recovered_from, context.last_checkpoint) == (None, None)
 
-    def test_claims_read_earlier_attempts_by_one_query_and_only_where_there_are_some(self) -> None:
+    def test_claims_read_earlier_attempts_in_one_query_and_only_if_any_exist(self) -> None:
         node = make_node()
         runs = [started(node) for _ in range(4)]
         lifecycle.finish([failed(run) for run in runs])
@@ -242,7 +242,7 @@ class TestRecoveries:
         assert "100" in caught.value.message_dict["max_recoveries"][0]
 
 
-class HandClock(Clock):
+class ManualClock(Clock):
     """A clock that the test moves."""
 
     seconds = 100.0
@@ -256,7 +256,7 @@ class TestProgressBuffer:
 
     def test_the_newest_of_each_run_is_written_once_a_second(self) -> None:
         run = started_run(make_node())
-        clock, mine = HandClock(), tokens(run)
+        clock, mine = ManualClock(), tokens(run)
         buffer = ProgressBuffer(clock)
         for page in range(5):
             buffer.add(Checkpointed(run.run_id, page))
@@ -271,9 +271,9 @@ class TestProgressBuffer:
         assert Run.objects.get().progress_percent == 4
         assert buffer.wait_seconds == float("inf")
 
-    def test_what_is_about_a_run_that_ends_is_written_at_once(self) -> None:
+    def test_progress_of_an_ending_run_is_written_immediately(self) -> None:
         run, other = started_run(make_node()), started_run(make_node())
-        buffer = ProgressBuffer(HandClock())
+        buffer = ProgressBuffer(ManualClock())
         buffer.add(Checkpointed(run.run_id, 1))
         buffer.write(lambda _ids: tokens(run))
         buffer.add(Checkpointed(run.run_id, 2))
@@ -282,11 +282,9 @@ class TestProgressBuffer:
         buffer.write(lambda _ids: tokens(run, other), now={run.run_id})
         assert (checkpoint_of(run), checkpoint_of(other)) == (2, None)
 
-    def test_what_the_database_did_not_take_is_written_later(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_a_failed_write_is_retried(self, monkeypatch: pytest.MonkeyPatch) -> None:
         run = started_run(make_node())
-        clock = HandClock()
+        clock = ManualClock()
         buffer = ProgressBuffer(clock)
         buffer.add(Checkpointed(run.run_id, 1))
 
@@ -303,7 +301,7 @@ class TestProgressBuffer:
 
     def test_nothing_of_a_run_that_is_forgotten_is_written(self) -> None:
         run = started_run(make_node())
-        buffer = ProgressBuffer(HandClock())
+        buffer = ProgressBuffer(ManualClock())
         buffer.add(Checkpointed(run.run_id, 1))
         buffer.forget([run.run_id])
         buffer.write(lambda _ids: tokens(run), now={run.run_id})
@@ -312,7 +310,7 @@ class TestProgressBuffer:
     def test_a_failed_attempt_s_last_checkpoint_is_there_for_the_next(self) -> None:
         node = make_node()
         run = started(node)
-        buffer = ProgressBuffer(HandClock())
+        buffer = ProgressBuffer(ManualClock())
         buffer.add(Checkpointed(run.run_id, "late"))
         buffer.discard(run.run_id, keep_checkpoint=True)
         buffer.write(lambda _ids: tokens(run), now={run.run_id})

@@ -18,7 +18,7 @@ from distcron_app.models import Run, RunDay, Schedule
 from distcron_app.scheduler import pruner
 from distcron_app.scheduler.pruner import PAUSE_SECONDS, Pruner, PruningPass
 from tests.factories import make_schedule
-from tests.integration.lifecycle.test_pruning import HandClock, fill
+from tests.integration.lifecycle.test_pruning import ManualClock, fill
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -42,7 +42,7 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def make_pruner(log: Any = None, shard: Shard = SINGLE_SHARD) -> Pruner:
-    return Pruner(clock=HandClock(), log=log or PrunedLog(), shard=lambda: shard)
+    return Pruner(clock=ManualClock(), log=log or PrunedLog(), shard=lambda: shard)
 
 
 def history(schedule_count: int, runs_each: int, **limits: int) -> list[Schedule]:
@@ -141,7 +141,7 @@ def test_the_thread_continues_after_a_database_error(monkeypatch: pytest.MonkeyP
         return SINGLE_SHARD
 
     log: Any = PrunedLog()
-    node = Pruner(clock=HandClock(), log=log, shard=shard)
+    node = Pruner(clock=ManualClock(), log=log, shard=shard)
     node.start()
     try:
         assert log.written.wait(60)

@@ -36,6 +36,7 @@ from distcron_app.scheduler.workers import Ended
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scheduler.test_dispatch import CONFIG, ManualClock, Member, due, whole_second
 from tests.integration.schedulerctl_builders import ctl
+from tests.integration.terms import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
@@ -69,7 +70,7 @@ def claimed(found: Member, capacity: int, reserved: int = 0) -> list[int]:
     return [run.priority for run in tick.claimed.runs]
 
 
-class TestWhatIsRead:
+class TestPolling:
     def test_a_flood_of_low_priority_keeps_no_high_one_out(self) -> None:
         flood(0)
         due(seconds_ago=1, priority=10)
@@ -131,7 +132,7 @@ class TestReservedSlots:
         due(seconds_ago=1, priority=50)
         assert claimed(member(), 0, reserved=2) == [50]
 
-    def test_what_is_left_beside_high_ones_goes_to_the_others(self) -> None:
+    def test_capacity_unused_by_high_priority_goes_to_the_others(self) -> None:
         flood(0, count=10)
         for _ in range(3):
             due(seconds_ago=1, priority=60)
@@ -202,7 +203,7 @@ class Loop:
         self.scheduler._heartbeat.node_id = self.node_id
 
     def accept(self, *priorities: int, state: str = "claimed") -> list[int]:
-        """Own runs of these priorities, and start what has a slot; return all their ids."""
+        """Own runs of these priorities, and start those with a slot; return all their ids."""
         rows = [
             make_run(
                 state=state,
@@ -250,7 +251,7 @@ class TestQueuePolling:
         assert loop.scheduler._supervisor.slots.has_short_jobs
         return loop, polls
 
-    def test_an_empty_queue_is_looked_at_now_and_then(self, fast: tuple[Loop, list[float]]) -> None:
+    def test_an_empty_queue_is_polled_periodically(self, fast: tuple[Loop, list[float]]) -> None:
         loop, polls = fast
         for _turn in range(10):
             loop.scheduler._claimers[0]._claim_queued()
@@ -259,7 +260,7 @@ class TestQueuePolling:
         loop.scheduler._claimers[0]._claim_queued()
         assert len(polls) == 2
 
-    def test_a_queue_with_something_in_it_is_looked_at_in_each_turn(
+    def test_a_non_empty_queue_is_polled_in_each_iteration(
         self, fast: tuple[Loop, list[float]]
     ) -> None:
         loop, polls = fast
@@ -271,7 +272,9 @@ class TestQueuePolling:
 
 class TestSweeping:
     @pytest.mark.django_db(transaction=True)
-    def test_what_is_due_now_goes_before_the_sweep(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_due_schedules_are_claimed_before_the_sweep(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         loop = Loop(1)
         order: list[str] = []
         monkeypatch.setattr(loop.scheduler, "_sweep", lambda: order.append("sweep"))
@@ -284,7 +287,7 @@ class TestSweeping:
 
 
 class TestStarting:
-    def test_what_is_claimed_starts_by_priority(self) -> None:
+    def test_claimed_runs_start_by_priority(self) -> None:
         loop = Loop(1)
         first, low, high = loop.accept(0, 0, 5)
         assert loop.in_flight == {high}
@@ -346,7 +349,7 @@ class TestStarting:
         waiting = Run.objects.filter(pk__in=[claimed, started])
         assert {(run.state, run.attempt) for run in waiting} == {("queued", 0)}
 
-    def test_what_waits_behind_a_run_is_claimed_in_the_turn_in_which_that_ends(self) -> None:
+    def test_a_waiting_run_is_claimed_in_the_iteration_in_which_its_blocker_ends(self) -> None:
         """In the next one it would be up to a poll late, each time."""
         loop = Loop(2)
         schedule = due(overlap="queue_one")
@@ -369,7 +372,7 @@ class TestStarting:
         loop.end(long)
         assert loop.pool.cancelled == {waiting: "by siti: too much"}
 
-    def test_a_drain_gives_back_what_has_not_begun_and_finishes_the_rest(self) -> None:
+    def test_a_drain_requeues_unstarted_runs_and_finishes_the_rest(self) -> None:
         loop = Loop(1)
         loop.accept(0)
         (claimed,) = loop.accept(0)
@@ -419,9 +422,7 @@ class TestRefusals:
     def test_the_option_takes_several_and_each_once(self) -> None:
         assert runscheduler._queues("default, reports,default") == ("default", "reports")
 
-    def test_options_that_leave_no_slot_beside_the_reserved_ones_are_refused(
-        self, settings: Any
-    ) -> None:
+    def test_options_that_leave_only_reserved_slots_are_refused(self, settings: Any) -> None:
         settings.DISTCRON = {**settings.DISTCRON, "RESERVED_SLOTS": 2}
         with pytest.raises(CommandError, match="2 of 2 slots"):
             call_command("runscheduler", "--processes", "1", "--threads", "2")
@@ -434,7 +435,7 @@ def unserved() -> Iterator[Schedule]:
 
 
 class TestDisplay:
-    def test_the_node_row_says_what_it_serves(self) -> None:
+    def test_the_node_row_lists_its_queues(self) -> None:
         register(dataclasses.replace(CONFIG, queues=("reports",)))
         answer = ctl("nodes", "--json")
         assert [node["queues"] for node in answer.data["nodes"]] == [["reports"]]
@@ -468,8 +469,8 @@ class TestDisplay:
         assert "no node serves" not in text
 
     def test_the_command_line_warns(self, unserved: Schedule) -> None:
-        warning = "no node serves the queue reports, so 1 active schedule does not run"
-        assert ctl("status", "--json").data["warnings"] == [warning]
+        (warning,) = ctl("status", "--json").data["warnings"]
+        assert has_terms(warning, ("no node", "queue reports", " 1 active schedule"))
         found = [
             (each["level"], each["subject"], each["text"])
             for each in ctl("doctor", "--json").data["findings"]

@@ -32,8 +32,8 @@ def every_day_off(**values: Any) -> Calendar:
     return Calendar.objects.create(name="closed", weekdays="1,2,3,4,5,6,7", **values)
 
 
-class TestSpread:
-    def test_a_spread_occurrence_is_queued_until_it_is_due(self, member: Member) -> None:
+class TestStartJitter:
+    def test_a_jittered_run_is_queued_until_it_is_due(self, member: Member) -> None:
         schedule = due(every=3600, spread_seconds=3000, spread_key="tenant-7")
         assert member.tick().claimed == lifecycle.Claimed()
         run = Run.objects.get()
@@ -48,7 +48,7 @@ class TestSpread:
         schedule.refresh_from_db()
         assert schedule.next_run_at == run.scheduled_at + timedelta(hours=1)
 
-    def test_no_node_holds_the_lock_while_a_spread_occurrence_waits(self, member: Member) -> None:
+    def test_no_node_holds_the_lock_while_a_jittered_run_waits(self, member: Member) -> None:
         due(every=3600, spread_seconds=3000)
         member.tick()
         assert member.leases.schedules() == {}
@@ -81,7 +81,7 @@ class TestSpread:
         member.dispatcher.claim_queued(member.row.pk, 5)
         assert member.dispatcher.queued_wait_seconds == CONFIG.poll_seconds
 
-    def test_it_is_skipped_where_another_run_is_active_by_then(self, member: Member) -> None:
+    def test_it_is_skipped_if_another_run_is_active_by_then(self, member: Member) -> None:
         schedule = due(every=3600, spread_seconds=3000)
         member.tick()
         Run.objects.update(due_at=whole_second(-1), scheduled_at=whole_second(-5))
@@ -90,7 +90,7 @@ class TestSpread:
         assert (skipped.reason, skipped.details) == ("overlap", {"blocked_by": active.pk})
         assert Run.objects.filter(state="skipped").count() == 1
 
-    def test_it_is_skipped_where_its_schedule_was_paused_meanwhile(self, member: Member) -> None:
+    def test_it_is_skipped_if_its_schedule_was_paused_meanwhile(self, member: Member) -> None:
         schedule = due(every=3600, spread_seconds=3000)
         member.tick()
         Run.objects.update(due_at=whole_second(-1), scheduled_at=whole_second(-5))
@@ -127,7 +127,7 @@ class TestLimit:
         schedule.refresh_from_db()
         assert (schedule.state, schedule.runs_planned) == ("active", 0)
 
-    def test_a_limit_below_what_ran_already_is_refused(self) -> None:
+    def test_a_limit_below_the_current_run_count_is_refused(self) -> None:
         schedule = make_schedule()
         schedule.runs_planned, schedule.max_runs = 3, 2
         with pytest.raises(ValidationError) as caught:
@@ -143,11 +143,11 @@ class TestLimit:
         schedule.save()
         assert (schedule.state, schedule.next_run_at) == ("exhausted", None)
 
-    def test_no_more_instants_are_shown_than_will_run(self) -> None:
+    def test_no_more_scheduled_times_are_shown_than_will_run(self) -> None:
         schedule = make_schedule(max_runs=3)
         assert len(schedule.upcoming(10)) == 3
 
-    def test_a_higher_limit_lets_a_finished_schedule_go_on(self, member: Member) -> None:
+    def test_a_higher_limit_lets_a_finished_schedule_continue(self, member: Member) -> None:
         schedule = due(max_runs=1)
         member.tick()
         schedule.refresh_from_db()
@@ -159,7 +159,7 @@ class TestLimit:
 
 
 class TestCalendars:
-    def test_an_excluded_instant_leaves_a_row_with_its_reason(self, member: Member) -> None:
+    def test_an_excluded_scheduled_time_leaves_a_row_with_its_reason(self, member: Member) -> None:
         schedule = due(every=3600, calendar=every_day_off())
         at = schedule.next_run_at
         (skipped,) = member.tick().claimed.skipped
@@ -170,13 +170,13 @@ class TestCalendars:
         assert at is not None
         assert schedule.next_run_at == at + timedelta(hours=1)
 
-    def test_excluded_instants_of_an_outage_are_one_row(self, member: Member) -> None:
+    def test_excluded_scheduled_times_of_an_outage_are_one_row(self, member: Member) -> None:
         due(every=60, seconds_ago=600, calendar=every_day_off())
         (skipped,) = member.tick().claimed.skipped
         assert skipped.details is not None
         assert skipped.details["count"] in (10, 11)
 
-    def test_after_an_outage_the_newest_allowed_instant_counts(self, member: Member) -> None:
+    def test_after_an_outage_the_newest_allowed_scheduled_time_counts(self, member: Member) -> None:
         newest = whole_second(-3600)
         closed = Calendar.objects.create(
             name="closed", weekdays=str(newest.isoweekday()), timezone="UTC"
@@ -231,7 +231,7 @@ def test_changing_the_calendar_with_update_replans() -> None:
 
 
 class TestRules:
-    def test_several_rules_in_one_schedule_name_an_instant_once(self) -> None:
+    def test_several_rules_in_one_schedule_name_a_scheduled_time_once(self) -> None:
         schedule = make_schedule(cron="0 9 * * *\n0 9,17 * * *", timezone="UTC")
         start = datetime(2027, 1, 1, tzinfo=UTC)
         first = schedule.first_after(start)
@@ -288,7 +288,7 @@ class TestZoneData:
         schedule.refresh_from_db()
         assert (schedule.next_run_at, schedule.planned_zones) == (right, tzdata_version())
 
-    def test_an_instant_of_the_past_does_not_come_back_with_newer_data(self) -> None:
+    def test_a_scheduled_time_of_the_past_does_not_come_back_with_newer_data(self) -> None:
         schedule = make_schedule(cron="* * * * *")
         long_ago = whole_second(-86_400)
         Schedule.objects.filter(pk=schedule.pk).update(

@@ -118,7 +118,7 @@ def another_session() -> Iterator[Any]:
 # The outcome is committed with the writes
 
 
-def test_a_success_is_committed_with_what_the_job_wrote() -> None:
+def test_a_success_is_committed_with_the_jobs_writes() -> None:
     run = running(progress_percent=40, checkpoint={"page": 3})
     outcome = attempt(run, write)
     assert (outcome.state, outcome.committed, has_effect()) == ("succeeded", True, True)
@@ -192,7 +192,7 @@ def test_callbacks_run_after_the_commit_and_undo_nothing_when_they_fail() -> Non
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
-def test_what_its_end_starts_is_in_the_same_commit(is_stale: bool) -> None:
+def test_triggered_runs_are_in_the_same_commit(is_stale: bool) -> None:
     parent, follower = make_schedule(delivery="transactional"), make_schedule()
     ChainLink.objects.create(schedule=parent, follower=follower, event="succeeded")
     run = running(schedule=parent)
@@ -386,7 +386,7 @@ def test_an_async_job_that_raises_has_written_nothing() -> None:
 # A commit whose response is lost
 
 
-def lose_the_answer(monkeypatch: pytest.MonkeyPatch, *, commits: bool) -> None:
+def lose_the_response(monkeypatch: pytest.MonkeyPatch, *, commits: bool) -> None:
     """Make the next commit raise a connection error, with or without committing first."""
     real = type(connections["default"])._commit
     left = [None]
@@ -403,18 +403,18 @@ def lose_the_answer(monkeypatch: pytest.MonkeyPatch, *, commits: bool) -> None:
     monkeypatch.setattr(type(connections["default"]), "_commit", commit)
 
 
-def test_a_commit_whose_answer_was_lost_is_found_by_reading_back(
+def test_a_commit_whose_response_was_lost_is_found_by_reading_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     run = running()
-    lose_the_answer(monkeypatch, commits=True)
+    lose_the_response(monkeypatch, commits=True)
     outcome = attempt(run, write)
     assert (outcome.state, outcome.committed, has_effect()) == ("succeeded", True, True)
 
 
 def test_a_commit_that_did_not_arrive_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     run = running()
-    lose_the_answer(monkeypatch, commits=False)
+    lose_the_response(monkeypatch, commits=False)
     outcome = attempt(run, write)
     assert (outcome.state, outcome.committed) == ("failed", False)
     assert outcome.error.startswith("OperationalError: server closed")
@@ -424,7 +424,7 @@ def test_a_commit_that_did_not_arrive_is_a_failure(monkeypatch: pytest.MonkeyPat
 
 def test_tokens_decide_if_the_database_stays_down(monkeypatch: pytest.MonkeyPatch) -> None:
     run = running()
-    lose_the_answer(monkeypatch, commits=True)
+    lose_the_response(monkeypatch, commits=True)
     monkeypatch.setattr(transactional, "_READ_BACK_SECONDS", 0.0)
 
     def away(*_: object) -> bool:
@@ -461,7 +461,7 @@ def test_an_attempt_waits_for_the_transaction_of_an_earlier_one() -> None:
 
 
 @pytest.mark.databases("postgresql", "mysql")
-def test_an_attempt_does_not_begin_beside_an_earlier_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_attempt_does_not_overlap_an_earlier_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactional, "LOCK_WAIT_SECONDS", 0.3)
     run = running()
     began: list[None] = []
@@ -541,7 +541,7 @@ def end_session(other: Any) -> None:
 
 
 @pytest.mark.databases("postgresql", "mysql")
-def test_the_lock_is_none_of_those_that_the_nodes_hold() -> None:
+def test_the_lock_is_separate_from_the_nodes_locks() -> None:
     """A node holds the schedule's lock itself, in another session."""
     node = DatabaseLockBackend("default", "distcron")
     try:
@@ -594,7 +594,7 @@ def test_a_router_that_sends_the_models_elsewhere_is_an_error(settings: Any) -> 
         call_command("check", "--tag", "distcron")
 
 
-def test_a_schedule_cannot_ask_for_what_the_database_cannot_give(
+def test_a_schedule_cannot_require_an_unsupported_database_feature(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     schedule = make_schedule()

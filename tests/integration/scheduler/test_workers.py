@@ -152,7 +152,7 @@ def test_a_job_that_raises_is_a_failed_outcome(pool: ProcessPool) -> None:
 
 
 @pytest.mark.parametrize("own_process", [False, True])
-def test_what_started_the_run_reaches_the_job(pool: ProcessPool, own_process: bool) -> None:
+def test_the_job_receives_the_runs_trigger(pool: ProcessPool, own_process: bool) -> None:
     parent = ParentRun(
         run_id=41,
         attempt=1,
@@ -257,7 +257,7 @@ def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
     assert len(ended(collect(pool, lambda seen: len(ended(seen)) == 200))) == 200
 
 
-def test_what_waits_behind_long_jobs_comes_back_and_has_not_begun(
+def test_runs_waiting_behind_long_jobs_are_returned_unstarted(
     make_pool: Callable[..., ProcessPool], tmp_path: Path
 ) -> None:
     pool = make_pool(processes=1, threads=1)
@@ -388,7 +388,7 @@ def test_user_can_cancel_an_async_job(pool: ProcessPool) -> None:
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
 
 
-def test_an_async_job_that_swallows_its_cancel_is_as_one_that_never_looked(
+def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool: ProcessPool,
 ) -> None:
     pool.submit([assignment(1, "tests.await", stubborn=True)])
@@ -443,7 +443,7 @@ def test_each_job_in_a_dedicated_worker_gets_a_default_event_loop(pool):
     assert len({each.result for each in outcomes}) == 1
 
 
-# --- limits: processes of their own -----------------------------------------------
+# --- limits: separate processes ---------------------------------------------------
 
 
 def own(run_id: int, job: str, **fields: Any) -> Assignment:
@@ -650,7 +650,7 @@ def test_a_worker_is_replaced_after_its_runs_and_none_is_lost(
     assert max(runs_of.values()) <= 20
 
 
-def test_a_worker_finishes_what_it_has_while_another_takes_its_place(
+def test_a_worker_finishes_its_runs_while_it_is_replaced(
     make_pool: Callable[..., ProcessPool], tmp_path: Path
 ) -> None:
     pool = make_pool(processes=1, threads=2, max_runs=1)
@@ -678,7 +678,7 @@ def test_a_worker_that_uses_too_much_memory_is_replaced(
 
 
 @pytest.mark.django_db
-def test_a_pool_refuses_to_start_beside_an_open_connection() -> None:
+def test_a_pool_refuses_to_start_with_an_open_connection() -> None:
     connection.ensure_connection()
     with pytest.raises(UnsafeToFork, match="database connection 'default'"):
         ProcessPool(processes=1, threads=1, output_limit_bytes=1000).start()
@@ -774,7 +774,7 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
 # --- more runs than slots ------------------------------------------------------------
 
 
-def test_runs_of_their_own_beyond_the_slots_wait_for_one(
+def test_isolated_runs_beyond_the_slots_wait_for_one(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
     pool = make_pool(processes=1, threads=2)

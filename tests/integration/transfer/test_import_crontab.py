@@ -368,7 +368,7 @@ def test_every_line_gives_a_schedule_or_a_problem(commands, has_users):
         {"max_runs": 2},
     ],
 )
-def test_export_comments_out_what_cron_cannot_follow(allow, columns):
+def test_export_comments_out_schedules_that_cron_cannot_express(allow, columns):
     make_schedule(job=SHELL_JOB, arguments={"argv": ["/bin/echo"]}, **columns)
 
     answer = ctl("export-crontab")

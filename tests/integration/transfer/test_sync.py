@@ -89,7 +89,7 @@ def test_a_row_that_differs_in_nothing_is_not_written(code: Code) -> None:
     assert len(audit()) == 3
 
 
-def test_what_differs_in_nothing_costs_a_fixed_number_of_queries(code: Code) -> None:
+def test_unchanged_schedules_cost_a_fixed_number_of_queries(code: Code) -> None:
     code.define(*(cron(f"{number} 2 * * *", key=f"k-{number}") for number in range(50)))
     synced()
     with CaptureQueriesContext(connection) as queries:
@@ -111,7 +111,7 @@ def test_a_job_that_moved_within_its_file_is_not_an_edit(code: Code) -> None:
     assert (row().next_run_at, row().updated_at) == (before.next_run_at, before.updated_at)
 
 
-def test_a_single_instant_of_the_past_never_runs(code: Code) -> None:
+def test_a_single_scheduled_time_of_the_past_never_runs(code: Code) -> None:
     code.define(once(database_now() - timedelta(minutes=1)))
     synced()
     assert (row().state, row().next_run_at) == ("exhausted", None)
@@ -207,7 +207,7 @@ def test_another_rule_is_planned_from_now_and_runs_nothing_of_the_past(code: Cod
     assert Run.objects.count() == 0
 
 
-def test_another_policy_leaves_the_next_instant_as_it_is(code: Code) -> None:
+def test_another_policy_leaves_the_next_scheduled_time_as_it_is(code: Code) -> None:
     code.define(DAILY)
     synced()
     due = database_now() - timedelta(seconds=2)
@@ -219,7 +219,7 @@ def test_another_policy_leaves_the_next_instant_as_it_is(code: Code) -> None:
     assert (row().max_attempts, row().next_run_at) == (5, due)
 
 
-def test_what_the_code_leaves_out_again_goes_back_to_its_default(code: Code) -> None:
+def test_an_option_removed_from_code_returns_to_its_default(code: Code) -> None:
     code.define(cron("0 2 * * *", notes="Ask Ratna.", max_active=2, overlap="allow"))
     synced()
     code.define(cron("0 2 * * *"))
@@ -272,7 +272,7 @@ def test_manual_pause_survives_every_sync(code: Code) -> None:
 # --- removed and restored ---------------------------------------------------------------
 
 
-def test_what_left_the_code_is_paused_and_kept(code: Code) -> None:
+def test_schedule_removed_from_code_is_paused_and_kept(code: Code) -> None:
     code.define(DAILY)
     synced()
     code.drop()
@@ -420,7 +420,7 @@ def test_a_calendar_that_does_not_exist_is_a_problem_of_one_definition(code: Cod
     assert has_terms(report.problems[0], ("calendar: 'Holidays'", "not exist"))
 
 
-def test_a_key_that_is_used_twice_is_nobodys(code: Code) -> None:
+def test_a_duplicate_key_is_used_by_neither_definition(code: Code) -> None:
     code.define(DAILY)
     synced()
     code.define(DAILY, every(5, "minutes"))
@@ -447,7 +447,7 @@ def test_a_dry_run_says_it_all_and_writes_nothing(code: Code) -> None:
     assert len(audit()) == 2
 
 
-def test_a_user_who_asked_is_in_the_audit(code: Code) -> None:
+def test_the_requesting_user_is_audited(code: Code) -> None:
     user = make_user(username="ratna")
     code.define(DAILY)
     sync.sync(SyncActor(actor="ratna", user=user))
@@ -518,7 +518,7 @@ def test_migrate_syncs_and_warns(code: Code, settings: Any, capsys: Any) -> None
     assert AuditEntry.objects.get(verb="add").actor == "migrate"
 
 
-def test_migrate_has_nothing_to_say_where_nothing_changed(code: Code, settings: Any) -> None:
+def test_migrate_is_silent_if_nothing_changed(code: Code, settings: Any) -> None:
     settings.DISTCRON = {**settings.DISTCRON, "SYNC_ON_MIGRATE": True}
     code.define(DAILY)
     assert migrated(verbosity=0) == ""

@@ -126,7 +126,7 @@ def test_locks_are_listed_without_their_owner_tokens() -> None:
     assert lock["owner_token"] == f"{token[:8]}…"
 
 
-def test_health_is_what_doctor_finds() -> None:
+def test_health_matches_the_doctor() -> None:
     found = Program("view_dashboard").get("health")
     codes = {finding["code"] for finding in found["findings"]}
     assert "nodes.alive" in codes
@@ -141,7 +141,7 @@ def _doctor() -> str:
     return out.getvalue()
 
 
-def test_the_next_instants_say_what_the_clocks_do() -> None:
+def test_the_next_scheduled_times_report_dst_changes() -> None:
     schedule("early", cron="30 2 * * *", timezone="UTC")
     first = Program("view_schedule").get("schedules/early")["occurrences"][0]
     assert first["scheduled_at"].endswith("T02:30:00Z")
@@ -156,7 +156,7 @@ def test_secrets_stay_masked() -> None:
         assert "hunter2" not in json.dumps(program.get(path))
 
 
-def test_what_its_user_may_not_see_is_left_out() -> None:
+def test_data_that_the_user_may_not_view_is_omitted() -> None:
     failed = run(schedule("close"), "failed")
     RunOutput.objects.create(run=failed, traceback="Traceback of billing")
     assert "runs" not in Program("view_schedule").get("schedules/close")
@@ -219,7 +219,7 @@ def test_more_rows_cost_no_more_queries(path: str) -> None:
     assert counts[1] <= counts[0] <= 15
 
 
-def test_a_wrong_filter_is_refused_with_what_is_allowed() -> None:
+def test_an_invalid_filter_is_refused_with_the_allowed_values() -> None:
     answer = Program("view_run").get("runs?state=broken&shcedule=close", 400)
     unknown, wrong = answer["problems"]
     assert (unknown["field"], "schedule" in unknown["allowed"]) == ("shcedule", True)
@@ -272,7 +272,7 @@ def test_the_same_key_of_another_user_is_another_order() -> None:
     assert other["blocked_by"] == first["run"]["id"]
 
 
-def test_a_busy_schedule_says_which_run_is_in_the_way() -> None:
+def test_a_busy_schedule_names_the_blocking_run() -> None:
     active = run(schedule("close"), "running")
     program = Program(*ACTS)
     answer = program.post("schedules/close/run", status=409)
@@ -307,7 +307,7 @@ def test_a_schedule_is_paused_until_a_time_and_resumed() -> None:
     assert own.state == "active"
 
 
-def test_what_was_missed_runs_for_who_may_backfill() -> None:
+def test_running_missed_times_requires_the_backfill_permission() -> None:
     schedule("close", state="paused")
     answer = Program(*ACTS).post("schedules/close/resume", {"missed": "latest"}, 400)
     assert "latest" not in answer["problems"][0]["allowed"]
@@ -369,7 +369,7 @@ def test_an_idempotency_key_that_is_too_short_is_refused() -> None:
         ("health", "view_dashboard"),
     ],
 )
-def test_each_address_needs_its_permission(path: str, permission: str) -> None:
+def test_each_endpoint_needs_its_permission(path: str, permission: str) -> None:
     schedule("close")
     answer = Program("view_calendar").get(path, 403)
     assert answer["permission"] == f"distcron.{permission}"
@@ -426,7 +426,7 @@ def test_a_token_ends_with_its_time_and_with_its_user() -> None:
     program.get("schedules", 401)
 
 
-def test_only_what_a_token_hashes_to_is_stored() -> None:
+def test_only_the_token_hash_is_stored() -> None:
     program = Program(*VIEWS)
     stored = json.dumps([*ApiToken.objects.values(), *AuditEntry.objects.values()], default=str)
     assert program.text not in stored

@@ -17,7 +17,7 @@ from tests.integration.pages_rows import run, schedule, user
 pytestmark = pytest.mark.django_db
 
 
-def address_of(own: Schedule, name: str = "badge") -> str:
+def url_of(own: Schedule, name: str = "badge") -> str:
     """Return the badge or feed URL shown on the schedule page."""
     client = Client()
     client.force_login(user("ratna", "view_schedule", "change_schedule"))
@@ -59,19 +59,19 @@ def test_it_says_the_one_thing_that_matters(
         Schedule.objects.filter(pk=own.pk).update(**values)
     for state in states:
         run(own, state)
-    assert words(client, address_of(own)) == ["Close", said]
+    assert words(client, url_of(own)) == ["Close", said]
 
 
-def test_what_no_node_has_claimed_is_overdue(client: Client) -> None:
+def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
     own = schedule("close")
     run(own)
     late = database_now() - timedelta(hours=1)
     Schedule.objects.filter(pk=own.pk).update(next_run_at=late)
-    assert words(client, address_of(own)) == ["Close", "overdue"]
+    assert words(client, url_of(own)) == ["Close", "overdue"]
 
 
 def test_uses_only_the_requested_language(client: Client) -> None:
-    address = address_of(schedule("close", state="paused"))
+    address = url_of(schedule("close", state="paused"))
     assert words(client, f"{address}&lang=id") == ["Close", "dijeda"]
     client.cookies["django_language"] = "id"
     assert words(client, address) == ["Close", "paused"]
@@ -82,11 +82,11 @@ def test_uses_only_the_requested_language(client: Client) -> None:
 
 def test_a_name_is_text_and_not_a_part_of_the_picture(client: Client) -> None:
     name = "</text><script>alert(1)</script>"
-    assert words(client, address_of(schedule("close", name=name)))[0] == name
+    assert words(client, url_of(schedule("close", name=name)))[0] == name
 
 
-def test_an_address_opens_its_own_badge_alone(client: Client) -> None:
-    address = address_of(schedule("close"))
+def test_a_url_opens_only_its_own_badge(client: Client) -> None:
+    address = url_of(schedule("close"))
     schedule("other")
     assert client.get(address.replace("close.svg", "other.svg")).status_code == 404
     assert client.get(address[:-1]).status_code == 404
@@ -94,15 +94,15 @@ def test_an_address_opens_its_own_badge_alone(client: Client) -> None:
     assert client.get(address.replace("close.svg", "none.svg")).status_code == 404
 
 
-def test_an_address_stays_valid_while_the_key_is_changed(client: Client, settings: Any) -> None:
-    address = address_of(schedule("close"))
+def test_a_url_stays_valid_while_the_key_is_changed(client: Client, settings: Any) -> None:
+    address = url_of(schedule("close"))
     settings.SECRET_KEY, settings.SECRET_KEY_FALLBACKS = "newer", [settings.SECRET_KEY]
     assert words(client, address) == ["Close", "never ran"]
     settings.SECRET_KEY_FALLBACKS = []
     assert client.get(address).status_code == 404
 
 
-def test_the_address_is_shown_to_who_may_change_the_schedule(client: Client) -> None:
+def test_showing_the_url_requires_the_change_permission(client: Client) -> None:
     own = schedule("close")
     client.force_login(user("siti", "view_schedule"))
     page = client.get(own.get_absolute_url()).text
@@ -112,7 +112,7 @@ def test_the_address_is_shown_to_who_may_change_the_schedule(client: Client) -> 
 
 def test_a_calendar_has_the_next_runs(client: Client) -> None:
     own = schedule("close", name="Close; then, mail " + "é" * 60)
-    answer = client.get(address_of(own, "feed"))
+    answer = client.get(url_of(own, "feed"))
     assert answer["Content-Type"] == "text/calendar; charset=utf-8"
     assert max(len(line) for line in answer.content.split(b"\r\n")) <= 75
     lines = answer.text.replace("\r\n ", "").split("\r\n")
@@ -122,12 +122,12 @@ def test_a_calendar_has_the_next_runs(client: Client) -> None:
     assert "SUMMARY:Close\\; then\\, mail " + "é" * 60 in lines
 
 
-def test_the_address_of_a_badge_opens_no_calendar(client: Client) -> None:
-    address = address_of(schedule("close"))
+def test_a_badge_url_does_not_open_the_calendar(client: Client) -> None:
+    address = url_of(schedule("close"))
     assert client.get(address.replace("/badge/close.svg", "/feed/close.ics")).status_code == 404
 
 
 @pytest.mark.parametrize(("language", "state"), [("en-us", "paused"), ("id-ID", "dijeda")])
 def test_badge_accepts_a_regional_language_code(client, language, state):
-    address = address_of(schedule("close", state="paused"))
+    address = url_of(schedule("close", state="paused"))
     assert words(client, f"{address}&lang={language}") == ["Close", state]

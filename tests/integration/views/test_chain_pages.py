@@ -38,7 +38,7 @@ def signed_in(*permissions: str) -> Client:
 
 
 def form(schedule: Schedule, *rows: dict[str, Any]) -> dict[str, Any]:
-    """Return what the browser sends; each row is a link, with its id where it is stored."""
+    """Return the form data; each row is a link, with its id if it is stored."""
     stored = sum("id" in row for row in rows)
     data = {
         "name": schedule.name,
@@ -104,13 +104,13 @@ class TestTheForm:
         assert "or is lost</li>" in page
         assert ">a</a>" in page
 
-    def test_who_may_only_look_changes_nothing(self) -> None:
+    def test_view_only_user_changes_nothing(self) -> None:
         client, a, _b = signed_in("distcron.view_schedule"), manual(key="a"), manual(key="b")
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         assert answer.status_code == 403
         assert links() == []
 
-    def test_the_follower_must_be_one_that_the_person_may_run(self) -> None:
+    def test_the_follower_must_be_one_that_the_user_may_run(self) -> None:
         client, a, _b = signed_in(*EDITS), manual(key="a"), manual(key="b")
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         assert errors(answer) == [f"You need the permission {RUNS} to trigger “b”."]
@@ -141,7 +141,7 @@ class TestTheForm:
             (["c", "c"], ("duplicate", "event and follower")),
         ],
     )
-    def test_what_is_refused(self, rows: Sequence[str], problem: Terms) -> None:
+    def test_invalid_links_are_refused(self, rows: Sequence[str], problem: Terms) -> None:
         client, a, b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
         ChainLink.objects.create(schedule=b, event="failed", follower=a)
         answer = post(client, a, *({"event": "succeeded", "follower": key} for key in rows))
@@ -200,7 +200,7 @@ def started_child(parent: Schedule, child: Schedule) -> tuple[Run, Run]:
 class TestThePages:
     """Links between a run and the runs that it triggered."""
 
-    def test_a_schedule_says_what_it_starts_and_what_starts_it(self, admin_client: Client) -> None:
+    def test_a_schedule_shows_its_followers_and_triggers(self, admin_client: Client) -> None:
         a, b = manual(name="Load & clean"), manual(name="Report")
         ChainLink.objects.create(schedule=a, event="succeeded", follower=b)
         page = " ".join(admin_client.get(a.get_absolute_url()).text.split())
@@ -243,7 +243,7 @@ class TestThePages:
         assert has_terms(admin_client.get(second.get_absolute_url()).text, words)
 
 
-class TestWithoutATimetable:
+class TestManualSchedule:
     """A schedule that runs only manually or after another one."""
 
     def test_it_can_be_added_and_is_active(self) -> None:
@@ -255,7 +255,7 @@ class TestWithoutATimetable:
         schedule = Schedule.objects.get()
         assert (schedule.state, schedule.next_run_at) == ("active", None)
 
-    def test_it_stays_active_when_its_timetable_is_removed_and_restored(self) -> None:
+    def test_it_stays_active_when_its_timing_is_removed_and_restored(self) -> None:
         schedule = make_schedule()
         schedule.kind = "manual"
         schedule.save()
@@ -321,7 +321,7 @@ class TestWithoutATimetable:
         assert answer.code == "no_timetable"
         assert "manually" in answer.sentence
 
-    def test_why_it_ran_at_the_instant_of_its_parent(self) -> None:
+    def test_why_it_ran_at_the_scheduled_time_of_its_parent(self) -> None:
         first, second = started_child(manual(key="load"), manual())
         assert first.scheduled_at is not None and second.schedule is not None
         answer = explain_time(second.schedule, first.scheduled_at, now=database_now())

@@ -48,7 +48,7 @@ def test_outcomes_differ_in_shape_and_not_in_colour_alone() -> None:
     assert "style" not in drawn
 
 
-def test_a_chart_says_in_words_what_it_shows() -> None:
+def test_a_chart_has_a_text_alternative() -> None:
     schedule = make_schedule()
     add_runs(schedule, "failed succeeded succeeded failed failed")
     drawn = sparkline(newest_runs([schedule.pk])[schedule.pk])

@@ -64,7 +64,7 @@ def ended(key: str, outcome: str) -> str:
 
 
 def read_later(client: Client) -> Samples:
-    """Read a minute later, for what is stored."""
+    """Read the stored values a minute later."""
     for row in ScheduleCounts.objects.all():
         ScheduleCounts.objects.update(until=row.until - MINUTE)
     for own in Run.objects.exclude(finished_at=None):
@@ -92,7 +92,7 @@ def test_promtool_finds_nothing_to_complain_about(client: Client) -> None:
     assert promtool("check", "metrics", text=ask(client).text) == ""
 
 
-def test_each_family_has_samples_where_there_is_something(client: Client) -> None:
+def test_each_family_has_samples_if_there_is_data(client: Client) -> None:
     fill()
     found = read(client)
     assert found["distcron_database_up"] == 1
@@ -104,7 +104,7 @@ def test_each_family_has_samples_where_there_is_something(client: Client) -> Non
     assert found['distcron_schedules{state="active"}'] == 2
 
 
-def test_the_document_lists_what_is_exported(client: Client, settings: Any) -> None:
+def test_the_document_lists_the_exported_metrics(client: Client, settings: Any) -> None:
     fill()
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "METRICS_TOKEN": TOKEN}
     text = ask(client).text
@@ -209,9 +209,7 @@ def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client)
     assert read_later(client)[ended("close", "failed")] == 2
 
 
-def test_what_has_no_series_is_in_the_rest_and_the_sum_is_right(
-    client: Client, settings: Any
-) -> None:
+def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings: Any) -> None:
     settings.DISTCRON |= {"METRICS_SCHEDULES": 1}
     first, second = schedule("a"), schedule("b", priority=-1)
     read(client)
@@ -289,7 +287,7 @@ def test_a_schedule_reports_its_last_success_and_its_failures_since(client: Clie
     assert found['distcron_schedule_failures_in_a_row{schedule="close"}'] == 3
 
 
-def test_a_silenced_failure_is_none(client: Client) -> None:
+def test_a_silenced_failure_is_not_counted(client: Client) -> None:
     own = schedule("close")
     run(own, "failed", fingerprint="ValueError in close")
     FailureSilence.objects.create(
@@ -302,7 +300,9 @@ def test_a_silenced_failure_is_none(client: Client) -> None:
     assert read(client)['distcron_schedule_failures_in_a_row{schedule="close"}'] == 0
 
 
-def test_a_schedule_is_silent_from_the_second_instant_without_a_success(client: Client) -> None:
+def test_a_schedule_is_silent_from_the_second_scheduled_time_without_a_success(
+    client: Client,
+) -> None:
     own = schedule("close", cron="0 9 * * mon-fri", timezone="UTC")
     long_ago = datetime(2026, 1, 1, tzinfo=UTC)
     Schedule.objects.filter(pk=own.pk).update(
@@ -314,7 +314,7 @@ def test_a_schedule_is_silent_from_the_second_instant_without_a_success(client: 
     assert read(client)[name] == datetime(2026, 12, 1, 9, tzinfo=UTC).timestamp()
 
 
-def test_a_schedule_without_instants_is_never_silent(client: Client) -> None:
+def test_a_schedule_without_scheduled_times_is_never_silent(client: Client) -> None:
     schedule("by-hand", kind="manual", cron="")
     assert not [name for name in read(client) if "silent" in name]
 
@@ -378,7 +378,7 @@ def test_without_the_database_it_says_so(client: Client) -> None:
 
 
 @pytest.mark.parametrize("token", ["", "wrong", TOKEN + "x", "é"])
-def test_another_token_is_refused_with_the_way_in(client: Client, token: str) -> None:
+def test_another_token_is_refused_with_an_authentication_hint(client: Client, token: str) -> None:
     answer = ask(client, token.encode().decode("latin-1"))
     assert answer.status_code == 401
     assert answer["WWW-Authenticate"].startswith("Bearer")

@@ -98,7 +98,7 @@ def test_page_without_its_permission_names_it(
 
 
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_stranger_is_sent_to_the_login(
+def test_anonymous_user_is_sent_to_the_login(
     client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
 ) -> None:
     path = address(name, of, rows)
@@ -107,7 +107,7 @@ def test_stranger_is_sent_to_the_login(
 
 
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_every_answer_carries_the_strict_headers(
+def test_every_response_has_the_strict_headers(
     admin_client: Client,
     client: Client,
     rows: dict[str, Any],
@@ -167,7 +167,7 @@ def test_output_and_traceback_need_their_own_permission(
     assert "distcron.view_output" in html
 
 
-def test_output_is_shown_to_who_may_read_it(client: Client, rows: dict[str, Any]) -> None:
+def test_output_is_shown_with_its_permission(client: Client, rows: dict[str, Any]) -> None:
     client.force_login(user("siti", *VIEWS, "view_output"))
     assert "25 closed" in client.get(rows["run"].get_absolute_url()).text
 
@@ -188,7 +188,7 @@ def test_download_needs_both_permissions(client: Client, rows: dict[str, Any], h
     assert client.get(reverse("distcron:run_output", args=[rows["run"].pk])).status_code == 403
 
 
-def test_links_lead_only_where_the_user_may_go(client: Client, rows: dict[str, Any]) -> None:
+def test_links_lead_only_to_permitted_pages(client: Client, rows: dict[str, Any]) -> None:
     client.force_login(user("siti", "view_schedule"))
     html = client.get(rows["schedule"].get_absolute_url()).text
     for name in ("overview", "runs", "nodes", "locks"):
@@ -340,7 +340,7 @@ def test_dashboard_under_the_admin_requires_staff(client: Client, settings: Any)
     assert answer["Location"] == "/admin/login/?next=/admin/distcron/dashboard/runs/"
 
 
-def test_the_reader_chooses_theme_zone_and_pace(admin_client: Client, rows: dict[str, Any]) -> None:
+def test_the_user_chooses_theme_zone_and_pace(admin_client: Client, rows: dict[str, Any]) -> None:
     path = rows["run"].get_absolute_url()
     chosen = {"theme": "dark", "zone": "Asia/Tokyo", "every": "60", "next": "/cron/runs/"}
     assert admin_client.post("/cron/display/", chosen)["Location"] == "/cron/runs/"
@@ -365,7 +365,7 @@ def test_the_environment_is_named_on_each_page(admin_client: Client, settings: A
 
 
 @pytest.mark.parametrize("path", ["/cron/", "/cron/queue/"])
-def test_no_link_leads_to_a_page_that_the_reader_may_not_open(client: Client, path: str) -> None:
+def test_no_link_leads_to_a_page_that_the_user_may_not_open(client: Client, path: str) -> None:
     own = schedule(next_run_at=database_now() - timedelta(hours=1), queue="reports")
     schedule("idle", state="paused")
     schedule("soon", next_run_at=database_now() + timedelta(minutes=1))

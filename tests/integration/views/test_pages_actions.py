@@ -37,7 +37,7 @@ def test_run_now_queues_a_run_and_shows_it(admin_client: Client) -> None:
     assert (entry.via, entry.verb, entry.reason) == ("dashboard", "run_now", "month end")
 
 
-def test_what_is_not_paused_has_nothing_to_resume(admin_client: Client) -> None:
+def test_an_unpaused_schedule_has_nothing_to_resume(admin_client: Client) -> None:
     own = schedule()
     page = admin_client.get(reverse("distcron:resume", args=[own.pk])).text
     assert "nothing to resume" in page
@@ -53,7 +53,7 @@ def test_without_maintenance_there_is_none_to_end(admin_client: Client) -> None:
     assert "idempotency_key" not in page
 
 
-def test_instant_is_picked_and_what_the_picker_cannot_show_is_kept(admin_client: Client) -> None:
+def test_time_uses_a_picker_and_keeps_values_that_it_cannot_show(admin_client: Client) -> None:
     own = schedule()
     empty = admin_client.get(reverse("distcron:run_now", args=[own.pk])).text
     assert '<input type="datetime-local" name="nominal_at"' in empty
@@ -76,7 +76,7 @@ def test_each_confirmation_has_its_own_key(admin_client: Client) -> None:
     assert first[1] != second[1]
 
 
-def test_run_now_of_a_busy_schedule_links_the_run_in_the_way(admin_client: Client) -> None:
+def test_run_now_of_a_busy_schedule_links_the_blocking_run(admin_client: Client) -> None:
     own = schedule()
     active = run(own, "running")
     answer = post(admin_client, "run_now", own)
@@ -107,7 +107,7 @@ def test_run_now_needs_the_permission_of_the_job_too(
     assert not Run.objects.exists()
 
 
-def test_pause_says_who_and_why(admin_client: Client) -> None:
+def test_pause_shows_actor_and_reason(admin_client: Client) -> None:
     own = schedule()
     post(admin_client, "pause", own, reason="vendor outage")
     own.refresh_from_db()
@@ -145,7 +145,7 @@ def paused_for_three_days() -> Schedule:
 
 
 @pytest.mark.parametrize(("missed", "count"), [("", 0), ("from_now", 0), ("latest", 1), ("all", 3)])
-def test_a_resume_runs_what_was_missed_once_where_it_is_asked_to(
+def test_a_resume_runs_missed_times_once_on_request(
     admin_client: Client, missed: str, count: int
 ) -> None:
     own = paused_for_three_days()
@@ -167,7 +167,7 @@ def test_a_resume_says_before_how_much_was_missed(admin_client: Client) -> None:
     assert "missed runs:" not in admin_client.get(path).text
 
 
-def test_who_may_not_backfill_cannot_run_what_was_missed_on_resume(client: Client) -> None:
+def test_running_missed_times_on_resume_requires_the_backfill_permission(client: Client) -> None:
     own = paused_for_three_days()
     client.force_login(user("budi", *VIEWS, "pause_schedule"))
     page = client.get(f"/cron/schedules/{own.pk}/resume/").text

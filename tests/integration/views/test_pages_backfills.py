@@ -57,7 +57,7 @@ def test_the_first_step_counts_and_queues_nothing(admin_client: Client) -> None:
     assert not Run.objects.exists()
 
 
-def test_the_second_step_queues_what_was_counted(admin_client: Client) -> None:
+def test_the_second_step_queues_the_counted_runs(admin_client: Client) -> None:
     of = own()
     counted = admin_client.post(path(of), ASKED).text
     hidden = dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', counted))
@@ -88,7 +88,7 @@ def test_another_count_by_now_is_shown_and_asked_again(admin_client: Client) -> 
     assert not Run.objects.exists()
 
 
-def test_change_goes_back_with_what_was_typed(admin_client: Client) -> None:
+def test_change_returns_to_the_form_with_its_input(admin_client: Client) -> None:
     answer = admin_client.post(path(own()), ASKED | {"change": "yes", "per_minute": "6"})
     assert "Step 1 of 2" in answer.text
     assert 'value="2026-06-03"' in answer.text
@@ -108,7 +108,7 @@ def test_change_goes_back_with_what_was_typed(admin_client: Client) -> None:
         ({"arguments": '{"nobody": 1}'}, ("nobody:", "not a parameter")),
     ],
 )
-def test_what_is_wrong_stands_at_its_field_and_is_kept(
+def test_invalid_input_is_reported_and_kept(
     admin_client: Client, given: dict[str, str], text: Terms
 ) -> None:
     answer = admin_client.post(path(own()), ASKED | given)
@@ -156,7 +156,7 @@ def test_the_token_of_the_form_is_needed() -> None:
     assert not Run.objects.exists()
 
 
-def test_the_list_is_empty_with_a_way_to_begin_one(admin_client: Client, client: Client) -> None:
+def test_the_empty_list_shows_how_to_start_a_backfill(admin_client: Client, client: Client) -> None:
     of = own()
     html = admin_client.get(path(of, "backfills")).text
     assert "No backfills yet." in html
@@ -254,7 +254,7 @@ def test_run_now_with_custom_arguments_and_scheduled_time(admin_client: Client) 
     assert "1 Jun 02:30:00 WIB" in html
 
 
-def test_run_now_keeps_what_was_typed_and_names_the_parameter(admin_client: Client) -> None:
+def test_run_now_keeps_the_input_and_names_the_parameter(admin_client: Client) -> None:
     of = own(job="project.demo.invoice_close", arguments={"batch": 5})
     answer = run_now(admin_client, of, arguments='{"batch": "x"}', nominal_at="2026-06-01T02:30")
     assert answer.status_code == 400
@@ -271,7 +271,7 @@ def test_run_now_leaves_a_masked_secret_as_it_is(admin_client: Client) -> None:
     assert Run.objects.get().arguments == {"api_key": "s3cr3t", "batch": 2}
 
 
-def test_run_now_for_a_time_that_is_jumped_over_is_refused(admin_client: Client) -> None:
+def test_run_now_for_a_time_that_dst_skips_is_refused(admin_client: Client) -> None:
     of = own(timezone="Europe/Riga")
     answer = run_now(admin_client, of, nominal_at="2026-03-29T03:30")
     assert answer.status_code == 400
@@ -295,7 +295,7 @@ def test_the_admin_offers_both_for_one_schedule(admin_client: Client) -> None:
 # --- explain ----------------------------------------------------------------------
 
 
-def test_explain_says_which_backfill_ran_an_instant() -> None:
+def test_explain_says_which_backfill_ran_a_scheduled_time() -> None:
     of = own()
     found = begin(of)
     first = found.runs.order_by("due_at").first()

@@ -86,7 +86,7 @@ def test_an_old_day_is_found_by_an_index() -> None:
 # --- the timeline ------------------------------------------------------------------------------
 
 
-def test_timeline_has_what_ran_in_the_stretch_and_nothing_else() -> None:
+def test_timeline_shows_only_runs_in_the_range() -> None:
     own, holder = schedule(), node("web-1")
     ran(own, "10:00", "11:00", node=holder)
     wanted = [
@@ -146,7 +146,7 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
     assert period.start <= at("2026-03-05 11:10") < period.end
 
 
-def test_table_says_what_the_chart_shows(admin_client: Client) -> None:
+def test_table_matches_the_chart(admin_client: Client) -> None:
     holder = node("web-1")
     own = schedule("alpha", name="<b>Alpha</b>")
     ran(own, "11:05", "11:06", "failed", node=holder)
@@ -197,7 +197,7 @@ def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> N
 # --- the forecast ------------------------------------------------------------------------------
 
 
-def test_crowds_name_who_starts_together_without_what_runs_all_the_time() -> None:
+def test_bursts_list_simultaneous_schedules_except_very_frequent_ones() -> None:
     now = at("2090-03-05 09:17")
     rare = [schedule(f"r-{number}", cron="0 12 * * *", timezone="UTC").pk for number in range(3)]
     often = schedule("often", cron="*/5 * * * *", timezone="UTC").pk
@@ -210,7 +210,7 @@ def test_crowds_name_who_starts_together_without_what_runs_all_the_time() -> Non
     assert (busiest.start, busiest.most, busiest.count) == (at("2090-03-05 12:00"), 4, 4)
 
 
-def test_clock_changes_of_the_zones_in_use_are_reported() -> None:
+def test_dst_changes_of_the_zones_in_use_are_reported() -> None:
     start = at("2026-03-05 00:00")
     zones = ["Asia/Jakarta", "America/New_York"]
     (change,) = forecast.dst_transitions(zones, start, start + timedelta(days=14))
@@ -235,7 +235,7 @@ def test_forecast_says_how_long_the_last_waits_for_a_slot(admin_client: Client) 
     node(slots=2)
     due = database_now() - timedelta(hours=1)
     for number in range(15):
-        # Without a run of its own it counts as the others.
+        # A schedule without runs counts like the others.
         own = schedule(f"s-{number}")
         if number:
             run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=12))
@@ -243,7 +243,7 @@ def test_forecast_says_how_long_the_last_waits_for_a_slot(admin_client: Client) 
     assert "delayed" in html and "about 1 min 24 s" in html
 
 
-def test_forecast_says_how_long_what_comes_usually_takes(admin_client: Client) -> None:
+def test_forecast_shows_the_typical_duration_of_upcoming_runs(admin_client: Client) -> None:
     together, often = [schedule("a"), schedule("b")], schedule("often", cron="* * * * *")
     due = database_now() - timedelta(hours=1)
     for own, seconds in ((together[0], 12), (often, 3)):
@@ -255,7 +255,7 @@ def test_forecast_says_how_long_what_comes_usually_takes(admin_client: Client) -
     assert "median duration 3.0 s" in html
 
 
-def test_a_crowd_is_spread_once_and_with_a_trace(client: Client) -> None:
+def test_jitter_is_added_to_a_burst_once_and_audited(client: Client) -> None:
     together = [schedule(name) for name in "abc"]
     Schedule.objects.filter(pk=together[2].pk).update(defined_in="billing.jobs:5")
     next_at = Schedule.objects.get(pk=together[0].pk).next_run_at
@@ -276,7 +276,7 @@ def test_a_crowd_is_spread_once_and_with_a_trace(client: Client) -> None:
     assert [*entries] == 2 * [("budi", "change", "Too much at two", {"spread_seconds": 90})]
 
 
-def test_a_minute_that_is_over_cannot_be_spread(admin_client: Client) -> None:
+def test_jitter_cannot_be_added_for_a_past_minute(admin_client: Client) -> None:
     assert admin_client.get("/cron/forecast/0/spread/").status_code == 404
     assert admin_client.get(f"/cron/forecast/{10**17}/spread/").status_code == 404
 
@@ -290,7 +290,7 @@ def attention_actions(client: Client) -> set[str]:
     return set(re.findall(r'<a class="dc-row-action[^"]*" href="([^"]+)"', html))
 
 
-def test_what_needs_attention_has_the_buttons_that_fit_and_are_allowed(client: Client) -> None:
+def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Client) -> None:
     node()
     failing, mended, paused = schedule("failing"), schedule("mended"), schedule("paused")
     Schedule.objects.filter(pk=paused.pk).update(state="paused", next_run_at=None)
@@ -309,7 +309,7 @@ def test_what_needs_attention_has_the_buttons_that_fit_and_are_allowed(client: C
         assert attention_actions(client) == expected
 
 
-def test_overview_says_what_is_due_soon_and_how_late_runs_start(admin_client: Client) -> None:
+def test_overview_shows_upcoming_runs_and_start_delay(admin_client: Client) -> None:
     now = database_now()
     soon, later = schedule("soon"), schedule("later")
     Schedule.objects.filter(pk=soon.pk).update(next_run_at=now + timedelta(minutes=30))
@@ -358,7 +358,7 @@ def test_many_overdue_schedules_are_one_line(admin_client: Client) -> None:
     assert "Broken one" in attention
 
 
-def test_a_pause_and_what_works_again_leave_all_well(admin_client: Client) -> None:
+def test_paused_and_recovered_schedules_are_healthy(admin_client: Client) -> None:
     node()
     own = schedule()
     run(own, "failed")
@@ -367,7 +367,7 @@ def test_a_pause_and_what_works_again_leave_all_well(admin_client: Client) -> No
     assert "Healthy" in admin_client.get("/cron/").text
 
 
-def test_schedules_of_one_instant_are_one_line_of_what_comes(admin_client: Client) -> None:
+def test_schedules_due_together_share_one_upcoming_line(admin_client: Client) -> None:
     for name in "abcd":
         schedule(name, cron="0 2 * * *")
     schedule("later", cron="0 3 * * *", timezone="UTC")

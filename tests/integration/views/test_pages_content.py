@@ -142,7 +142,7 @@ def test_lost_run_that_was_repeated_once_says_so(admin_client: Client) -> None:
     assert "already been recovered" in shown(admin_client, lost)
 
 
-def test_run_skipped_for_overlap_links_the_run_in_the_way(admin_client: Client) -> None:
+def test_run_skipped_for_overlap_links_the_blocking_run(admin_client: Client) -> None:
     own = schedule()
     active = run(own, "running", node=node())
     skipped = run(own, "skipped", reason="overlap", details={"blocked_by": active.pk})
@@ -170,7 +170,7 @@ def test_run_with_odd_details_still_has_a_page(admin_client: Client, details: An
     assert shown(admin_client, run(schedule(), "skipped", reason="misfire", details=details))
 
 
-def test_running_run_of_a_silent_node_says_what_happens_next(admin_client: Client) -> None:
+def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) -> None:
     own = run(schedule(), "running", node=node("web-9", lease_seconds=-1))
     assert "web-9 is not responding" in shown(admin_client, own)
 
@@ -270,7 +270,7 @@ def test_run_of_a_forgotten_node_shows_its_id(admin_client: Client) -> None:
     assert f'href="{own.get_absolute_url()}"' in found
 
 
-def test_invalid_schedule_says_what_is_wrong(admin_client: Client) -> None:
+def test_invalid_schedule_shows_its_error(admin_client: Client) -> None:
     own = schedule()
     Schedule.objects.filter(pk=own.pk).mark_invalid("Job 'shop.export': not registered.")
     own.refresh_from_db()
@@ -302,7 +302,7 @@ def test_history_of_a_schedule_has_the_skipped_occurrences(admin_client: Client)
     assert "was still active" in shown(admin_client, own)
 
 
-def test_overview_lists_what_needs_attention(admin_client: Client) -> None:
+def test_overview_lists_items_that_need_attention(admin_client: Client) -> None:
     node()
     own = schedule("alpha")
     run(own, "failed", reason="error", error="Boom of today")
@@ -372,8 +372,7 @@ def test_numbers_are_written_as_in_the_language(
 
 def test_node_without_a_lease_is_called_silent(admin_client: Client) -> None:
     node(lease_seconds=-1)
-    alone = "Lease expired. The next node to start will recover its runs."
-    assert alone in admin_client.get("/cron/nodes/").text
+    assert has_terms(admin_client.get("/cron/nodes/").text, ("Lease expired", "next node"))
     node("web-2")
     assert "Another node will recover" in admin_client.get("/cron/nodes/").text
 

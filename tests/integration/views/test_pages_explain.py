@@ -61,7 +61,7 @@ def test_a_part_of_a_name_offers_the_schedules_that_have_it(admin_client: Client
     assert "schedule=close" not in html
 
 
-def test_a_time_that_is_none_is_refused_with_an_example(admin_client: Client) -> None:
+def test_an_invalid_time_is_refused_with_an_example(admin_client: Client) -> None:
     schedule()
     answer = admin_client.get("/cron/explain/?schedule=close&at=yesterday")
     assert answer.status_code == 400

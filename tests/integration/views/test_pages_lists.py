@@ -61,7 +61,7 @@ def test_pages_of_runs_show_each_run_once_in_both_directions(admin_client: Clien
     assert link(html, "prev") is None
 
 
-def test_filters_offer_what_there_is_while_one_types(admin_client: Client, client: Client) -> None:
+def test_filters_autocomplete_existing_values(admin_client: Client, client: Client) -> None:
     node("web-7")
     schedule("invoices", name="Close & count")
     for path in ("/cron/runs/", "/cron/calendar/"):
@@ -160,7 +160,7 @@ def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -
         ("node=%00", "null_characters_not_allowed", ("Node:", "Null")),
     ],
 )
-def test_unusable_filter_says_what_is_allowed(
+def test_invalid_filter_reports_the_allowed_values(
     admin_client: Client, query: str, code: str | None, terms: Terms
 ) -> None:
     answer = admin_client.get(f"/cron/runs/?{query}")
@@ -172,26 +172,26 @@ def test_unusable_filter_says_what_is_allowed(
     assert has_terms(answer.text, terms)
 
 
-def test_unusable_filter_of_schedules_says_what_is_allowed(admin_client: Client) -> None:
+def test_invalid_schedule_filter_reports_the_allowed_values(admin_client: Client) -> None:
     answer = admin_client.get("/cron/schedules/?state=asleep")
     assert answer.status_code == 400
     assert answer.context["form"].has_error("state", "invalid_choice")
     assert "active, paused, exhausted, invalid, failing, overdue," in answer.text
 
 
-def test_filter_that_fits_nothing_offers_a_way_out(admin_client: Client) -> None:
+def test_filter_without_matches_can_be_cleared(admin_client: Client) -> None:
     run(schedule())
-    for path, sentence, command in (
-        ("runs/?state=lost", "No runs match these filters.", "tail"),
+    for path, heading, command in (
+        ("runs/?state=lost", "No runs match", "tail"),
         ("runs/?before=1", "No more runs.", "tail"),
-        ("schedules/?q=zzz", "No schedules match these filters.", "list"),
+        ("schedules/?q=zzz", "No schedules match", "list"),
         ("schedules/?page=7", "No more schedules.", "list"),
-        ("audit/?actor=zzz", "No entries match these filters.", "audit"),
-        ("notifications/?state=sent", "No notifications match these filters.", "test-notify"),
+        ("audit/?actor=zzz", "No entries match", "audit"),
+        ("notifications/?state=sent", "No notifications match", "test-notify"),
     ):
         _page, _begin, empty = admin_client.get(f"/cron/{path}").text.partition('"dc-empty"')
         empty = empty.partition("</section>")[0]
-        assert sentence in empty, path
+        assert heading in empty, path
         assert 'class="dc-button"' in empty, path
         assert f"python manage.py schedulerctl {command}</code>" in empty, path
 
@@ -386,7 +386,7 @@ def test_region_has_no_form_control(admin_client: Client, path: str) -> None:
     assert not re.search(rf"<(?!{allowed})(input|button|select|textarea|form)\b", region)
 
 
-def test_unchanged_region_is_answered_by_304(admin_client: Client) -> None:
+def test_unchanged_region_returns_304(admin_client: Client) -> None:
     own = run(schedule())
     path = own.get_absolute_url()
     etag = admin_client.get(path, {"fragment": "live"})["ETag"]

@@ -95,7 +95,7 @@ def test_the_output_so_far_needs_its_permission(client: Client) -> None:
         ("succeeded", {}, ""),
     ],
 )
-def test_the_page_says_what_the_output_is(
+def test_the_output_has_a_caption(
     admin_client: Client, state: str, values: dict[str, Any], caption: str
 ) -> None:
     own = run(schedule(), state, **{"started_at": database_now(), **values})
@@ -176,7 +176,7 @@ def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
         ({"delivery": "transactional", "max_recoveries": 0}, "up to 0 crash recoveries<"),
     ],
 )
-def test_the_page_of_a_schedule_says_how_often_it_is_recovered(
+def test_the_schedule_page_says_how_often_it_is_recovered(
     admin_client: Client, values: dict[str, Any], sentence: str
 ) -> None:
     assert sentence in admin_client.get(schedule(**values).get_absolute_url()).text

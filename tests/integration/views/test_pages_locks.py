@@ -68,9 +68,7 @@ def post(client: Client, name: str, **given: str) -> Any:
     return client.post(address(name), values | given)
 
 
-def test_a_row_says_who_holds_it_for_which_run_and_how_it_is(
-    admin_client: Client, running: Run
-) -> None:
+def test_a_row_shows_holder_run_and_health(admin_client: Client, running: Run) -> None:
     html = page(admin_client)
     shown = words(html)
     assert "Close invoices" in shown
@@ -82,7 +80,7 @@ def test_a_row_says_who_holds_it_for_which_run_and_how_it_is(
     assert "healthy The run is active" in shown
 
 
-def test_a_level_says_that_it_answers(admin_client: Client, running: Run) -> None:
+def test_a_level_shows_its_response_time(admin_client: Client, running: Run) -> None:
     assert re.search(r"standard redis responds in \d+ ms", words(page(admin_client)))
 
 
@@ -95,7 +93,7 @@ def test_a_stuck_lock_says_why(admin_client: Client, namespace: str) -> None:
     assert "unknown" in shown
 
 
-def test_without_locks_says_what_that_means(admin_client: Client, namespace: str) -> None:
+def test_empty_page_has_an_explanation(admin_client: Client, namespace: str) -> None:
     assert "No locks are held" in words(page(admin_client))
 
 
@@ -140,14 +138,14 @@ def test_the_servers_of_a_quorum_are_shown_with_their_state(
     assert "r1 up r2 up r3 unavailable Timeout quorum 2 of 3" in shown
 
 
-def test_only_who_may_release_sees_the_button(client: Client, running: Run) -> None:
+def test_release_button_requires_permission(client: Client, running: Run) -> None:
     client.force_login(user("siti", "view_lock"))
     assert "Force release" not in page(client)
     client.force_login(user("ratna", "view_lock", "force_release_lock"))
     assert "Force release…" in page(client)
 
 
-def test_links_of_the_reader_stay_within_the_permissions(client: Client, running: Run) -> None:
+def test_links_of_the_user_stay_within_the_permissions(client: Client, running: Run) -> None:
     client.force_login(user("siti", "view_lock"))
     html = page(client)
     assert "Close invoices" in html
@@ -164,7 +162,7 @@ def test_post_without_the_permission_releases_nothing(client: Client, running: R
     assert not AuditEntry.objects.exists()
 
 
-def test_the_confirmation_says_what_will_happen(admin_client: Client, running: Run) -> None:
+def test_the_confirmation_previews_the_effects(admin_client: Client, running: Run) -> None:
     html = admin_client.get(address(f"schedule:{running.schedule_id}")).text
     shown = words(html)
     assert "web-2 is alive" in shown
@@ -197,7 +195,7 @@ def test_a_wrong_name_or_no_reason_releases_nothing(
 
 
 @pytest.mark.parametrize("typed", ["close", "Close invoices", "schedule:{id}"])
-def test_a_release_takes_the_lock_and_says_what_became_of_the_run(
+def test_a_release_frees_the_lock_and_reports_the_effect_on_the_run(
     admin_client: Client, running: Run, typed: str
 ) -> None:
     name = f"schedule:{running.schedule_id}"
@@ -287,7 +285,7 @@ def test_the_schedule_page_shows_level_and_holder(admin_client: Client, running:
     assert "Lock level standard Lock held by web-2 aaaaaaaa… healthy" in shown
 
 
-def test_the_schedule_page_shows_no_holder_to_who_may_not_see_locks(
+def test_the_schedule_page_hides_the_holder_without_permission(
     client: Client, running: Run
 ) -> None:
     client.force_login(user("siti", "view_schedule"))
@@ -304,12 +302,12 @@ def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, setti
     for answer in answers:
         assert answer.status_code == 200
         assert "Lock unknown" in words(answer.text)
-        # Also once nobody asks any more.
+        # Also after the circuit breaker has opened.
         assert "Connection refused" in answer.text
     assert "circuit breaker open" in answers[-1].text
 
 
-def test_a_run_that_was_released_says_who_why_and_that_its_report_was_refused(
+def test_a_released_run_shows_actor_reason_and_rejected_report(
     admin_client: Client, running: Run
 ) -> None:
     post(admin_client, f"schedule:{running.schedule_id}", lock="close")
@@ -349,9 +347,7 @@ def test_a_lock_that_was_lost_is_a_warning_beside_the_state(
     assert text in shown
 
 
-def test_a_job_that_stopped_for_its_lock_says_what_to_do(
-    admin_client: Client, namespace: str
-) -> None:
+def test_a_job_that_stopped_for_its_lock_shows_advice(admin_client: Client, namespace: str) -> None:
     own = run(schedule(), "cancelled", node=node(), reason="lease_lost")
     shown = words(admin_client.get(own.get_absolute_url()).text)
     assert "its lease was lost." in shown

@@ -21,7 +21,7 @@ PATH = "/cron/notifications/"
 def notification(
     of: Schedule, recipient: str = "ops", event: str = "failed", **given: Any
 ) -> Notification:
-    """Insert one that was sent a minute ago."""
+    """Insert a notification that was sent a minute ago."""
     now = database_now()
     facts = {"key": of.key, "name": of.name, "timezone": of.timezone, "error": ""}
     values = {
@@ -61,7 +61,7 @@ def test_rows_show_the_event_recipient_and_response(reader: Client) -> None:
 
 
 @pytest.mark.usefixtures("frozen_clock")
-def test_what_does_not_arrive_says_why_and_when_it_is_tried_again(reader: Client) -> None:
+def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client) -> None:
     own = schedule()
     later = database_now() + timedelta(minutes=5, seconds=30)
     notification(own, "pager", sent_at=None, due_at=later, tries=3, error="HTTP 503: busy")
@@ -100,7 +100,7 @@ def test_an_unknown_schedule_is_named(reader: Client) -> None:
     assert "key “nope”" in answer.text
 
 
-def test_pages_go_on_from_the_last_row(reader: Client) -> None:
+def test_pages_continue_from_the_last_row(reader: Client) -> None:
     own = schedule()
     for number in range(120):
         notification(own, f"r{number}")

@@ -31,7 +31,7 @@ def no_database() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("path", KEPT)
-def test_readers_see_the_last_known_numbers_marked_as_old(admin_client: Client, path: str) -> None:
+def test_users_see_the_last_known_numbers_marked_as_old(admin_client: Client, path: str) -> None:
     node("web-7", alert="shown before")
     assert "Stale data" not in admin_client.get(path).text
     with no_database():
@@ -86,7 +86,7 @@ def test_cached_pages_are_not_shared_between_sessions(admin_client: Client, clie
     assert "Payroll" not in answer.text
 
 
-def test_who_may_not_see_the_page_any_more_gets_nothing_old(client: Client) -> None:
+def test_stale_page_is_not_served_after_permission_is_revoked(client: Client) -> None:
     reader = user()
     client.force_login(reader)
     assert client.get("/cron/").status_code == 200
@@ -112,7 +112,7 @@ def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_hundred(
         assert "Stale data" not in admin_client.get("/cron/?number=last").text
 
 
-def test_numbers_that_many_readers_wait_for_say_how_old_they_are(
+def test_numbers_that_many_users_wait_for_say_how_old_they_are(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node()

@@ -109,7 +109,7 @@ def test_run_again_sent_twice_acts_once(admin_client: Client) -> None:
     assert AuditEntry.objects.count() == 1
 
 
-def test_run_again_of_a_busy_schedule_links_the_run_in_the_way(admin_client: Client) -> None:
+def test_run_again_of_a_busy_schedule_links_the_blocking_run(admin_client: Client) -> None:
     own = schedule()
     failed, active = run(own, "failed"), run(own, "running")
     answer = post(admin_client, "run_again", failed)
@@ -148,7 +148,7 @@ def test_each_state_has_its_buttons(admin_client: Client, state: str, buttons: s
     ("held", "buttons"),
     [((), set()), (("cancel_run",), {"cancel_run"}), (("run_schedule",), {"run_again"})],
 )
-def test_buttons_are_for_those_who_may(
+def test_buttons_require_their_permission(
     client: Client, held: tuple[str, ...], buttons: set[str]
 ) -> None:
     own = schedule()

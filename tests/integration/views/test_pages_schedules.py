@@ -80,7 +80,7 @@ def test_a_row_says_how_it_went_wrong_and_how_often(admin_client: Client) -> Non
 
 
 def shown_form(html: str) -> dict[str, str]:
-    """Return what the confirmation would send."""
+    """Return the confirmation page's form data."""
     return dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', html))
 
 
@@ -99,7 +99,7 @@ def test_all_that_match_are_paused_as_they_were_listed(admin_client: Client) -> 
     assert AuditEntry.objects.filter(verb="pause", reason="vendor outage").count() == 60
 
 
-def test_chosen_schedules_run_once_each_and_a_busy_one_says_why_not(admin_client: Client) -> None:
+def test_selected_schedules_run_once_each_and_a_busy_one_says_why_not(admin_client: Client) -> None:
     free, busy, other = schedule("free"), schedule("busy"), schedule("other")
     active = run(busy, "running", node=node())
     path = f"/cron/schedules/chosen/run/?id={free.pk}&id={busy.pk}"
@@ -136,18 +136,18 @@ def test_any_number_of_schedules_is_paused_a_part_in_each_request(
     assert AuditEntry.objects.filter(verb="pause").count() == 5
 
 
-def links_of_the_bar(html: str) -> list[str]:
+def bulk_action_links(html: str) -> list[str]:
     """Return the URLs of the bulk action buttons."""
     return re.findall(r'<button class="dc-button" formaction="([^"]+)"', html)
 
 
 @pytest.mark.parametrize("choice", ["id={0}&id={1}", "all=yes&q=mail"])
-def test_the_list_leads_to_the_admin_for_what_only_that_does(
+def test_the_list_links_to_the_admin_for_admin_only_actions(
     admin_client: Client, choice: str
 ) -> None:
     wanted = [schedule("mail-a"), schedule("mail-b")]
     schedule("report")
-    bar = links_of_the_bar(admin_client.get("/cron/schedules/").text)
+    bar = bulk_action_links(admin_client.get("/cron/schedules/").text)
     duplicate, backfill, export = bar[-3:]
     chosen = choice.format(*(each.pk for each in wanted))
     for path in (duplicate, backfill):
@@ -170,7 +170,7 @@ def test_the_list_leads_to_the_admin_for_what_only_that_does(
         (False, ["view_schedule", "run_schedule"], ["run"]),
     ],
 )
-def test_the_list_offers_what_its_reader_may_do(
+def test_the_list_offers_only_permitted_actions(
     client: Client, is_staff: bool, permissions: list[str], offered: list[str]
 ) -> None:
     reader = user("siti", *permissions)
@@ -179,11 +179,11 @@ def test_the_list_offers_what_its_reader_may_do(
     client.force_login(reader)
     schedule()
     html = client.get("/cron/schedules/").text
-    assert [path.strip("/").split("/")[-1] for path in links_of_the_bar(html)] == offered
+    assert [path.strip("/").split("/")[-1] for path in bulk_action_links(html)] == offered
     assert ('name="id"' in html) == bool(offered)
 
 
-def test_the_export_of_chosen_schedules_asks_for_permission(client: Client) -> None:
+def test_the_export_of_selected_schedules_asks_for_permission(client: Client) -> None:
     reader = user("siti", "view_run")
     reader.is_staff = True
     reader.save()
@@ -192,7 +192,7 @@ def test_the_export_of_chosen_schedules_asks_for_permission(client: Client) -> N
     assert client.get(f"{path}?id={schedule().pk}").status_code == 403
 
 
-def test_a_schedule_shows_what_was_slow_and_why_it_did_not_run(admin_client: Client) -> None:
+def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> None:
     own = schedule()
     due = database_now() - timedelta(hours=1)
     for seconds in (10, 10, 10, 10, 31):

@@ -35,7 +35,7 @@ def words(client: Client, path: str) -> str:
 
 
 @pytest.mark.usefixtures("frozen_clock")
-def test_a_node_is_shown_with_what_is_wrong_or_left_of_it(admin_client: Client) -> None:
+def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Client) -> None:
     now = database_now()
     node("web-1", claimed_last_hour=812, memory_mb=88, clock_offset_ms=-11)
     node("web-2", version="0.0.9")
@@ -53,7 +53,7 @@ def test_a_node_is_shown_with_what_is_wrong_or_left_of_it(admin_client: Client) 
     assert "Drain…" not in rows["web-4"] + rows["web-5"]
 
 
-def test_maintenance_is_begun_and_ended_once_by_who_may(client: Client) -> None:
+def test_maintenance_is_started_and_ended_once_and_requires_permission(client: Client) -> None:
     node("web-1")
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
     client.force_login(user("siti", *VIEWS))
@@ -75,7 +75,7 @@ def test_maintenance_is_begun_and_ended_once_by_who_may(client: Client) -> None:
     assert list(verbs) == ["maintenance_on", "maintenance_off"]
 
 
-def test_a_node_is_drained_once_by_who_may_and_with_a_reason(client: Client) -> None:
+def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) -> None:
     member = node("web-1", running=2)
     path = reverse("distcron:drain_node", args=[member.pk])
     client.force_login(user("siti", *VIEWS))
@@ -92,7 +92,7 @@ def test_a_node_is_drained_once_by_who_may_and_with_a_reason(client: Client) -> 
     assert AuditEntry.objects.get().reason == "new kernel"
 
 
-def test_health_says_what_the_doctor_says(admin_client: Client) -> None:
+def test_health_matches_the_doctor(admin_client: Client) -> None:
     schedule("export", job="shop.export")
     shown = words(admin_client, "/cron/health/")
     for finding in diagnose(latency_seconds=0.01):
@@ -112,7 +112,7 @@ def test_health_prints_commands_as_code_and_breaks_no_name_at_its_hyphen(
     assert unbroken("<b> app-1") == '&lt;b&gt; <span class="dc-whole">app-1</span>'
 
 
-def test_readers_share_one_cached_query() -> None:
+def test_users_share_one_cached_query() -> None:
     looks: list[int] = []
     is_looking, may_end = threading.Event(), threading.Event()
 
@@ -134,7 +134,7 @@ def test_readers_share_one_cached_query() -> None:
     assert (seen, len(looks)) == ([1] * 8, 1)
 
 
-def test_who_changes_something_sees_what_came_of_it_on_pages_that_readers_share(
+def test_a_user_sees_their_own_change_on_cached_pages(
     admin_client: Client,
 ) -> None:
     waiting = run(schedule(), "queued")
@@ -145,7 +145,7 @@ def test_who_changes_something_sees_what_came_of_it_on_pages_that_readers_share(
     assert link not in admin_client.get("/cron/queue/").text
 
 
-def test_what_another_process_changes_is_seen_at_once(admin_client: Client) -> None:
+def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -> None:
     """Simulates a command or another web server, whose change this process cannot observe."""
     node()
     own = schedule()
@@ -162,7 +162,7 @@ def test_what_another_process_changes_is_seen_at_once(admin_client: Client) -> N
     assert "shop.send" not in admin_client.get("/cron/failures/").text
 
 
-def test_a_reader_who_knows_of_a_change_waits_for_what_came_of_it() -> None:
+def test_a_user_who_knows_of_a_change_waits_for_fresh_data() -> None:
     """Other threads get the cached value while one thread refreshes it."""
     is_looking, may_end = threading.Event(), threading.Event()
     state = ["before"]
@@ -220,7 +220,7 @@ def test_the_audit_is_filtered_and_paged_without_a_gap(admin_client: Client) -> 
     assert admin_client.get("/cron/audit/?verb=shout").status_code == 400
 
 
-def test_the_audit_links_to_the_object_and_shows_what_differs(admin_client: Client) -> None:
+def test_the_audit_links_to_the_object_and_shows_the_changes(admin_client: Client) -> None:
     own = schedule("close")
     audit.record(
         actor="ratna",

@@ -38,7 +38,7 @@ def test_an_excluded_day_is_skipped_with_the_reason(admin_client: Client) -> Non
     assert "<bdi>Holidays &amp; days off</bdi>" in html
 
 
-def test_clock_changes_are_marked_beside_their_instant(admin_client: Client) -> None:
+def test_dst_changes_are_marked_beside_their_scheduled_time(admin_client: Client) -> None:
     at = datetime(2055, 3, 13, 7, 30, tzinfo=UTC)
     html = shown(admin_client, planned(at, cron="30 2 * * *", timezone="America/New_York"))
     assert html.count("dc-mark--gap") == 1
@@ -50,7 +50,7 @@ def test_schedule_wide_warnings_are_shown_once(admin_client: Client) -> None:
     assert html.count("or the weekday") == 1
 
 
-def test_a_spread_schedule_shows_when_its_occurrences_are_due(admin_client: Client) -> None:
+def test_a_jittered_schedule_shows_when_its_occurrences_are_due(admin_client: Client) -> None:
     at = datetime(2090, 1, 1, 2, tzinfo=UTC)
     own = planned(at, timezone="UTC", spread_seconds=600, spread_key="tenant-7")
     html = shown(admin_client, own)

@@ -14,7 +14,7 @@ from django.urls import reverse
 
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -20,7 +20,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
 from distcron_app.transfer import parse_document, read_document
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

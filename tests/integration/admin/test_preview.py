@@ -23,7 +23,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Run, Schedule
 from tests.cost import within
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -21,7 +21,7 @@ from distcron_app.forms.presets import presets
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -15,7 +15,7 @@ from distcron_app.locks import level_names
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from project.service_urls import cache_settings, database_settings
 from tests.factories import make_schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 URL = "redis://127.0.0.1:1/9"
 

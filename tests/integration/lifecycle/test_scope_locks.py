@@ -18,7 +18,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.test_concurrency_keys import claim, due, occupy, run_of
 from tests.integration.lock_rows import redis_locks
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db
 

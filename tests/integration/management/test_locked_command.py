@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 from tests.services import free_port, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -19,7 +19,7 @@ from tests.integration.schedulerctl_builders import (
     make_schedule,
     node_that_finishes,
 )
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

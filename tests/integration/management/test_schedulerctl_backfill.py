@@ -9,7 +9,7 @@ import pytest
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from tests.factories import make_user
 from tests.integration.schedulerctl_builders import Answer, ctl, make_run, make_schedule
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.interface]
 

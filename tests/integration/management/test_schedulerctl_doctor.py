@@ -24,7 +24,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from project.service_urls import cache_settings
 from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]

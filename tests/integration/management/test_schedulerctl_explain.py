@@ -17,7 +17,7 @@ from distcron_app.queries.time_explanations import TimeExplanation, explain_time
 from tests.integration.pages_rows import user
 from tests.integration.scheduler.test_dispatch import Member, due
 from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -12,7 +12,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend
 from distcron_app.models import Schedule
 from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

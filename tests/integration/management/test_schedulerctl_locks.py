@@ -22,7 +22,7 @@ from distcron_app.management.cli.width import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
 from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 ROOT = Path(__file__).resolve().parents[3]
 TOKEN = "f" * 32

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.interface
 

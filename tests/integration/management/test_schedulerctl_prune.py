@@ -26,7 +26,7 @@ from distcron_app.lifecycle import PruneOptions
 from distcron_app.management.cli import progress
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -12,7 +12,7 @@ from distcron_app.lifecycle import nodes
 from distcron_app.models import Calendar, CalendarEntry, Node, Schedule
 from distcron_app.timetable import tzdata_version
 from tests.integration.schedulerctl_builders import ctl, make_node, make_run, make_schedule
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
 

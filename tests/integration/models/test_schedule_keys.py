@@ -12,7 +12,7 @@ from django.urls import reverse
 from distcron_app import operations
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.test_schedule_edit import change_url, typed
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

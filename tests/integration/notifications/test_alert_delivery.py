@@ -17,7 +17,7 @@ from tests.factories import make_schedule
 from tests.integration.notifications.test_notifications import SECOND, ended, scan_now
 from tests.integration.queries.test_health import check, invalid, repair
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 from tests.receivers import WebhookServer, mail_server, webhook_server
 
 pytestmark = pytest.mark.django_db

@@ -29,7 +29,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.operations.test_pauses import at_once
 from tests.integration.queries.test_indexes import plan_of
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 from tests.receivers import MailServer, WebhookServer, mail_server, webhook_server
 from tests.services import wait_for
 

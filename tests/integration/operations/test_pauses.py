@@ -24,7 +24,7 @@ from distcron_app.queries import run_explanations
 from distcron_app.scheduler.sweeper import Sweeper, SweepResult
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db

@@ -24,7 +24,7 @@ from distcron_app.queries.locks import (
 )
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, redis_locks, remove_ttl
 from tests.integration.schedulerctl_builders import make_node, make_run, make_schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db

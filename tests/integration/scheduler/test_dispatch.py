@@ -28,7 +28,7 @@ from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.leases import LeaseRegistry
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [
     pytest.mark.django_db,

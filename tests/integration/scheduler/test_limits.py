@@ -21,7 +21,7 @@ from tests.integration import pages_rows
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
 from tests.integration.lifecycle.test_retries import again, failed, started
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
 

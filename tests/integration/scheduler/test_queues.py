@@ -36,7 +36,7 @@ from distcron_app.scheduler.workers import Ended
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scheduler.test_dispatch import CONFIG, ManualClock, Member, due, whole_second
 from tests.integration.schedulerctl_builders import ctl
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 

@@ -39,8 +39,8 @@ from distcron_app.scheduler.workers import (
 )
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
-from tests.integration.terms import has_terms
 from tests.jobs import database_session
+from tests.messages import has_terms
 from tests.services import wait_for
 
 RUNNING_STATEMENTS = {

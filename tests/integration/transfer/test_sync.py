@@ -25,7 +25,7 @@ from distcron_app.transfer import sync
 from distcron_app.transfer.sync import SyncActor, SyncReport
 from tests.code import Code
 from tests.factories import make_schedule, make_user
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db
 

@@ -16,7 +16,7 @@ from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_user
 from tests.integration.pages_rows import VIEWS, run, schedule, user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

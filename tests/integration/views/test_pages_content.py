@@ -15,7 +15,7 @@ from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.views.cache import clear_caches
 from tests.integration.pages_rows import node, run, schedule
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -14,7 +14,7 @@ from distcron_app.models import Run, RunOutput, Schedule
 from distcron_app.queries.run_search import PAGE_SIZE
 from distcron_app.views.cache import clear_caches
 from tests.integration.pages_rows import node, run, schedule, user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [
     pytest.mark.django_db,

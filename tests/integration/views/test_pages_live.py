@@ -19,8 +19,8 @@ from distcron_app.locks import get_backend
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.views.charting.run_line import run_line
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.terms import Terms, has_terms
 from tests.integration.views.test_pages_runs import page
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -17,7 +17,7 @@ from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

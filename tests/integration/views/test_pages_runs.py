@@ -15,7 +15,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle.overlap import REPLACE_CAUSE
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.terms import Terms, has_terms
+from tests.messages import Terms, has_terms
 
 pytestmark = [
     pytest.mark.django_db,

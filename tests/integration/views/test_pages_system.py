@@ -20,7 +20,7 @@ from distcron_app.templatetags.distcron import unbroken
 from distcron_app.views.cache import QueryCache
 from tests.integration.lock_rows import NO_REDIS, hold, redis_locks
 from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.terms import has_terms
+from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

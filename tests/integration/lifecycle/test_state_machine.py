@@ -469,11 +469,13 @@ class Machine(RuleBasedStateMachine):
         operations.resume([self.schedule(pick)], **WHO)
 
     def edit(self, pick: int) -> None:
-        schedule = self.schedule(pick)
+        previous, schedule = self.schedule(pick), self.schedule(pick)
         seconds = (7, 10, 15)[pick % 3]
         is_change = schedule.interval_seconds != seconds
         schedule.interval_seconds, schedule.notes = seconds, "edited"
         schedule.save()
+        # A row that the edit writes covers times of the previous timetable.
+        self.record_new_rows(previous, list(schedule.runs.all()))
         if is_change:
             self.restart_timetable(schedule)
 
@@ -604,12 +606,16 @@ class Machine(RuleBasedStateMachine):
         ]
         assert len(owners) == len(set(owners))
 
-    def every_scheduled_time_has_a_row(self, schedule: Schedule, runs: list[Run]) -> None:
+    def record_new_rows(self, schedule: Schedule, runs: list[Run]) -> None:
         decided = self.decided[schedule.pk]
         for run in runs:
             if run.pk not in self.looked_at:
                 self.looked_at.add(run.pk)
                 decided |= {at + self.moved for at in _scheduled_times(schedule, run)}
+
+    def every_scheduled_time_has_a_row(self, schedule: Schedule, runs: list[Run]) -> None:
+        self.record_new_rows(schedule, runs)
+        decided = self.decided[schedule.pk]
         since = self.since.get(schedule.pk)
         if schedule.next_run_at is None or since is None:
             return
@@ -732,3 +738,18 @@ def test_invariants_hold_for_any_sequence_of_events() -> None:
             print_blob=True,
         ),
     )
+
+
+@pytest.mark.django_db
+def test_times_skipped_by_an_edit_are_those_of_the_previous_interval() -> None:
+    machine = Machine()
+    try:
+        machine.begin([{}, {}])
+        machine.time_passes(70)
+        machine.edit(0)
+        machine.invariants_hold()
+        (skipped,) = machine.schedule(0).runs.all()
+        first, last = (datetime.fromisoformat(skipped.details[k]) for k in ("first_at", "last_at"))
+        assert skipped.details["count"] == (last - first) / timedelta(seconds=10) + 1 >= 8
+    finally:
+        machine.teardown()

@@ -126,8 +126,10 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
 ) -> None:
     """The marker appears between runs, on the heatmap day, and in the change history."""
     own = schedule(created_at=database_now() - 30 * DAY)
-    started_at = {"started_at": database_now() - 40 * MINUTE}
-    older, newer = run(own, **started_at), run(own)
+    # Releases are marked from the day of the first finished run, which may be yesterday.
+    started_at = database_now() - 40 * MINUTE
+    older = run(own, started_at=started_at, finished_at=started_at + MINUTE)
+    newer = run(own)
     audit.record(actor="siti", via="cli", verb="change", target=own, reason="Bank holiday")
     AuditEntry.objects.update(at=database_now() - 60 * MINUTE)
     begin("2.4.0", 300, state="left")

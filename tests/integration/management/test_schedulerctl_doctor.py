@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import pty
 import select
@@ -19,7 +20,7 @@ from django.db import connection
 from django.test import override_settings
 from django_redis import get_redis_connection
 
-from distcron_app.checks.doctor import schedules
+from distcron_app.checks.doctor import database_rules, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from project.service_urls import cache_settings
@@ -441,9 +442,17 @@ def test_two_instances_on_one_server(good_redis: RedisServer, instances: list[Re
 def test_a_good_database(healthy: None) -> None:
     answer = doctor()
 
-    for code in ("database.answers", "database.migrations", "database.durability"):
+    for code in ("database.migrations", "database.durability"):
         assert level(answer, code) == "ok", code
     assert level(answer, "database.read_only") is None
+
+
+@pytest.mark.parametrize(("limit_ms", "expected"), [(math.inf, "ok"), (0.0, "warning")])
+def test_response_time_is_compared_with_the_limit(healthy, monkeypatch, limit_ms, expected):
+    # The real limit would make the result depend on the machine's load.
+    monkeypatch.setattr(database_rules, "SLOW_MS", limit_ms)
+
+    assert level(doctor(), "database.answers") == expected
 
 
 def test_each_fix_is_listed_once(healthy: None) -> None:

@@ -137,13 +137,13 @@ def test_claim_does_not_scan_all_due_schedules() -> None:
     due = models.QuerySet(Schedule).bulk_create(
         Schedule(**{**values, "id": None, "key": f"due-{number}"}) for number in range(1_000)
     )
-    wanted, looked_at = due[::3], []
+    wanted, rows_scanned = due[::3], []
 
     def explain(execute: Any, sql: str, params: Any, many: bool, context: Any) -> Any:
         if "SKIP LOCKED" in sql:
             with transaction.atomic():
                 execute(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}", params, many, context)
-                looked_at.append(_rows_of(context["cursor"].fetchone()[0][0]["Plan"]))
+                rows_scanned.append(_rows_of(context["cursor"].fetchone()[0][0]["Plan"]))
                 transaction.set_rollback(True)
         return execute(sql, params, many, context)
 
@@ -157,7 +157,7 @@ def test_claim_does_not_scan_all_due_schedules() -> None:
     with connection.execute_wrapper(explain):
         claimed = lifecycle.claim([knowing(each) for each in wanted], make_node().pk)
     assert len(claimed.runs) == len(wanted)
-    assert 0 < max(looked_at) < 30 * len(wanted)
+    assert 0 < max(rows_scanned) < 30 * len(wanted)
 
 
 def _rows_of(plan: dict[str, Any]) -> float:

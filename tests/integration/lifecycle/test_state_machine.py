@@ -105,11 +105,11 @@ class Machine(RuleBasedStateMachine):
         # Per schedule: the start of its timetable, and the scheduled times that have had a row.
         self.since: dict[int, datetime] = {}
         self.decided: dict[int, set[datetime]] = {}
-        self.looked_at: set[int] = set()
+        self.recorded_runs: set[int] = set()
         self.tokens: dict[int, int] = {}
         # Per run: its last seen state, and its actual and allowed numbers of job starts.
         self.states: dict[int, str] = {}
-        self.begun: dict[int, int] = {}
+        self.start_counts: dict[int, int] = {}
         self.granted: dict[int, int] = {}
         # Runs that may leave a final state in this step.
         self.reopened: set[int] = set()
@@ -163,7 +163,7 @@ class Machine(RuleBasedStateMachine):
             self.decided[schedule.pk] = set()
             self.tokens[schedule.pk] = 0
             self.restart_timetable(schedule)
-        self.time_passes(10)
+        self.advance_time(10)
 
     def restart_timetable(self, schedule: Schedule) -> None:
         """After a timetable change, expect scheduled times from the new next run onwards."""
@@ -185,13 +185,13 @@ class Machine(RuleBasedStateMachine):
     # --- time -----------------------------------------------------------------------------
 
     @rule(pick=PICK, seconds=st.sampled_from([3, 5, 10, 11, 12, 25, 70, 400]))
-    def time_passes_and_nodes_work(self, pick: int, seconds: int) -> None:
-        self.time_passes(seconds)
+    def advance_and_tick(self, pick: int, seconds: int) -> None:
+        self.advance_time(seconds)
         for place in range(len(self.processes)):
             self.tick(pick + place, capacity=2, starts=True)
 
     @rule(seconds=st.sampled_from([1, 3, 5, 11, 12, 25, 70, 400]))
-    def time_passes(self, seconds: int) -> None:
+    def advance_time(self, seconds: int) -> None:
         for _ in range(0, seconds, 5):
             self.clock.ahead += min(seconds, 5)
             for process in self.processes:
@@ -200,7 +200,7 @@ class Machine(RuleBasedStateMachine):
         self.move_rows(timedelta(seconds=seconds))
         for process in self.processes:
             if not process.is_slow:
-                self.beat(process)
+                self.heartbeat(process)
 
     def move_rows(self, by: timedelta) -> None:
         """Advance time by moving every stored time back by ``by``."""
@@ -253,28 +253,28 @@ class Machine(RuleBasedStateMachine):
     def read_then_claim(self, pick: int, node: int) -> None:
         """A node reads due schedules, is stopped, and claims them much later, without a lock."""
         if self.stale and pick % 2:
-            self.claim_what_was_read(node)
+            self.claim_stale_decision(node)
         else:
             self.read(pick)
 
     @rule(pick=PICK)
-    def history_goes_before_a_claim(self, pick: int) -> None:
+    def prune_before_stale_claim(self, pick: int) -> None:
         """A run that a suspended node has read runs elsewhere and is pruned before it resumes."""
         self.stale.clear()
-        self.time_passes(15)
+        self.advance_time(15)
         self.read(pick)
         for _ in range(2):
             # Observe as after any step, so that rows are seen before they are pruned.
-            self.time_passes_and_nodes_work(pick, 10)
+            self.advance_and_tick(pick, 10)
             self.invariants_hold()
             for process in self.processes:
                 while process.executing:
                     self.end_job(process, process.executing[0], "succeeded")
             self.invariants_hold()
         self.prune()
-        self.claim_what_was_read(pick)
+        self.claim_stale_decision(pick)
 
-    def claim_what_was_read(self, node: int) -> None:
+    def claim_stale_decision(self, node: int) -> None:
         if self.stale:
             process = self.process(node)
             claimed = lifecycle.claim([self.stale.pop(0)], process.node_id)
@@ -303,11 +303,11 @@ class Machine(RuleBasedStateMachine):
         started = lifecycle.start(runs, process.node_id)
         for run in runs:
             if run.run_id in started:
-                self.job_begins(process, run)
+                self.record_job_start(process, run)
         process.forget([run.run_id for run in runs if run.run_id not in started])
 
     @rule(pick=PICK, what=st.sampled_from(["cancel", "release", "death"]))
-    def something_comes_before_the_start(self, pick: int, what: str) -> None:
+    def interrupt_before_start(self, pick: int, what: str) -> None:
         self.tick(pick, capacity=1, starts=False)
         process = self.process(pick, "ready")
         if not process.ready:
@@ -324,9 +324,9 @@ class Machine(RuleBasedStateMachine):
         self.start(pick)
 
     @rule(pick=PICK, what=st.sampled_from(["release", "death"]))
-    def a_run_is_taken_from_its_job(self, pick: int, what: str) -> None:
+    def revoke_running_attempt(self, pick: int, what: str) -> None:
         """An old attempt reports after another one may have started."""
-        self.time_passes_and_nodes_work(pick, 10)
+        self.advance_and_tick(pick, 10)
         self.invariants_hold()
         process = self.process(pick, "executing")
         if not process.executing:
@@ -340,11 +340,11 @@ class Machine(RuleBasedStateMachine):
             self.grant(lifecycle.recover().requeued)
         self.invariants_hold()
         process.is_slow = True
-        self.time_passes_and_nodes_work(pick, 3)
+        self.advance_and_tick(pick, 3)
         self.invariants_hold()
         self.end_job(process, run_id, "succeeded")
         process.is_slow = False
-        self.beat(process)
+        self.heartbeat(process)
 
     @rule(
         pick=PICK,
@@ -353,7 +353,7 @@ class Machine(RuleBasedStateMachine):
             ["succeeded", "succeeded", "failed", "failed", "given up", "unreported"]
         ),
     )
-    def job_ends(self, pick: int, which: int, end: str) -> None:
+    def finish_or_start_job(self, pick: int, which: int, end: str) -> None:
         process = self.process(pick, "executing")
         if not process.executing:
             self.tick(pick, capacity=1, starts=True)
@@ -392,7 +392,7 @@ class Machine(RuleBasedStateMachine):
             self.grant(recovered.requeued)
             process.forget([run.run_id])
 
-    def give_back(self, pick: int) -> None:
+    def requeue_unstarted(self, pick: int) -> None:
         process = self.process(pick, "ready")
         lifecycle.requeue_unstarted([process.owned[run_id] for run_id in process.ready])
         process.forget(list(process.ready))
@@ -419,29 +419,29 @@ class Machine(RuleBasedStateMachine):
 
     @rule(
         pick=PICK,
-        trouble=st.sampled_from(["crash", "stop_for_a_while", "wake", "worker_dies", "give_back"]),
+        fault=st.sampled_from(["crash", "suspend", "wake", "worker_dies", "requeue_unstarted"]),
     )
-    def node_trouble(self, pick: int, trouble: str) -> None:
-        getattr(self, trouble)(pick)
+    def node_fault(self, pick: int, fault: str) -> None:
+        getattr(self, fault)(pick)
 
     def crash(self, pick: int) -> None:
         """A process ends with its jobs; another one starts under a new id."""
         self.expire_lease(self.process(pick))
         self.processes[pick % len(self.processes)] = Process(self.backend, self.clock)
 
-    def stop_for_a_while(self, pick: int) -> None:
+    def suspend(self, pick: int) -> None:
         self.process(pick).is_slow = True
         self.expire_lease(self.process(pick))
 
     def wake(self, pick: int) -> None:
         self.process(pick).is_slow = False
-        self.beat(self.process(pick))
+        self.heartbeat(self.process(pick))
 
     def expire_lease(self, process: Process) -> None:
         ended = database_now() - timedelta(seconds=1)
         Node.objects.filter(pk=process.node_id).update(expires_at=ended)
 
-    def beat(self, process: Process) -> None:
+    def heartbeat(self, process: Process) -> None:
         if nodes.heartbeat(CONFIG, process.node_id, NodeStats()):
             return
         self.settle(process)
@@ -454,12 +454,12 @@ class Machine(RuleBasedStateMachine):
         pick=PICK,
         action=st.sampled_from(
             [
-                *["pause", "resume", "edit", "next_run_at_goes_back"],
+                *["pause", "resume", "edit", "rewind_next_run_at"],
                 *["run_now", "run_again", "cancel", "release"],
             ]
         ),
     )
-    def a_user_acts(self, pick: int, action: str) -> None:
+    def user_action(self, pick: int, action: str) -> None:
         getattr(self, action)(pick)
 
     def pause(self, pick: int) -> None:
@@ -479,7 +479,7 @@ class Machine(RuleBasedStateMachine):
         if is_change:
             self.restart_timetable(schedule)
 
-    def next_run_at_goes_back(self, pick: int) -> None:
+    def rewind_next_run_at(self, pick: int) -> None:
         """Rewind directly in the database, to the newest scheduled time, which is never pruned.
 
         A span that begins there finds a row for its first scheduled time, so coverage of
@@ -532,15 +532,15 @@ class Machine(RuleBasedStateMachine):
             self.tokens[run.schedule_id] = max(newest, run.fencing_token)
             process.owned[run.run_id] = run
             if run.state == Run.State.RUNNING:
-                self.job_begins(process, run)
+                self.record_job_start(process, run)
             else:
                 process.ready.append(run.run_id)
 
-    def job_begins(self, process: Process, run: ClaimedRun) -> None:
+    def record_job_start(self, process: Process, run: ClaimedRun) -> None:
         process.executing.append(run.run_id)
-        begun = self.begun[run.run_id] = self.begun.get(run.run_id, 0) + 1
-        may = 1 + self.granted.get(run.run_id, 0)
-        assert begun <= may, f"run {run.run_id} ({run.delivery}) begins {begun} times, not {may}"
+        starts = self.start_counts[run.run_id] = self.start_counts.get(run.run_id, 0) + 1
+        allowed = 1 + self.granted.get(run.run_id, 0)
+        assert starts <= allowed, f"run {run.run_id} ({run.delivery}): {starts} starts"
 
     def grant(self, run_ids: Any) -> None:
         """Allow one more job start for a run that was requeued for a valid reason."""
@@ -554,9 +554,9 @@ class Machine(RuleBasedStateMachine):
             report.fencing_token,
             report.owner_token,
         )
-        is_taken = report.run_id not in result.rejected
-        assert not is_taken or owns, "a report of somebody else was taken"
-        if is_taken and before is not None and before.state == Run.State.LOST:
+        is_accepted = report.run_id not in result.rejected
+        assert not is_accepted or owns, "a report from a non-owner was accepted"
+        if is_accepted and before is not None and before.state == Run.State.LOST:
             self.reopened.add(report.run_id)
         self.grant(result.retried)
 
@@ -566,16 +566,16 @@ class Machine(RuleBasedStateMachine):
     def invariants_hold(self) -> None:
         runs = list(Run.objects.filter(schedule__in=self.schedules))
         schedules = list(Schedule.objects.filter(pk__in=self.schedules))
-        self.states_change_as_the_table_says(runs)
-        self.attempts_are_within_their_number(runs)
-        self.one_attempt_at_most_may_write(runs)
+        self.check_transitions(runs)
+        self.check_attempt_limits(runs)
+        self.check_single_owner(runs)
         for schedule in schedules:
             own = [run for run in runs if run.schedule_id == schedule.pk]
-            self.every_scheduled_time_has_a_row(schedule, own)
-            self.no_more_runs_are_active_than_may_be(schedule, own)
+            self.check_occurrence_rows(schedule, own)
+            self.check_active_limit(schedule, own)
             assert schedule.fencing_token >= self.tokens[schedule.pk]
 
-    def states_change_as_the_table_says(self, runs: list[Run]) -> None:
+    def check_transitions(self, runs: list[Run]) -> None:
         now = {run.pk: str(run.state) for run in runs}
         for pk, state in self.states.items():
             if pk not in now:
@@ -587,13 +587,13 @@ class Machine(RuleBasedStateMachine):
         self.states, self.may_prune = now, False
         self.reopened.clear()
 
-    def attempts_are_within_their_number(self, runs: list[Run]) -> None:
+    def check_attempt_limits(self, runs: list[Run]) -> None:
         for run in runs:
             repeats = run.delivery in Schedule.REPEATING_DELIVERIES
             assert run.recoveries <= repeats
             assert run.attempt <= 1 + self.granted.get(run.pk, 0)
 
-    def one_attempt_at_most_may_write(self, runs: list[Run]) -> None:
+    def check_single_owner(self, runs: list[Run]) -> None:
         states = (*Run.ACTIVE_STATES, Run.State.LOST)
         tokens = {
             run.pk: (run.fencing_token, run.owner_token) for run in runs if run.state in states
@@ -609,11 +609,11 @@ class Machine(RuleBasedStateMachine):
     def record_new_rows(self, schedule: Schedule, runs: list[Run]) -> None:
         decided = self.decided[schedule.pk]
         for run in runs:
-            if run.pk not in self.looked_at:
-                self.looked_at.add(run.pk)
+            if run.pk not in self.recorded_runs:
+                self.recorded_runs.add(run.pk)
                 decided |= {at + self.moved for at in _scheduled_times(schedule, run)}
 
-    def every_scheduled_time_has_a_row(self, schedule: Schedule, runs: list[Run]) -> None:
+    def check_occurrence_rows(self, schedule: Schedule, runs: list[Run]) -> None:
         self.record_new_rows(schedule, runs)
         decided = self.decided[schedule.pk]
         since = self.since.get(schedule.pk)
@@ -624,7 +624,7 @@ class Machine(RuleBasedStateMachine):
         # Earlier times are settled. Pruned rows are remembered.
         self.since[schedule.pk] = schedule.next_run_at - _TICK + self.moved
 
-    def no_more_runs_are_active_than_may_be(self, schedule: Schedule, runs: list[Run]) -> None:
+    def check_active_limit(self, schedule: Schedule, runs: list[Run]) -> None:
         active = [
             run
             for run in runs
@@ -643,11 +643,11 @@ class Machine(RuleBasedStateMachine):
         for _ in range(60):
             if not Run.objects.open().exists():
                 return
-            self.time_passes(20)
+            self.advance_time(20)
             self.sweep(0)
             self.tick(0, 4, starts=True)
             for _ in range(4):
-                self.job_ends(0, 0, "succeeded")
+                self.finish_or_start_job(0, 0, "succeeded")
         rows = list(Run.objects.open().values_list("pk", "state", "reason", "attempt", "due_at"))
         raise AssertionError(f"never ends: {rows}")
 
@@ -745,7 +745,7 @@ def test_times_skipped_by_an_edit_are_those_of_the_previous_interval() -> None:
     machine = Machine()
     try:
         machine.begin([{}, {}])
-        machine.time_passes(70)
+        machine.advance_time(70)
         machine.edit(0)
         machine.invariants_hold()
         (skipped,) = machine.schedule(0).runs.all()

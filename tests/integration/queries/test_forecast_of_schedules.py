@@ -108,7 +108,7 @@ def test_hours_follow_the_clock_of_the_zone() -> None:
 
 def test_an_hour_that_dst_repeats_is_two_hours() -> None:
     make_schedule(cron="* * * * *")
-    fold = datetime(2027, 11, 7, 5, tzinfo=UTC)
+    fold = datetime(2090, 11, 5, 5, tzinfo=UTC)
     hours = forecast.build_forecast(fold, 2).by_hour(ZoneInfo("America/New_York"))
     assert hours == [(fold, 60), (fold + timedelta(hours=1), 60)]
 

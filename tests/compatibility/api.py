@@ -11,16 +11,20 @@ from django.apps import apps
 from django.core.management import load_command_class
 
 import distcron_app
-from distcron_app import compat, errors, urls
+from distcron_app import compat, errors, schedules, testing, urls
 from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
+from distcron_app.management.cli import exits
 from distcron_app.management.cli.subcommands.schema import document_schemas
 from distcron_app.scheduler import console
+from distcron_app.views.api import openapi
 
 # Signatures and members of these are compared too, not only their names.
 DOCUMENTED = [
     *(f"distcron_app.{name}" for name in distcron_app.__all__ if name != "__version__"),
     *(f"distcron_app.errors.{name}" for name in errors.__all__),
+    *(f"distcron_app.schedules.{name}" for name in schedules.__all__),
+    *(f"distcron_app.testing.{name}" for name in testing.__all__),
     "distcron_app.jobs.builtin.management_command",
     "distcron_app.jobs.builtin.shell_command",
     "distcron_app.locks.Held",
@@ -29,7 +33,8 @@ DOCUMENTED = [
 
 
 def describe_api():
-    return {*exports(), *signatures(), *options(), *models(), *commands(), *routes(), *events()}
+    parts = (exports, signatures, options, models, commands, exit_codes, routes, http_api, events)
+    return {line for part in parts for line in part()}
 
 
 def exports():
@@ -115,6 +120,28 @@ def json_keys(prefix, schema):
         yield from json_keys(prefix, alternative)
     if "items" in schema:
         yield from json_keys(f"{prefix}[]", schema["items"])
+
+
+def exit_codes():
+    for name, value in vars(exits).items():
+        if name.isupper() and isinstance(value, int):
+            yield f"exit {name} {value}"
+
+
+def http_api():
+    document = openapi._document("")
+    for name, schema in document["components"]["schemas"].items():
+        yield from json_keys(f"http {name} ", schema)
+    for path, operations in document["paths"].items():
+        for method, operation in operations.items():
+            prefix = f"http {method.upper()} {path}"
+            yield from (f"{prefix} {each['in']} {each['name']}" for each in operation["parameters"])
+            bodies = {"request": operation.get("requestBody"), **operation["responses"]}
+            for name, body in bodies.items():
+                if body:
+                    yield f"{prefix} {name}"
+                    schema = body["content"]["application/json"]["schema"]
+                    yield from json_keys(f"{prefix} {name} ", schema)
 
 
 def routes():

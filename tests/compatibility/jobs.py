@@ -1,5 +1,8 @@
 """The jobs of the recorded schedules. Their names are part of the recorded data."""
 
+import importlib
+import os
+
 from distcron_app import JobContext, job
 from distcron_app.errors import LockUnavailable
 
@@ -24,3 +27,18 @@ def resume(ctx: JobContext):
         ctx.checkpoint({"line": 500})
         ctx.wait(600)
     return ctx.last_checkpoint
+
+
+@job(name="compatibility.handler")
+def handler():
+    """Install a signal handler in a way that a node only notices when the job fails."""
+    module = importlib.import_module("signal")
+    vars(module)["signal"](module.SIGUSR2, module.SIG_IGN)
+
+
+# The recording node lacks this job, as an old node does in a rolling deploy.
+if "COMPATIBILITY_OLD_NODE" not in os.environ:
+
+    @job(name="compatibility.added")
+    def added():
+        pass

@@ -1,11 +1,13 @@
-"""Record ``released/`` by running the released code: python -m tests.compatibility.record
+"""Record a release by running its code: python -m tests.compatibility.record COMMIT
 
 Needs the Git history and libfaketime. The clock is set back, so that the recorded
 schedules are overdue whenever the tests run.
 """
 
+import argparse
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -13,15 +15,22 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.compatibility import RELEASE_COMMIT, ROOT
+from tests.compatibility import RECORDS, RELEASES, ROOT
 
 RECORDED_AT = datetime(2025, 3, 12, 9, 0, tzinfo=UTC)
 
 
 def main():
-    archive = subprocess.check_output(["git", "archive", RELEASE_COMMIT, "distcron_app"], cwd=ROOT)
+    parser = argparse.ArgumentParser(description="Record a release for the compatibility tests.")
+    parser.add_argument("commit", help="The released commit or its tag.")
+    revision = f"{parser.parse_args().commit}^{{commit}}"
+    commit = git("rev-parse", "--verify", revision).decode().strip()
+    if any(commit.startswith(release.commit) for release in RELEASES):
+        parser.error("This commit is already recorded, and records never change.")
+    archive = git("archive", commit, "distcron_app")
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+        Path(directory, "record").mkdir()
         database = {
             "ENGINE": "django.db.backends.sqlite3",
             "NAME": f"{directory}/db.sqlite3",
@@ -38,6 +47,11 @@ def main():
         code = "from tests.compatibility.scenario import record; record()"
         command = [sys.executable, "-m", "django", "shell", "--no-imports", "-c", code]
         subprocess.run(command, cwd=directory, env=environment, check=True)
+        print(shutil.move(Path(directory, "record"), RECORDS / commit[:8]))
+
+
+def git(*arguments):
+    return subprocess.check_output(["git", *arguments], cwd=ROOT)
 
 
 if __name__ == "__main__":

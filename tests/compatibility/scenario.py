@@ -3,6 +3,8 @@
 import hashlib
 import io
 import json
+import os
+import socket
 import subprocess
 import sys
 import threading
@@ -20,10 +22,10 @@ import distcron_app
 from distcron_app import models
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
-from tests.compatibility import RELEASED
+from tests.compatibility import IDEMPOTENT_REQUEST, ROOT
 from tests.compatibility.api import describe_api
 
-# A neutral host name, because the node stores it.
+# A neutral host name, because nodes and crontab imports store it.
 NODE = """
 import socket
 socket.gethostname = lambda: "web-1"
@@ -33,18 +35,22 @@ execute_from_command_line(["manage.py", "runscheduler"])
 
 
 def record():
+    """Write the record to the directory ``record`` in the working directory."""
+    socket.gethostname = lambda: "web-1"
     package = Path(distcron_app.__file__).parent
     assert package.parent == Path.cwd(), "This is not the released code."
     call_command("migrate", verbosity=0)
     user = User.objects.create(username="operator", is_staff=True, is_superuser=True)
     _, token = create_token(user, "deploy script", actor="operator", via="cli")
     create_schedules()
-    with subprocess.Popen([sys.executable, "-c", NODE]) as node:
+    environment = os.environ | {"COMPATIBILITY_OLD_NODE": "1"}
+    with subprocess.Popen([sys.executable, "-c", NODE], env=environment) as node:
         try:
             create_history()
         finally:
             node.kill()
-    ctl("run", "monthly")
+    client = Client(headers={"Authorization": f"Bearer {token}"})
+    assert client.post("/cron/api/schedules/monthly/run", **IDEMPOTENT_REQUEST).status_code == 200
     ctl("maintenance", "on", "--reason", "Upgrade")
     assert Client().get("/metrics").status_code == 200
 
@@ -109,6 +115,10 @@ def create_schedules():
     )
     create("recoverable", job="compatibility.resume", delivery="at_least_once")
     create("interrupted", job="compatibility.resume")
+    create("isolated", job="compatibility.handler")
+    create("stalled", job="compatibility.added", kind="interval", interval_seconds=1, max_runs=1)
+    Path("crontab").write_text("0 4 1 1 * python manage.py check\n")
+    ctl("import-crontab", "crontab", "--source", "web-1", "--timezone", "UTC", "--yes")
 
 
 def create_history():
@@ -125,6 +135,10 @@ def create_history():
     wait_until(models.RunTotal.objects.exists)
     wait_until(lambda: Run.objects.filter(finished_at=None).count() == 2)
     ctl("silence", str(Run.objects.get(state="failed").pk), "--until", "+2h", "--reason", "Known")
+    ctl("run", "isolated")
+    wait_until(models.IsolatedSchedule.objects.exists)
+    wait_until(models.Incident.objects.exclude(alerted_at=None).exists)
+    wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
     Schedule.objects.get(key="deleted").delete()
     ctl("edit", "pruned", "--set", "keep_succeeded=1")
     ctl("prune", "--yes")
@@ -142,8 +156,11 @@ def dump_rows():
             rows = [dict(zip(columns, row, strict=True)) for row in cursor.fetchall()]
         assert rows, f"No rows of {model.__name__}."
         lines += [json.dumps([model._meta.label, row], default=timestamp_text) for row in rows]
-    # Tracebacks contain the path of this checkout.
-    return "[\n" + ",\n".join(lines).replace(str(RELEASED.parents[2]), "/srv/app") + "\n]\n"
+    text = "[\n" + ",\n".join(lines) + "\n]\n"
+    # Tracebacks contain the paths of the release, this checkout and Python.
+    for path in (Path.cwd(), ROOT, sys.base_prefix + "/lib"):
+        text = text.replace(str(path), "/srv/app")
+    return text
 
 
 def timestamp_text(value):
@@ -162,7 +179,7 @@ def ctl(*arguments):
 
 
 def wait_until(condition):
-    for _ in range(600):
+    for _ in range(1200):
         if condition():
             return
         threading.Event().wait(0.1)
@@ -170,4 +187,4 @@ def wait_until(condition):
 
 
 def write(name, text):
-    (RELEASED / name).write_text(text, encoding="utf-8")
+    Path("record", name).write_text(text, encoding="utf-8")

@@ -26,11 +26,13 @@ EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
 DISTCRON = {
     "LOCK_DIRECTORY": os.path.abspath("locks"),
     "METRICS_CLIENTS": ["127.0.0.1"],
+    "MANAGEMENT_COMMANDS": ["check"],
     "NOTIFY": ["ops@example.com"],
     "NOTIFY_GATHER_SECONDS": 0,
     "PROCESSES": 1,
-    "NODE_LEASE_SECONDS": 6,
-    "HEARTBEAT_SECONDS": 1,
+    # A new node waits for one lease before it recovers the recorded node's runs.
+    "NODE_LEASE_SECONDS": 3,
+    "HEARTBEAT_SECONDS": 0.5,
     # The recorded runs are older than the default retention.
     "KEEP_DAYS": 0,
     "KEEP_FAILED_DAYS": 0,

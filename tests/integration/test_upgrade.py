@@ -1,9 +1,12 @@
-"""Data and export documents written by the first release work with the current code."""
+"""Data and export documents written by each release work with the current code."""
 
+import functools
+import io
 import json
 import os
 import subprocess
 import sys
+import time
 from datetime import UTC, datetime
 
 import pytest
@@ -18,25 +21,41 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.urls import reverse
 
 from distcron_app import lifecycle
-from distcron_app.models import Run, Schedule
-from tests.compatibility import LAST_RELEASED_MIGRATION, RELEASED, ROOT, jobs  # noqa: F401
-from tests.integration.schedulerctl_builders import ctl
+from distcron_app.models import IdempotencyKey, Run, Schedule
+from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
 from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
-ROWS = json.loads((RELEASED / "rows.json").read_text())
+
+@pytest.fixture(params=RELEASES, ids=str)
+def release(request):
+    return request.param
 
 
-@pytest.fixture(scope="module")
-def released_apps():
-    """The models as the released code knows them."""
-    return MigrationLoader(None).project_state(LAST_RELEASED_MIGRATION).apps
+@pytest.fixture(autouse=True)
+def _allow_recorded_command(settings):
+    settings.DISTCRON = {**settings.DISTCRON, "MANAGEMENT_COMMANDS": ["check"]}
+
+
+@functools.cache
+def released_apps(release):
+    """Return the models as the released code knows them."""
+    return MigrationLoader(None).project_state(release.last_migration).apps
 
 
 @pytest.fixture
-def released_schema(transactional_db):
-    """Rebuild the app's tables as released, and leave the current schema behind."""
+def released_schema(release, transactional_db):
+    """Provide the app's tables as released, and leave the current schema behind."""
+    if release.last_migration not in MigrationLoader(None).graph.leaf_nodes():
+        rebuild_tables(release)
+    yield
+    migrate()
+    if lifecycle.partitions() is not None:
+        lifecycle.join_partitions()
+
+
+def rebuild_tables(release):
     tables = [
         name for name in connection.introspection.table_names() if name.startswith("distcron_")
     ]
@@ -44,14 +63,27 @@ def released_schema(transactional_db):
         for table in tables:
             editor.execute(editor.sql_delete_table % {"table": editor.quote_name(table)})
     MigrationRecorder(connection).migration_qs.filter(app="distcron").delete()
-    MigrationExecutor(connection).migrate([LAST_RELEASED_MIGRATION])
-    yield
-    call_command("migrate", verbosity=0)
-    if lifecycle.partitions() is not None:
-        lifecycle.join_partitions()
+    MigrationExecutor(connection).migrate([release.last_migration])
 
 
-def insert_released_rows(released_apps):
+def migrate():
+    executor = MigrationExecutor(connection)
+    if executor.migration_plan(executor.loader.graph.leaf_nodes()):
+        call_command("migrate", verbosity=0)
+
+
+def ctl(*arguments):
+    """Return the output of schedulerctl. Raise CommandError unless it exits with 0."""
+    output = io.StringIO()
+    call_command("schedulerctl", *arguments, stdout=output)
+    return output.getvalue()
+
+
+def authorization(release):
+    return {"Authorization": f"Bearer {release.read('api-token.txt').strip()}"}
+
+
+def insert_released_rows(release):
     """Insert the stored values with plain SQL, so that no current code converts them."""
     quote = connection.ops.quote_name
     with (
@@ -59,11 +91,11 @@ def insert_released_rows(released_apps):
         transaction.atomic(),
         connection.cursor() as cursor,
     ):
-        for label, row in ROWS:
-            table = quote(released_apps.get_model(label)._meta.db_table)
+        for label, row in release.rows:
+            table = quote(released_apps(release).get_model(label)._meta.db_table)
             columns, values = ", ".join(map(quote, row)), ", ".join(["%s"] * len(row))
             cursor.execute(f"INSERT INTO {table} ({columns}) VALUES ({values})", list(row.values()))
-        loaded = {released_apps.get_model(label) for label, _row in ROWS}
+        loaded = {released_apps(release).get_model(label) for label in release.labels}
         for statement in connection.ops.sequence_reset_sql(no_style(), loaded):
             cursor.execute(statement)
 
@@ -78,8 +110,8 @@ def decode(field, stored):
     return field.to_python(stored)
 
 
-def assert_rows_are_intact():
-    for label, row in ROWS:
+def assert_rows_are_intact(release):
+    for label, row in release.rows:
         model = apps.get_model(label)
         fields = {field.column: field for field in model._meta.concrete_fields}
         instance = model._base_manager.get(pk=row[model._meta.pk.column])
@@ -98,45 +130,53 @@ def run_node_until(condition, directory):
         ),
     }
     command = [sys.executable, "-m", "django", "runscheduler"]
+
+    def is_done():
+        time.sleep(0.1)  # Constant queries would take the CPU from the node.
+        return node.poll() is not None or condition()
+
     with subprocess.Popen(command, cwd=directory, env=environment) as node:
         try:
-            wait_for(lambda: node.poll() is not None or condition(), 120, "the overdue runs")
+            wait_for(is_done, 120, "the expected runs")
         finally:
             node.terminate()
     assert node.returncode == 0
 
 
-def test_recorded_rows_cover_every_released_model(released_apps):
-    released = released_apps.get_app_config("distcron").get_models()
-    assert {model._meta.label for model in released if not model._meta.proxy} <= dict(ROWS).keys()
+def test_recorded_rows_cover_every_released_model(release):
+    released = released_apps(release).get_app_config("distcron").get_models()
+    assert {model._meta.label for model in released if not model._meta.proxy} <= release.labels
 
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     "layout", ["plain", pytest.param("partitioned", marks=pytest.mark.databases("postgresql"))]
 )
-def test_released_database_migrates_and_a_node_runs_it(
-    released_schema, released_apps, layout, tmp_path
-):
-    insert_released_rows(released_apps)
+def test_released_database_migrates_and_a_node_runs_it(release, released_schema, layout, tmp_path):
+    insert_released_rows(release)
     if layout == "partitioned":
         lifecycle.partition_runs("month", say=print)
 
-    call_command("migrate", verbosity=0)
+    migrate()
 
-    assert_rows_are_intact()
-    queued, failed = Run.objects.get(state="queued"), Run.objects.get(state="failed")
+    assert_rows_are_intact(release)
+    queued, failed = Run.objects.get(state="queued"), Run.objects.get(schedule__key="failing")
     new_runs = Run.objects.filter(pk__gt=Run.objects.latest("pk").pk)
     succeeded = new_runs.filter(state="succeeded").values_list("schedule__key", flat=True)
-    overdue = {"nightly", "follower", "interval"}
-    assert ctl("maintenance", "off").code == ctl("run", "failing").code == 0
+    expected = {"nightly", "follower", "interval"}
+    ctl("maintenance", "off")
+    ctl("run", "failing")
+    if "distcron.IsolatedSchedule" in release.labels:
+        # This job only succeeds in a separate process.
+        ctl("run", "isolated")
+        expected.add("isolated")
 
     run_node_until(
-        lambda: overdue <= set(succeeded.all()) and not Run.objects.filter(finished_at=None),
+        lambda: expected <= set(succeeded.all()) and not Run.objects.filter(finished_at=None),
         tmp_path,
     )
 
-    assert overdue <= set(succeeded)
+    assert expected <= set(succeeded)
     assert new_runs.get(schedule__key="once").state == "skipped"  # past the catch-up window
     assert not new_runs.filter(schedule__key__in=["paused", "pruned"])
     assert Run.objects.get(pk=queued.pk).state == "succeeded"
@@ -149,33 +189,44 @@ def test_released_database_migrates_and_a_node_runs_it(
 
     # During a rolling upgrade, old nodes delete rows without knowing about newer tables.
     for name in ("Run", "Schedule", "Node", "Calendar"):
-        assert released_apps.get_model("distcron", name).objects.all().delete()[0] > 0
+        assert released_apps(release).get_model("distcron", name).objects.all().delete()[0] > 0
 
 
-def test_released_code_can_insert_into_the_current_schema(released_apps):
-    insert_released_rows(released_apps)
-    assert_rows_are_intact()
+def test_released_code_can_insert_into_the_current_schema(release):
+    insert_released_rows(release)
+    assert_rows_are_intact(release)
 
 
-def test_released_rows_are_served_by_the_dashboard_and_the_api(released_apps, client):
-    insert_released_rows(released_apps)
-    token = (RELEASED / "api-token.txt").read_text().strip()
-    response = client.get(
-        reverse("distcron:api_runs"), headers={"Authorization": f"Bearer {token}"}
-    )
+def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
+    insert_released_rows(release)
+    response = client.get(reverse("distcron:api_runs"), headers=authorization(release))
     assert len(response.json()["runs"]) == Run.objects.count()
     client.force_login(User.objects.get())
     for row in (*Schedule.objects.all(), *Run.objects.all()):
         assert client.get(row.get_absolute_url()).status_code == 200, row
 
 
-@pytest.mark.parametrize("name", ["export.json", "export.yaml"])
-def test_released_export_document_imports_whole(name):
-    imported = ctl("import", str(RELEASED / name), "--yes")
-    assert imported.code == 0, imported.err
+@pytest.mark.parametrize(
+    "release", [each for each in RELEASES if "distcron.IdempotencyKey" in each.labels], ids=str
+)
+def test_released_idempotency_key_still_replays(release, client):
+    insert_released_rows(release)
+    runs = Run.objects.count()
 
-    released = json.loads((RELEASED / "export.json").read_text())
-    current = json.loads(ctl("export", "--json").out)
+    url = reverse("distcron:api_run_schedule", args=["monthly"])
+    headers = IDEMPOTENT_REQUEST["headers"] | authorization(release)
+    response = client.post(url, **IDEMPOTENT_REQUEST | {"headers": headers})
+
+    assert response.status_code == 200
+    assert (Run.objects.count(), IdempotencyKey.objects.count()) == (runs, 1)
+
+
+@pytest.mark.parametrize("name", ["export.json", "export.yaml"])
+def test_released_export_document_imports_whole(release, name):
+    ctl("import", str(release.path(name)), "--yes")
+
+    released = json.loads(release.read("export.json"))
+    current = json.loads(ctl("export", "--json"))
     for section in ("calendars", "schedules"):
         for before, after in zip(released[section], current[section], strict=True):
             assert {key: after.get(key) for key in before} == before

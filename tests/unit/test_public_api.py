@@ -1,4 +1,4 @@
-"""Everything that the first release made public still exists; see docs/reference/python-api.md."""
+"""Everything that a release made public still exists; see docs/reference/python-api.md."""
 
 import hashlib
 import pkgutil
@@ -8,20 +8,25 @@ from django.contrib.staticfiles import finders
 from django.template import engines, loader
 from django.template.loader_tags import BlockNode
 
-from tests.compatibility import RELEASED, ROOT
+from tests.compatibility import RELEASES, ROOT
 from tests.compatibility.api import describe_api
 
 
 @pytest.mark.filterwarnings("ignore:distcron_app.* is deprecated:DeprecationWarning")
 def test_released_names_and_signatures_still_exist():
-    released = set((RELEASED / "api.txt").read_text().splitlines())
-    assert sorted(released - describe_api()) == []
+    current = describe_api()
+    for release in RELEASES:
+        assert sorted(set(release.read("api.txt").splitlines()) - current) == [], release
 
 
-def test_released_migrations_are_unchanged():
-    lines = (RELEASED / "migrations.sha256").read_text().splitlines()
-    assert len(lines) == 10
-    for checksum, name in map(str.split, lines):
+def test_records_of_both_010_releases_are_found():
+    migrations = {release.commit: len(release.checksums) for release in RELEASES}
+    assert migrations.items() >= {"3a15c24": 10, "569c4cb9": 18}.items()
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_released_migrations_are_unchanged(release):
+    for name, checksum in release.checksums.items():
         content = (ROOT / "distcron_app" / "migrations" / name).read_bytes()
         assert hashlib.sha256(content).hexdigest() == checksum, (
             f"{name} has been released. Restore it and add a new migration."
@@ -32,6 +37,8 @@ def test_released_migrations_are_unchanged():
     "path",
     [
         "apps.DistcronConfig",
+        "contrib.opentelemetry.OpenTelemetryMiddleware",
+        "contrib.sentry.SentryMiddleware",
         "database.instants.InstantField",
         "locks.cluster.ClusterConnectionFactory",
         "models.calendars.default_timezone",

@@ -150,6 +150,12 @@ NODE = record(
     clock_offset_ms=nullable(INTEGER),
     alert=STRING,
 )
+NODE_LIST = record(
+    nodes=array(NODE),
+    warnings=array(STRING),
+    mixed_versions=BOOLEAN,
+    versions=array(record(version=STRING, first_release=BOOLEAN, nodes=array(STRING))),
+)
 LOCK = record(
     name=STRING,
     level=STRING,

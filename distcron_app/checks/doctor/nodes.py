@@ -14,6 +14,7 @@ from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.queries.run_explanations import zone_data_warning
+from distcron_app.queries.versions import group_by_version, version_warning
 
 CLOCK_WARNING_MS = 1000
 
@@ -30,9 +31,10 @@ def check_nodes(
 ) -> list[Finding]:
     """Check the live nodes. ``vendor`` is the database vendor."""
     states = {node.name: computed_state(node, now) for node in alive}
-    celery_workers = Node.objects.alive().filter(is_celery=True)
+    suspect = [name for name in states if states[name] == "suspect"]
+    celery_workers = list(Node.objects.alive().filter(is_celery=True))
     return [
-        *evaluate_nodes(alive, suspect=[name for name in states if states[name] == "suspect"]),
+        *evaluate_nodes(alive, suspect=suspect, celery_workers=celery_workers),
         *evaluate_one_machine(
             {node.host for node in (*alive, *celery_workers)},
             vendor=vendor,
@@ -47,7 +49,9 @@ def _host_local_backend(config: Config) -> str:
     return next(local, "")
 
 
-def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> list[Finding]:
+def evaluate_nodes(
+    alive: Sequence[Node], *, suspect: Sequence[str] = (), celery_workers: Sequence[Node] = ()
+) -> list[Finding]:
     """Evaluate whether nodes are running, healthy and on the same version."""
     if not alive:
         return [
@@ -62,7 +66,7 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
     text = _("%d alive") % len(alive)
     findings = [Finding(code="nodes.alive", level=OK, text=text)]
     findings += [_late_heartbeat(name) for name in suspect]
-    findings += _mixed_versions({node.version for node in alive})
+    findings += _mixed_versions(alive, celery_workers)
     findings += _mixed_tzdata(zone_data_warning(alive))
     findings += [_alert(node.name, node.alert) for node in alive if node.alert]
     return findings
@@ -132,14 +136,19 @@ def _late_heartbeat(name: str) -> Finding:
     )
 
 
-def _mixed_versions(versions: set[str]) -> list[Finding]:
-    if len(versions) < 2:
+def _mixed_versions(alive: Sequence[Node], celery_workers: Sequence[Node]) -> list[Finding]:
+    text = version_warning(group_by_version([*alive, *celery_workers]))
+    if not text:
         return []
+    # Earlier releases pass a fleet in which only Celery workers or the two 0.1.0 releases differ.
+    # A warning would change the exit code of --strict.
+    if len({node.version for node in alive}) == 1:
+        return [Finding(code="nodes.versions", level=OK, text=text)]
     return [
         Finding(
             code="nodes.versions",
             level=WARNING,
-            text=_("nodes run different versions: %s") % ", ".join(sorted(versions)),
+            text=text,
             consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
             fix=_("Upgrade the remaining nodes."),
         )

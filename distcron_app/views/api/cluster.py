@@ -12,6 +12,7 @@ from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.health import read_health
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.serializers import iso, serialize_job, serialize_locks, serialize_node
+from distcron_app.queries.versions import group_by_version, serialize_versions
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import JobQuery
 from distcron_app.views.api.responses import json_response
@@ -42,10 +43,12 @@ class NodeList(Endpoint):
         members = read_membership()
         nodes = sorted((*members.alive, *members.silent), key=lambda node: node.name)
         warning = run_explanations.zone_data_warning(members.alive)
+        celery_workers = [node for node in members.celery if node.expires_at > members.now]
         return json_response(
             "nodes",
             nodes=[serialize_node(node, members.now) for node in nodes],
             warnings=[warning] if warning else [],
+            **serialize_versions(group_by_version([*members.alive, *celery_workers])),
         )
 
 

@@ -184,9 +184,7 @@ def _read_paths() -> _Paths:
         ("/jobs", cluster.JobList): get(
             "list_jobs", record(jobs=array(shared.JOB)), form_schema(JobQuery)
         ),
-        ("/nodes", cluster.NodeList): get(
-            "list_nodes", record(nodes=array(shared.NODE), warnings=array(STRING))
-        ),
+        ("/nodes", cluster.NodeList): get("list_nodes", shared.NODE_LIST),
         ("/locks", cluster.LockList): get(
             "list_locks",
             record(backend=STRING, levels=array(shared.LOCK_LEVEL), locks=array(shared.LOCK)),

@@ -19,27 +19,15 @@ from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, Exit
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
-from distcron_app.queries.json_schema import (
-    NODE,
-    STRING,
-    Schemas,
-    array,
-    record,
-)
+from distcron_app.queries.json_schema import NODE_LIST, Schemas
 from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.serializers import serialize_node
+from distcron_app.queries.versions import group_by_version, serialize_versions, version_warning
 
 HELP = gettext_lazy("List nodes; exit 1 if none is alive.")
 EXAMPLES = ("", "--all --json")
 
-SCHEMAS: Schemas = {
-    "nodes": [
-        record(
-            nodes=array(NODE),
-            warnings=array(STRING),
-        )
-    ]
-}
+SCHEMAS: Schemas = {"nodes": [NODE_LIST]}
 
 _ZONE_DATA = gettext_lazy("TZDATA")
 _COLUMNS = (
@@ -75,18 +63,21 @@ def _show(console: Console, options: dict[str, Any]) -> None:
         nodes = nodes.filter(state__in=Node.MEMBER_STATES)
     now = database_now()
     listed = list(nodes)
-    warning = zone_data_warning(node for node in listed if computed_state(node, now) in ALIVE)
+    alive = [node for node in listed if computed_state(node, now) in ALIVE]
+    warning = zone_data_warning(alive)
+    versions = group_by_version(alive)
     if console.options.as_json:
         data = [serialize_node(node, now) for node in listed]
-        console.json("nodes", nodes=data, warnings=[warning] if warning else [])
+        warnings = [warning] if warning else []
+        console.json("nodes", nodes=data, warnings=warnings, **serialize_versions(versions))
     elif listed:
         console.table(
             _columns(differ=bool(warning)),
             [_row(node, now, console.options.zone) for node in listed],
         )
-    if warning and not console.options.as_json:
-        console.info(_("warning: %s") % warning, "yellow")
-    if not any(computed_state(node, now) in ALIVE for node in listed if not node.is_celery):
+        for text in filter(None, (version_warning(versions), warning)):
+            console.info(_("warning: %s") % text, "yellow")
+    if all(node.is_celery for node in alive):
         raise Exit(FAILED, _("no node is alive. Start one: manage.py runscheduler"))
 
 

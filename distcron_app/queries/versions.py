@@ -1,0 +1,82 @@
+"""The distcron versions that live nodes run."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from django.utils.translation import gettext as _
+
+from distcron_app.models import Node
+
+# Two releases report this version. Only nodes of the second one report their jobs.
+_REUSED_VERSION = "0.1.0"
+_MAX_NAMES = 3
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class VersionGroup:
+    """The names of the nodes that run one release of distcron."""
+
+    version: str
+    is_first_release: bool
+    names: tuple[str, ...]
+
+    @property
+    def label(self) -> str:
+        """Return the version in a form that differs for each release."""
+        if self.version != _REUSED_VERSION:
+            return self.version
+        return (_("first %s") if self.is_first_release else _("second %s")) % self.version
+
+
+def group_by_version(alive: Iterable[Node]) -> list[VersionGroup]:
+    """Group live nodes by their release of distcron, oldest first."""
+    names: dict[tuple[str, bool], set[str]] = {}
+    for node in alive:
+        is_first = node.version == _REUSED_VERSION and node.jobs is None
+        names.setdefault((node.version, is_first), set()).add(node.name)
+    groups = (
+        VersionGroup(version=version, is_first_release=is_first, names=tuple(sorted(members)))
+        for (version, is_first), members in names.items()
+    )
+    return sorted(groups, key=_release_order)
+
+
+def _release_order(group: VersionGroup) -> tuple[list[int], bool]:
+    return [int(part) for part in re.findall(r"\d+", group.version)], not group.is_first_release
+
+
+def is_mixed(groups: Sequence[VersionGroup]) -> bool:
+    """Return whether the nodes run more than one release."""
+    return len(groups) > 1
+
+
+def version_warning(groups: Sequence[VersionGroup]) -> str:
+    """Return a warning that names each version's nodes, or "" if the versions are not mixed."""
+    if not is_mixed(groups):
+        return ""
+    listed = ", ".join(f"{group.label} ({_shorten(group.names)})" for group in groups)
+    return _("nodes run different versions: %s") % listed
+
+
+def _shorten(names: Sequence[str]) -> str:
+    rest = [f"+{len(names) - _MAX_NAMES}"] if len(names) > _MAX_NAMES else []
+    return ", ".join([*names[:_MAX_NAMES], *rest])
+
+
+def serialize_versions(groups: Sequence[VersionGroup]) -> dict[str, Any]:
+    """Return the version keys of the ``nodes`` document."""
+    return {
+        "mixed_versions": is_mixed(groups),
+        "versions": [
+            {
+                "version": group.version,
+                "first_release": group.is_first_release,
+                "nodes": list(group.names),
+            }
+            for group in groups
+        ],
+    }

@@ -1,0 +1,116 @@
+"""``nodes``, ``doctor`` and the HTTP API report a fleet with mixed versions."""
+
+import io
+import json
+from datetime import timedelta
+
+import jsonschema
+import pytest
+from django.core.management import call_command
+from django.urls import reverse
+from django.utils import translation
+
+from distcron_app.checks.doctor import OK, WARNING
+from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes
+from distcron_app.conf import get_config
+from distcron_app.database.instants import database_now
+from distcron_app.operations.tokens import create_token
+from distcron_app.queries.json_schema import NODE_LIST
+from tests.factories import make_node, make_user
+
+pytestmark = pytest.mark.django_db
+
+FIRST = {"version": "0.1.0", "jobs": None}
+SECOND = {"version": "0.1.0", "jobs": []}
+NEW = {"version": "0.2.0", "jobs": []}
+
+
+def nodes(*flags):
+    """Return stdout and stderr. Raise CommandError unless the command exits with 0."""
+    output = io.StringIO()
+    call_command("schedulerctl", "nodes", *flags, stdout=output, stderr=output)
+    return output.getvalue()
+
+
+def doctor_findings():
+    now = database_now()
+    findings = check_nodes(get_config(), alive_nodes(now), now, vendor="postgresql")
+    return [finding for finding in findings if finding.code == "nodes.versions"]
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "listed", "level"),
+    [
+        (NEW, FIRST, "first 0.1.0 (b), 0.2.0 (a)", WARNING),
+        (NEW, SECOND, "second 0.1.0 (b), 0.2.0 (a)", WARNING),
+        (NEW | {"version": "0.10.0"}, NEW, "0.2.0 (b), 0.10.0 (a)", WARNING),
+        (NEW, SECOND | {"state": "draining"}, "second 0.1.0 (b), 0.2.0 (a)", WARNING),
+        # These fleets pass "doctor --strict" in both 0.1.0 releases.
+        (SECOND, FIRST, "first 0.1.0 (b), second 0.1.0 (a)", OK),
+        (NEW, SECOND | {"is_celery": True}, "second 0.1.0 (b), 0.2.0 (a)", OK),
+    ],
+)
+def test_mixed_versions_are_reported_with_their_nodes(a, b, listed, level):
+    make_node(name="a", **a)
+    make_node(name="b", **b)
+
+    (finding,) = doctor_findings()
+
+    assert finding.level == level
+    assert finding.text.endswith(listed)
+    assert finding.text in nodes()
+    assert json.loads(nodes("--json"))["mixed_versions"] is True
+
+
+@pytest.mark.parametrize("release", [FIRST, SECOND, NEW])
+def test_stopped_and_expired_nodes_do_not_count(release):
+    make_node(name="a", **release)
+    make_node(name="b", **release)
+    past = database_now() - timedelta(minutes=1)
+    make_node(name="stopped", version="0.0.1", state="left")
+    make_node(name="expired", version="0.0.2", expires_at=past)
+    make_node(name="worker", version="0.0.3", expires_at=past, is_celery=True)
+
+    document = json.loads(nodes("--all", "--json"))
+
+    assert document["mixed_versions"] is False
+    assert [group["nodes"] for group in document["versions"]] == [["a", "b"]]
+    assert "different versions" not in nodes("--all")
+    assert doctor_findings() == []
+
+
+def test_command_and_api_return_the_same_groups(client):
+    make_node(name="a", **NEW)
+    make_node(name="b", **SECOND, is_celery=True)
+    make_node(name="c", **FIRST)
+    make_node(name="d", version="0.0.3", expires_at=database_now(), is_celery=True)
+    _, token = create_token(make_user("distcron.view_node"), "test", actor="test", via="cli")
+    response = client.get(reverse("distcron:api_nodes"), HTTP_AUTHORIZATION=f"Bearer {token}")
+
+    for document in (json.loads(nodes("--json")), response.json()):
+        jsonschema.validate(document, NODE_LIST)
+        assert (document["mixed_versions"], document["warnings"]) == (True, [])
+        assert document["versions"] == [
+            {"version": "0.1.0", "first_release": True, "nodes": ["c"]},
+            {"version": "0.1.0", "first_release": False, "nodes": ["b"]},
+            {"version": "0.2.0", "first_release": False, "nodes": ["a"]},
+        ]
+
+
+def test_long_lists_of_names_are_shortened_in_text_only():
+    make_node(name="old", **FIRST)
+    for name in "abcde":
+        make_node(name=name, **NEW)
+
+    assert "0.2.0 (a, b, c, +2)" in nodes()
+    assert json.loads(nodes("--json"))["versions"][1]["nodes"] == list("abcde")
+
+
+def test_report_is_translated():
+    make_node(name="a", **FIRST)
+    make_node(name="b", **SECOND)
+
+    with translation.override("id"):
+        (finding,) = doctor_findings()
+
+    assert finding.text == "node dengan versi berbeda: 0.1.0 pertama (a), 0.1.0 kedua (b)"

@@ -1,6 +1,6 @@
 # Image of the bundled project. Runs a web server, a node or any management command.
 #
-#   docker build -f deploy/docker/Dockerfile -t distcron:0.1.0 .
+#   docker build -f deploy/docker/Dockerfile -t distcron .
 FROM python:3.13-slim-bookworm
 
 # As PID 1, tini reaps the orphaned subprocesses of jobs and forwards SIGTERM.

@@ -6,7 +6,7 @@
 name: distcron
 
 x-app: &app
-  image: distcron:0.1.0
+  image: distcron:local
   # Needed in every service, or Compose tries to pull the image from a registry.
   build:
     context: ../..

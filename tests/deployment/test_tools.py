@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from distcron_app import __version__
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
@@ -123,7 +125,7 @@ def test_kubectl_builds_the_manifests_with_secrets(tmp_path: Path) -> None:
         if "template" in each.get("spec", {})
         for container in each["spec"]["template"]["spec"]["containers"]
     }
-    assert images == {"registry.example.org/distcron:0.1.0"}
+    assert images == {f"registry.example.org/distcron:{__version__}"}
 
 
 def test_the_kustomization_names_each_manifest() -> None:

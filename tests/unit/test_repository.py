@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from distcron_app import __version__
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 PACKAGE = ROOT / "distcron_app"
 
@@ -25,7 +27,7 @@ def wheel_names(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
         [*command, "--outdir", str(folder), str(ROOT)], capture_output=True, text=True
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    (wheel,) = folder.glob("distcron-0.1.0-*.whl")
+    (wheel,) = folder.glob(f"distcron-{__version__}-*.whl")
     with zipfile.ZipFile(wheel) as archive:
         return set(archive.namelist())
 
@@ -61,7 +63,7 @@ def test_each_translation_is_compiled_in_the_wheel(wheel_names: set[str]) -> Non
 
 def test_wheel_contains_only_the_app(wheel_names: set[str]) -> None:
     tops = {name.split("/")[0] for name in wheel_names}
-    assert tops == {"distcron_app", "distcron-0.1.0.dist-info"}
+    assert tops == {"distcron_app", f"distcron-{__version__}.dist-info"}
 
 
 # --- requirements -----------------------------------------------------------------------

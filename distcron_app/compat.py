@@ -1,4 +1,4 @@
-"""Deprecated import paths of 0.1.0. Each one still works and raises a DeprecationWarning."""
+"""Deprecated import paths of the first 0.1.0. Each still works and raises a DeprecationWarning."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ class Notification(PrimaryModel):
 
     # These stay open until a run succeeds, which sends a recovery notification.
     FAILURE_EVENTS = (Event.FAILED, Event.LOST)
-    TROUBLES = FAILURE_EVENTS  # The name in 0.1.0.
+    TROUBLES = FAILURE_EVENTS  # The name in the first 0.1.0.
 
     schedule = models.ForeignKey(
         Schedule,

@@ -52,7 +52,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         """Return open runs that would block a new run of their schedule."""
         return self.open().exclude(_waits_in_backfill())
 
-    in_the_way = blocking  # The name in 0.1.0.
+    in_the_way = blocking  # The name in the first 0.1.0.
 
     def not_silenced(self) -> RunQuerySet:
         """Exclude failures that are currently silenced."""
@@ -230,10 +230,10 @@ class Run(PrimaryModel):
     ACTIVE_STATES = ("claimed", "running")
     # States that allow a manual retry.
     RETRYABLE_STATES = ("failed", "cancelled", "lost")
-    AGAIN_STATES = RETRYABLE_STATES  # The name in 0.1.0.
+    AGAIN_STATES = RETRYABLE_STATES  # The name in the first 0.1.0.
     # Reasons for an interrupted attempt. The next attempt is a recovery.
     INTERRUPTION_REASONS = ("node_died", "worker_died", "released", "lease_lost", "shutdown")
-    CUT_OFF_REASONS = INTERRUPTION_REASONS  # The name in 0.1.0.
+    CUT_OFF_REASONS = INTERRUPTION_REASONS  # The name in the first 0.1.0.
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
@@ -440,7 +440,7 @@ class Run(PrimaryModel):
         """Return whether the run was dispatched to Celery and no worker has started it."""
         return self.state == self.State.CLAIMED and self.node_id is None
 
-    is_handed_over = is_dispatched  # The name in 0.1.0.
+    is_handed_over = is_dispatched  # The name in the first 0.1.0.
 
     @property
     def is_jitter_pending(self) -> bool:

@@ -54,7 +54,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
             may_resume, state=self.model.State.PAUSED, paused_until__lte=DatabaseNow()
         )
 
-    pause_over = pause_expired  # The name in 0.1.0.
+    pause_over = pause_expired  # The name in the first 0.1.0.
 
     def watched(self) -> ScheduleQuerySet:
         """Return active schedules that have auto-pause enabled."""
@@ -138,14 +138,14 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Record when the schedules were removed from the code. The version is unchanged."""
         return self._write(left_code_at=at)
 
-    leave_code = mark_removed_from_code  # The name in 0.1.0.
+    leave_code = mark_removed_from_code  # The name in the first 0.1.0.
 
     def write_origins(self, moved: Collection[Schedule]) -> None:
         """Store the new ``defined_in`` of each schedule. The version is unchanged."""
         self._plain().bulk_update(moved, ["defined_in"], batch_size=500)
 
     def write_claims(self, claimed: Collection[Schedule], batch_size: int) -> None:
-        """Store the next run, counters and state of claimed schedules. Kept from 0.1.0.
+        """Store the next run, counters and state of claimed schedules. Kept from the first 0.1.0.
 
         A plain queryset is used because ``bulk_update()`` calls ``update()``, which would count as
         an edit and make every open form stale after each claim.

@@ -73,7 +73,7 @@ class Notifier:
         if _due().exists():
             self._sending.start(self._config)
 
-    # The names in 0.1.0.
+    # The names in the first 0.1.0.
     hasten = invalidate
     see_to = poll
 

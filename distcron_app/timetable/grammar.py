@@ -10,7 +10,7 @@
             then a date must match the day field as well, as in "13 * &fri"
 
 The canonical form has only ascending ranges, steps that fit their range and three-letter
-names. croniter 6 to 8 expand that subset alike, and distcron 0.1.0 reads all of it except W.
+names. croniter 6 to 8 expand that subset alike, and the first 0.1.0 reads all of it except W.
 Text is at most MAX_TEXT characters, which bounds every cost. Pure: no settings, no clock.
 """
 
@@ -169,7 +169,7 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
 
 
 def portable(text: str) -> str:
-    """Return cron text (one expression per line) in a spelling that distcron 0.1.0 can read.
+    """Return cron text (one expression per line) in a spelling that the first 0.1.0 can read.
 
     Nodes of that version share the database during a deploy. Lines that they already
     understand, and invalid lines, stay as typed.

@@ -75,7 +75,7 @@ class Endpoint(PublicEndpoint):
     permission: ClassVar[str]
     # Replaces ``permission`` for some HTTP methods.
     method_permissions: ClassVar[Mapping[str, str]] = {}
-    # Ignoring "?dry_run=1" on a write would be dangerous, but the endpoints of 0.1.0 did.
+    # Ignoring "?dry_run=1" on a write would be dangerous, but the endpoints of the first 0.1.0 did.
     ignores_query: ClassVar[bool] = False
 
     body: dict[str, Any]

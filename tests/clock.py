@@ -1,4 +1,4 @@
-"""A clock that is frozen until the test advances it."""
+"""Clocks that a test controls."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -11,6 +11,24 @@ _CLOCK_SQL = {
     "mysql": (r"\bUTC_TIMESTAMP\(6\)", "TIMESTAMP '{}'"),
     "sqlite": (r"'now'", "'{}'"),
 }
+
+
+class ManualClock(Clock):
+    """A clock whose monotonic time stands still until the test changes ``seconds``."""
+
+    seconds = 100.0
+
+    def monotonic(self) -> float:
+        return self.seconds
+
+
+class OffsetClock(Clock):
+    """A running clock whose monotonic time is ``ahead`` seconds later than the real one."""
+
+    ahead = 0.0
+
+    def monotonic(self) -> float:
+        return super().monotonic() + self.ahead
 
 
 class FrozenClock(Clock):

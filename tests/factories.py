@@ -9,9 +9,12 @@ from typing import Any
 
 from django.contrib.auth.models import Permission, User
 
-from distcron_app import job
+from distcron_app import __version__, job
 from distcron_app.database.instants import database_now
 from distcron_app.models import Node, Run, Schedule
+
+# The permissions of a user who can read the dashboard.
+VIEWS = ("view_dashboard", "view_schedule", "view_run", "view_node")
 
 _numbers = itertools.count(1)
 
@@ -21,12 +24,15 @@ def call_api(api_key: str, batch: int = 1) -> None:
     """Take a secret argument. Scheduling this job requires permission to view groups."""
 
 
-def make_schedule(**values: Any) -> Schedule:
-    """Return a saved schedule of the heartbeat job, daily at 02:30 in Jakarta."""
+def make_schedule(key: str = "", /, **values: Any) -> Schedule:
+    """Return a saved schedule of the heartbeat job, daily at 02:30 in Jakarta.
+
+    A positional key also sets the name: "close" is named "Close".
+    """
     number = next(_numbers)
     defaults: dict[str, Any] = {
-        "key": f"schedule-{number}",
-        "name": f"Schedule {number}",
+        "key": key or f"schedule-{number}",
+        "name": key.title() or f"Schedule {number}",
         "job": "project.demo.heartbeat",
         "kind": "cron",
         "cron": "30 2 * * *",
@@ -35,27 +41,43 @@ def make_schedule(**values: Any) -> Schedule:
     return Schedule.objects.create(**defaults | values)
 
 
-def make_node(**values: Any) -> Node:
-    """Return a node that is alive for the next minute."""
-    now = database_now()
+def make_invoice_schedule(key: str = "invoice-close", **values: Any) -> Schedule:
+    """Return a schedule of the demo job that takes arguments, daily at 02:00 in Jakarta."""
     defaults: dict[str, Any] = {
-        "name": "node",
+        "name": key,
+        "job": "project.demo.invoice_close",
+        "arguments": {"batch": 5},
+        "cron": "0 2 * * *",
+    }
+    return make_schedule(key, **defaults | values)
+
+
+def make_node(
+    name: str = "node",
+    *,
+    heartbeat_age_seconds: float = 0,
+    lease_seconds: float = 60,
+    **values: Any,
+) -> Node:
+    """Return a node whose lease ends ``lease_seconds`` after its last heartbeat."""
+    heartbeat_at = database_now() - timedelta(seconds=heartbeat_age_seconds)
+    defaults: dict[str, Any] = {
+        "name": name,
         "host": "host",
         "pid": 1,
-        "version": "0",
-        "started_at": now,
-        "heartbeat_at": now,
-        "expires_at": now + timedelta(minutes=1),
+        "version": __version__,
+        "started_at": heartbeat_at,
+        "heartbeat_at": heartbeat_at,
+        "expires_at": heartbeat_at + timedelta(seconds=lease_seconds),
         "slots": 4,
     }
     return Node.objects.create(**defaults | values)
 
 
-def make_run(**values: Any) -> Run:
-    """Return a successful run of the given schedule, or of a new one."""
+def make_run(schedule: Schedule | None = None, state: str = "succeeded", **values: Any) -> Run:
+    """Return a run of the given schedule, or of a new one, that is due now."""
     now = database_now()
-    schedule = values.pop("schedule", None) or make_schedule()
-    state = values.get("state", "succeeded")
+    schedule = schedule or make_schedule()
     defaults: dict[str, Any] = {
         "schedule": schedule,
         "schedule_name": schedule.name,
@@ -71,12 +93,29 @@ def make_run(**values: Any) -> Run:
     return Run.objects.create(**defaults | values)
 
 
+def make_past_run(schedule: Schedule, state: str = "succeeded", **values: Any) -> Run:
+    """Return a run that was due five minutes ago, with the times that its state implies."""
+    # Avoid the full minute, so that "5 min ago" does not change during a test.
+    due = database_now() - timedelta(minutes=5, seconds=20)
+    began = state not in ("queued", "claimed", "skipped", "cancelled")
+    ended = state not in ("queued", "claimed", "running")
+    defaults: dict[str, Any] = {
+        "due_at": due,
+        "attempt": int(began),
+        "owner_token": "a" * 32 if state in ("claimed", "running", "lost") else "",
+        "claimed_at": due if began else None,
+        "started_at": due + timedelta(milliseconds=100) if began else None,
+        "finished_at": due + timedelta(seconds=12) if ended else None,
+    }
+    return make_run(schedule, state, **defaults | values)
+
+
 def make_user(*perms: str, **values: Any) -> User:
-    """Return a staff user with the permissions, each given as "app.codename"."""
+    """Return a staff user with the permissions, given as "app.codename" or a distcron codename."""
     defaults: dict[str, Any] = {"username": f"user-{next(_numbers)}", "is_staff": True}
     user = User.objects.create(**defaults | values)
     for perm in perms:
-        app_label, codename = perm.split(".")
+        app_label, codename = perm.split(".") if "." in perm else ("distcron", perm)
         user.user_permissions.add(
             Permission.objects.get(content_type__app_label=app_label, codename=codename)
         )

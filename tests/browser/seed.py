@@ -7,6 +7,7 @@ import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from distcron_app import __version__
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     Attempt,
@@ -92,7 +93,7 @@ def _nodes(now: datetime) -> list[Node]:
                 name=f"web-{number}",
                 host=f"app-{number}.shop.internal",
                 pid=4000 + number * 37,
-                version="0.1.0",
+                version=__version__,
                 state=state,
                 started_at=now - timedelta(hours=30),
                 heartbeat_at=beat,

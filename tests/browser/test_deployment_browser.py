@@ -12,7 +12,7 @@ from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import OpenContext
 from tests.services import redis_server
-from tests.system.test_deployment import SERVER_NAME, Deployment
+from tests.system.deployment import SERVER_NAME, Deployment
 
 pytestmark = pytest.mark.browser
 

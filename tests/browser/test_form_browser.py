@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, BrowserContext, Locator, Page, Route, e
 from distcron_app.models import Schedule
 from tests.browser.conftest import LOOKS, ZOOMED, SignIn, inspect, tab_to
 from tests.factories import make_schedule
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [
     pytest.mark.browser,

@@ -8,7 +8,7 @@ from playwright.sync_api import Page, expect
 
 from distcron_app.models import Schedule
 from tests.browser.conftest import SignIn
-from tests.integration.test_indonesian import english_in
+from tests.integration.visible_text import english_in
 
 pytestmark = [
     pytest.mark.browser,

@@ -17,8 +17,8 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, Schedule
 from distcron_app.operations import batches
 from tests.browser.conftest import SignIn
-from tests.integration import pages_rows
-from tests.integration.scheduler.test_dispatch import Member
+from tests.factories import make_past_run, make_schedule
+from tests.integration.scheduler.members import Member
 from tests.messages import assert_mentions
 
 pytestmark = [
@@ -127,7 +127,7 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
     for number in range(87):
-        pages_rows.schedule(f"mail-{number}", name=f"Mailing {number:02}")
+        make_schedule(f"mail-{number}", name=f"Mailing {number:02}")
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/schedules/?q=mailing")
     for number in range(3):
@@ -151,7 +151,7 @@ def test_bulk_action_continues_automatically_across_batches(
 ) -> None:
     monkeypatch.setattr(batches, "_BATCH_SIZE", 10)
     for number in range(25):
-        pages_rows.schedule(f"mail-{number}", name=f"Mailing {number:02}")
+        make_schedule(f"mail-{number}", name=f"Mailing {number:02}")
     page.goto("/cron/schedules/chosen/pause/?q=mailing&all=yes")
     page.get_by_label("Reason").fill("new mail server")
     page.get_by_role("button", name="Pause").click()
@@ -181,8 +181,8 @@ def test_selecting_a_row_suspends_auto_refresh(sign_in: SignIn, rows: dict[str, 
 def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
-    schedule = pages_rows.schedule("bulk")
-    one = pages_rows.run(schedule)
+    schedule = make_schedule("bulk")
+    one = make_past_run(schedule)
     values = {field.attname: getattr(one, field.attname) for field in Run._meta.fields}
     copies = [Run(**values | {"id": None}) for _number in range(1_049)]
     wanted = {one.pk, *(run.pk for run in Run.objects.bulk_create(copies))}
@@ -207,7 +207,7 @@ def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
         seen += follow(page, "link", "Newer →")
     assert seen == sorted(wanted)
     shown = follow(page, "link", "← Older")
-    pages_rows.run(schedule)
+    make_past_run(schedule)
 
     other = sign_in(java_script_enabled=False).new_page()
     other.goto(page.url)
@@ -218,9 +218,9 @@ def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
 def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]) -> None:
     now = database_now().replace(second=0, microsecond=0)
     hourly = {"kind": "interval", "cron": "", "interval_seconds": 3600}
-    late = pages_rows.schedule("late", interval_anchor=now - timedelta(days=9), **hourly)
-    gone = pages_rows.schedule("gone", interval_anchor=now - timedelta(days=9), **hourly)
-    held = pages_rows.schedule("held", interval_anchor=now - timedelta(days=9), **hourly)
+    late = make_schedule("late", interval_anchor=now - timedelta(days=9), **hourly)
+    gone = make_schedule("gone", interval_anchor=now - timedelta(days=9), **hourly)
+    held = make_schedule("held", interval_anchor=now - timedelta(days=9), **hourly)
     begun = now - timedelta(days=8)
     Schedule.objects.update(created_at=begun, planned_from=begun)
     operations.pause([held], reason="stocktaking", actor="budi", via="cli")
@@ -229,7 +229,7 @@ def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]
     Node.objects.filter(state="dead").update(started_at=begun, expires_at=now - timedelta(hours=5))
     for schedule, hours in ((late, 2), (gone, 4)):
         at = now - timedelta(hours=hours)
-        pages_rows.run(schedule, "skipped", reason="misfire", scheduled_at=at)
+        make_past_run(schedule, "skipped", reason="misfire", scheduled_at=at)
 
     def answer(key: str, at: Any) -> str:
         page.goto("/cron/explain/")

@@ -14,18 +14,12 @@ import psycopg
 import pytest
 from django.db import connections
 
-from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.database import pooling_problem
 from project.service_urls import database_settings
+from tests.clock import ManualClock
 from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
-from tests.services import (
-    maria_server,
-    pgbouncer,
-    postgres_cluster,
-    tcp_proxy,
-    wait_for,
-)
+from tests.services import maria_server, pgbouncer, postgres_cluster, tcp_proxy, wait_for
 
 _namespaces = (f"test{number}" for number in itertools.count())
 
@@ -455,12 +449,6 @@ def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start
 
 
 def test_unavailable_database_is_retried_once_a_second(own_postgres, use_database, start):
-    class ManualClock(Clock):
-        seconds = 100.0
-
-        def monotonic(self) -> float:
-            return self.seconds
-
     clock = ManualClock()
     backend = start(use_database(own_postgres.url), clock=clock)
     own_postgres.stop()

@@ -11,12 +11,8 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.memory import MemoryLockBackend
 from project.service_urls import cache_settings
-from tests.contracts.conftest import (
-    LOCK_DATABASE,
-    cluster_caches,
-    lock_backend,
-    sentinel_caches,
-)
+from tests.clock import ManualClock
+from tests.contracts.conftest import LOCK_DATABASE, cluster_caches, lock_backend, sentinel_caches
 from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
 from tests.quorum import patient, quorum_caches
 from tests.services import wait_for
@@ -205,12 +201,6 @@ class TestMemoryLocks(LockContract):
         return backend
 
     def test_ttl_follows_the_given_clock(self):
-        class ManualClock(Clock):
-            seconds = 100.0
-
-            def monotonic(self) -> float:
-                return self.seconds
-
         clock = ManualClock()
         backend = MemoryLockBackend(clock=clock)
         lease = take(backend, "schedule:1", ttl_ms=5000)["schedule:1"]

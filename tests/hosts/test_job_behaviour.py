@@ -1,10 +1,10 @@
 """Jobs behave as in a management command, with Sentry, OpenTelemetry and Django's pool."""
 
-import json
 from pathlib import Path
 
 import pytest
 
+from tests.hosts.records import lines
 from tests.services import free_port
 
 SOURCES = Path(__file__).parent / "sources"
@@ -70,11 +70,6 @@ SCHEDULES = {
     "segfault": {"job": "shop.segfault", "isolation": "own"},
     "timeout": {"job": "shop.blocked", "run_timeout_seconds": 1},
 }
-
-
-def lines(host, name):
-    path = host.path / f"{name}.jsonl"
-    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
 def is_alive(pid):

@@ -6,7 +6,7 @@ import pytest
 
 from tests.docs import example
 from tests.hosts.environments import Environment
-from tests.hosts.test_job_behaviour import lines
+from tests.hosts.records import lines
 
 EXTRAS = ("postgres", "celery", "sentry", "opentelemetry")
 NEWEST = Environment("tracing", ("opentelemetry-sdk", "celery[redis]"), EXTRAS, newest_python=True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.hosts.test_job_behaviour import lines
+from tests.hosts.records import lines
 
 JOBS = """
     import asyncio, json, os

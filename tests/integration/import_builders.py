@@ -1,9 +1,14 @@
 """Helpers for the tests of the import commands."""
 
 import codecs
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django.db import connection
 
 from distcron_app.models import Schedule
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 # The ways in which editors and operating systems save the same text.
 SAVED_FORMS = {
@@ -44,3 +49,17 @@ def report(answer):
     entries = answer.data["schedules"] if answer.out else []
     texts = [text for entry in entries for text in entry["problems"] + entry["notes"]]
     return " ".join([*texts, answer.error])
+
+
+@contextmanager
+def tables_of(*models: Any) -> Iterator[None]:
+    """Create another package's tables, with only the columns that the importer reads."""
+    with connection.schema_editor() as editor:
+        for model in models:
+            editor.create_model(model)
+    try:
+        yield
+    finally:
+        with connection.schema_editor() as editor:
+            for model in models:
+                editor.delete_model(model)

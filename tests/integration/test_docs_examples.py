@@ -17,7 +17,8 @@ from distcron_app.notifications.sending import signature
 from distcron_app.transfer.sync import check_definitions, defined_keys
 from tests.code import Code
 from tests.docs import ENGLISH_PAGES, code_blocks, example, schedulerctl_calls
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -129,7 +130,9 @@ def test_webhook_example_verifies_signatures() -> None:
 
 
 def test_signal_receiver_prints_the_error(capsys: pytest.CaptureFixture[str]) -> None:
-    run = make_run(make_schedule("invoices"), state="failed", error="OSError: disk full")
+    run = make_past_run(
+        make_invoice_schedule("invoices"), state="failed", error="OSError: disk full"
+    )
     module = execute(example("docs/reference/signals.md", "billing/receivers.py"))
     try:
         signals.emit(signals.run_finished, run_id=run.pk, state=run.state)

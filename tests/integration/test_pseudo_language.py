@@ -19,8 +19,8 @@ from django.urls import reverse
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
 from tests.browser.seed import seed
-from tests.integration.schedulerctl_builders import ctl
-from tests.integration.test_indonesian import DASHBOARD, Visible, rows_and_names
+from tests.integration.schedulerctl import ctl
+from tests.integration.visible_text import DASHBOARD, Visible, rows_and_names
 from tests.pseudo import speak_pseudo
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]

@@ -12,7 +12,7 @@ from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
 from distcron_app.timetable import zone
 from tests.factories import make_schedule
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

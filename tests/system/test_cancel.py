@@ -2,37 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
 import time
-from typing import Any
 
 import pytest
 
 from tests.messages import assert_mentions
 from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, next_second
+from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
+from tests.system.schedulerctl import ctl
 
 pytestmark = pytest.mark.system
 
 # The wake-up message notifies the node at once; the sweep is the fallback.
 NOTICE_SECONDS = 3.0
-
-
-def ctl(cluster: Cluster, *words: str) -> dict[str, Any]:
-    """Run a schedulerctl subcommand and return its JSON."""
-    done = subprocess.run(
-        [sys.executable, "manage.py", "schedulerctl", *words, "--json"],
-        cwd=ROOT,
-        env=cluster.env,
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE_SECONDS,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    answer: dict[str, Any] = json.loads(done.stdout)
-    return answer
 
 
 def test_cooperative_job_is_cancelled_and_can_be_retried(cluster: Cluster) -> None:

@@ -10,12 +10,12 @@ import psycopg
 import pytest
 
 from tests.messages import assert_mentions
+from tests.processes import is_running
 from tests.services import redis_server, wait_for
+from tests.system.celery_workers import QUEUE, workers
 from tests.system.cluster import PATIENCE_SECONDS, lock_key
 from tests.system.network import proxied
 from tests.system.next_release import NEXT_RELEASE
-from tests.system.test_celery import QUEUE, workers
-from tests.system.test_locked import is_running
 
 pytestmark = pytest.mark.system
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.system.cluster import Cluster
-from tests.system.test_cancel import ctl
+from tests.system.schedulerctl import ctl
 
 
 @pytest.fixture(scope="module")

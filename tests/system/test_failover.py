@@ -12,7 +12,7 @@ from tests.contracts.conftest import LOCK_DATABASE, sentinel_caches
 from tests.services import RedisServer, sentinel_trio, wait_for
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS
 from tests.system.conftest import MakeCluster
-from tests.system.test_redis_faults import under_load
+from tests.system.scenarios import under_load
 
 pytestmark = pytest.mark.system
 

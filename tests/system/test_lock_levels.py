@@ -29,7 +29,7 @@ from tests.system.cluster import (
     urls_of,
 )
 from tests.system.conftest import MakeCluster
-from tests.system.test_node_faults import held_by, wait_for_begin
+from tests.system.scenarios import held_by, wait_for_begin
 
 pytestmark = pytest.mark.system
 

@@ -7,10 +7,10 @@ import pty
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from tests.processes import is_running
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT
 
@@ -48,13 +48,6 @@ def locked(stack):
 def result(process):
     output = process.communicate(timeout=PATIENCE_SECONDS)[0]
     return process.returncode, output
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
 
 
 def kill_survivors(pids):

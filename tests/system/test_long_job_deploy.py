@@ -8,8 +8,8 @@ import pytest
 
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT
+from tests.system.deployment import SUPERVISOR_FRAME, SUPERVISORD
 from tests.system.next_release import NEXT_RELEASE
-from tests.system.test_deployment import SUPERVISOR_FRAME, SUPERVISORD
 
 pytestmark = pytest.mark.system
 

@@ -9,29 +9,10 @@ import time
 import pytest
 
 from tests.services import wait_for
-from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, Cluster, Node, next_second
+from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, Cluster, next_second
+from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wait_for_begin
 
 pytestmark = pytest.mark.system
-
-
-def held_by(cluster: Cluster, run: dict[str, object], nodes: list[Node]) -> tuple[Node, Node]:
-    """Return the node that runs ``run``, and the other one."""
-    cluster_ids = {str(run["node_id"])}
-    (owner,) = [node for node in nodes if cluster_ids & set(node.ids())]
-    (other,) = [node for node in nodes if node is not owner]
-    return owner, other
-
-
-def wait_for_begin(cluster: Cluster, schedule_id: int, count: int = 1) -> None:
-    """Wait until a job of the schedule has begun."""
-    wait_for(
-        lambda: (
-            len([m for m in cluster.marks() if (m.kind, m.schedule_id) == ("begin", schedule_id)])
-            >= count
-        ),
-        PATIENCE_SECONDS,
-        "the begin of a job",
-    )
 
 
 @pytest.mark.smoke
@@ -192,17 +173,6 @@ def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_aga
     )
     assert_continues_under_a_new_id(cluster, owner)
     assert cluster.finish_and_check() == []
-
-
-def assert_continues_under_a_new_id(cluster: Cluster, node: Node) -> None:
-    """The old id stays dead and claims nothing; the node claims under the new one."""
-    node.wait_for_event("fenced")
-    old, new = node.ids()
-    claimed = [run["id"] for run in cluster.runs(node_id=old)]
-    cluster.wait_for_run(node_id=new)
-    assert cluster.node_row(old)["state"] == "dead"
-    assert cluster.node_row(new)["state"] == "active"
-    assert [run["id"] for run in cluster.runs(node_id=old)] == claimed
 
 
 @pytest.mark.slow

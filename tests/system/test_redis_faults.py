@@ -10,26 +10,12 @@ import pytest
 
 from tests.messages import assert_mentions
 from tests.services import RedisServer, wait_for
-from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster, Node
+from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster
+from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, under_load
 
 pytestmark = pytest.mark.system
 
-SCHEDULES = 15
-SLOW_SCHEDULES = 3
 OUTAGE_SECONDS = SECONDS / 3
-
-
-def under_load(cluster: Cluster, count: int) -> list[Node]:
-    """Start nodes and add every-second schedules with both delivery guarantees."""
-    nodes = cluster.start_nodes(count)
-    for number in range(SCHEDULES):
-        delivery = "at_least_once" if number % 3 == 0 else "at_most_once"
-        cluster.add(f"each-second-{number}", "touch", every=1, delivery=delivery)
-    for number in range(SLOW_SCHEDULES):
-        # Longer than its period: every second occurrence meets a run that is active.
-        cluster.add(f"slow-{number}", "nap", every=1, arguments={"seconds": 1.4})
-    cluster.wait_for_run(state="succeeded")
-    return nodes
 
 
 def flush(server: RedisServer) -> None:

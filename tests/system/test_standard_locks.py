@@ -27,17 +27,9 @@ from tests.services import (
     tcp_proxy,
     wait_for,
 )
-from tests.system.cluster import (
-    PATIENCE_SECONDS,
-    ROOT,
-    Cluster,
-    Node,
-    lock_key,
-    next_second,
-)
+from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, Node, lock_key, next_second
 from tests.system.conftest import MakeCluster
-from tests.system.test_node_faults import held_by, wait_for_begin
-from tests.system.test_redis_faults import under_load
+from tests.system.scenarios import held_by, under_load, wait_for_begin
 
 pytestmark = pytest.mark.system
 

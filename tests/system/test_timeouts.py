@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,32 +11,10 @@ from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.conftest import MakeCluster
-from tests.system.test_cancel import ctl
+from tests.system.job_processes import numbers, wait_until_gone
+from tests.system.schedulerctl import ctl
 
 pytestmark = pytest.mark.system
-
-
-def is_gone(pid: int) -> bool:
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):  # reaped before or during the read
-        return True
-    return state == "Z"
-
-
-def wait_until_gone(pids: list[int]) -> None:
-    for pid in pids:
-        wait_for(lambda pid=pid: is_gone(pid), PATIENCE_SECONDS, f"the end of process {pid}")
-
-
-def numbers(cluster: Cluster, key: str) -> list[int]:
-    """Return the pids that a running job reported as progress."""
-
-    def reported() -> list[dict[str, Any]]:
-        return [row for row in cluster.runs(key, state="running") if row["progress_message"]]
-
-    rows = wait_for(reported, PATIENCE_SECONDS, f"the processes of {key}")
-    return [int(word) for word in rows[0]["progress_message"].split()]
 
 
 @pytest.mark.parametrize(

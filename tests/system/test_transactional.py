@@ -10,11 +10,7 @@ import pytest
 
 from tests.services import PostgresCluster, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
-from tests.system.test_node_faults import (
-    assert_continues_under_a_new_id,
-    held_by,
-    wait_for_begin,
-)
+from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wait_for_begin
 
 pytestmark = pytest.mark.system
 

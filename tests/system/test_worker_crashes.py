@@ -5,9 +5,10 @@ import signal
 
 import pytest
 
+from tests.processes import is_running
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS
-from tests.system.test_timeouts import is_gone, numbers, wait_until_gone
+from tests.system.job_processes import numbers, wait_until_gone
 
 pytestmark = pytest.mark.system
 
@@ -42,7 +43,7 @@ def test_a_program_dies_with_its_job(cluster, victim):
     else:
         (os.kill if victim == "node" else os.killpg)(node.pid, signal.SIGKILL)
         wait_until_gone([program])
-    assert is_gone(program)
+    assert not is_running(program)
 
 
 def test_keyboard_interrupt_fails_the_run_and_the_schedule_continues(cluster):

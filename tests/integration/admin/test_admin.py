@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import pytest
 from django.contrib.admin.models import ADDITION, CHANGE, DELETION, LogEntry
@@ -14,11 +13,11 @@ from django.urls import reverse
 
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
+from tests.integration.admin.schedule_pages import LIST, change, new, url
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
-LIST = "admin:distcron_schedule_changelist"
 ADD = "admin:distcron_schedule_add"
 HOSTILE = "<script>alert('x')</script>"
 
@@ -28,27 +27,6 @@ def admin() -> Client:
     client = Client()
     client.force_login(make_user(username="siti", is_superuser=True))
     return client
-
-
-def new(**values: Any) -> dict[str, Any]:
-    return {
-        "name": "Report",
-        "key": "report",
-        "job": "project.demo.heartbeat",
-        "arguments": "",
-        "kind": "cron",
-        "cron": "30 2 * * *",
-        "timezone": "Asia/Jakarta",
-        "delivery": "at_most_once",
-    } | values
-
-
-def change(schedule: Schedule, **values: Any) -> dict[str, Any]:
-    return new(name=schedule.name, key=schedule.key, seen_version=schedule.version) | values
-
-
-def url(schedule: Schedule, view: str = "change") -> str:
-    return reverse(f"admin:distcron_schedule_{view}", args=[schedule.pk])
 
 
 # --- the form ---------------------------------------------------------------

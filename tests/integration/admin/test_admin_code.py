@@ -16,7 +16,7 @@ from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer import sync
 from tests.code import Code
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.test_admin import LIST, change, url
+from tests.integration.admin.schedule_pages import LIST, change, url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -15,7 +15,7 @@ from django.urls import reverse
 from distcron_app.clock import utc_now
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

@@ -16,7 +16,7 @@ from distcron_app.jobs.command_parser import command_error, describe_command
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 

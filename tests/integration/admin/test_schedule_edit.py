@@ -26,7 +26,8 @@ from distcron_app.operations import actor, pauses
 from distcron_app.scheduler import sweeper
 from distcron_app.scheduler.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule, make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.admin.schedule_pages import typed, url
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -60,32 +61,6 @@ def editor() -> Client:
     return client
 
 
-def change_url(schedule: Schedule) -> str:
-    return reverse("admin:distcron_schedule_change", args=[schedule.pk])
-
-
-def typed(schedule: Schedule, **values: Any) -> dict[str, Any]:
-    """Return the data that a browser would submit for the page, with ``values`` entered."""
-    schedule.refresh_from_db()
-    return {
-        "name": schedule.name,
-        "key": schedule.key,
-        "job": schedule.job,
-        "arguments": "{}",
-        "kind": schedule.kind,
-        "cron": schedule.cron,
-        "interval_seconds": schedule.interval_seconds or "",
-        "interval_anchor": "",
-        "run_at": "",
-        "timezone": schedule.timezone,
-        "starts_at": "",
-        "ends_at": "",
-        "delivery": schedule.delivery,
-        "notes": "",
-        "seen_version": schedule.version,
-    } | values
-
-
 def next_run(schedule: Schedule) -> str:
     schedule.refresh_from_db()
     assert schedule.next_run_at is not None
@@ -102,7 +77,7 @@ def test_a_new_time_does_not_rerun_the_day(editor: Client, set_clock: SetClock) 
     schedule = make_schedule(cron="33 16 * * *", timezone="UTC")
     make_run(schedule=schedule, scheduled_at=datetime(2026, 12, 1, 16, 33, tzinfo=UTC))
     set_clock("2026-12-01 16:34:08")
-    editor.post(change_url(schedule), typed(schedule, cron="34 16 * * *"))
+    editor.post(url(schedule), typed(schedule, cron="34 16 * * *"))
     assert next_run(schedule) == "2026-12-02 16:34:00"
 
 
@@ -114,7 +89,7 @@ def test_an_edit_brings_no_scheduled_time_of_neither_rule(
     schedule = make_schedule(cron="0 21 * * tue,fri", timezone="UTC")
     make_run(schedule=schedule, scheduled_at=datetime(2026, 12, 1, 21, 0, tzinfo=UTC))
     set_clock("2026-12-04 02:10:00")
-    editor.post(change_url(schedule), typed(schedule, cron="0 23 * * wed,sun"))
+    editor.post(url(schedule), typed(schedule, cron="0 23 * * wed,sun"))
     assert next_run(schedule) == "2026-12-06 23:00:00"
 
 
@@ -123,7 +98,7 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
     set_clock("2026-12-02 07:00:00")
     schedule = make_schedule(cron="0 9 * * *", timezone="Europe/Berlin")
     assert next_run(schedule) == "2026-12-02 08:00:00"
-    editor.post(change_url(schedule), typed(schedule, timezone="America/New_York"))
+    editor.post(url(schedule), typed(schedule, timezone="America/New_York"))
     assert next_run(schedule) == "2026-12-02 14:00:00"
 
 
@@ -134,14 +109,14 @@ def test_list_page_and_form_show_the_scheduled_time_of_the_runner(
     schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
     shown = "Sun 2 Dec 2096 09:00\u00a0EST"
     assert shown in editor.get(reverse("admin:distcron_schedule_changelist")).text
-    assert shown in editor.get(change_url(schedule)).text
+    assert shown in editor.get(url(schedule)).text
     assert schedule.upcoming(1) == [datetime(2096, 12, 2, 14, 0, tzinfo=UTC)]
 
 
 def by_form(client: Client, schedule: Schedule) -> None:
-    url = reverse("admin:distcron_schedule_act", args=["resume"])
+    resume = reverse("admin:distcron_schedule_act", args=["resume"])
     client.post(
-        url, {"ids": schedule.pk, "idempotency_key": "by-form-1", "reason": "", "confirm": "yes"}
+        resume, {"ids": schedule.pk, "idempotency_key": "by-form-1", "reason": "", "confirm": "yes"}
     )
 
 
@@ -151,8 +126,10 @@ def by_list_action(client: Client, schedule: Schedule) -> None:
         {"action": "resume_selected", "_selected_action": [schedule.pk]},
     )
     key = page.context["form"]["idempotency_key"].value()
-    url = reverse("admin:distcron_schedule_act", args=["resume"])
-    client.post(url, {"ids": schedule.pk, "idempotency_key": key, "reason": "", "confirm": "yes"})
+    resume = reverse("admin:distcron_schedule_act", args=["resume"])
+    client.post(
+        resume, {"ids": schedule.pk, "idempotency_key": key, "reason": "", "confirm": "yes"}
+    )
 
 
 def by_queryset_update(client: Client, schedule: Schedule) -> None:
@@ -244,14 +221,14 @@ def test_a_new_schedule_has_the_project_s_zone(editor: Client) -> None:
     editor.post(reverse("admin:distcron_schedule_add"), blank)
     schedule = Schedule.objects.get(key="new")
     assert schedule.timezone == "Asia/Shanghai"
-    assert "CST" in editor.get(change_url(schedule)).text
+    assert "CST" in editor.get(url(schedule)).text
 
 
 def test_an_edit_survives_a_tick_that_passes_meanwhile(editor: Client) -> None:
     schedule = make_schedule()
     sent = typed(schedule, cron="0 4 * * *")
     assert len(lifecycle.claim([decision(schedule)], make_node().pk).runs) == 1
-    editor.post(change_url(schedule), sent)
+    editor.post(url(schedule), sent)
     schedule.refresh_from_db()
     assert schedule.cron == "0 4 * * *"
     assert schedule.fencing_token == 1
@@ -262,7 +239,7 @@ def test_a_tick_that_passes_meanwhile_survives_an_edit_of_the_notes(editor: Clie
     sent = typed(schedule, notes="new")
     planned = decision(schedule)
     lifecycle.claim([planned], make_node().pk)
-    editor.post(change_url(schedule), sent)
+    editor.post(url(schedule), sent)
     schedule.refresh_from_db()
     assert schedule.notes == "new"
     assert schedule.next_run_at == planned.next_run_at
@@ -274,7 +251,7 @@ def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     row = Schedule.objects.get()
     row.name = "Theirs"
     row.save()
-    page = editor.post(change_url(schedule), sent)
+    page = editor.post(url(schedule), sent)
     assert page.status_code == 200
     assert "“Theirs”, you entered “Mine”" in page.text
     assert "“30 2 * * *”, you entered “0 7 * * *”" in page.text
@@ -289,9 +266,9 @@ def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) ->
     row = Schedule.objects.get()
     row.name = "Theirs"
     row.save()
-    editor.post(change_url(schedule), sent)
-    assert editor.post(change_url(schedule), sent).status_code == 200
-    assert editor.post(change_url(schedule), sent | {"overwrite": row.version}).status_code == 302
+    editor.post(url(schedule), sent)
+    assert editor.post(url(schedule), sent).status_code == 200
+    assert editor.post(url(schedule), sent | {"overwrite": row.version}).status_code == 302
     schedule.refresh_from_db()
     assert schedule.name == "Mine"
 
@@ -300,7 +277,7 @@ def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> N
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")
     Schedule.objects.update(name="Theirs")
-    page = editor.post(change_url(schedule), sent).text
+    page = editor.post(url(schedule), sent).text
     assert re.findall(r'<input [^>]*name="overwrite"[^>]*>', page) == [
         '<input type="checkbox" name="overwrite" value="2">'
     ]
@@ -310,7 +287,7 @@ def test_a_refused_page_shows_the_stored_schedules_next_runs(
     editor: Client,
 ) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
-    page = editor.post(change_url(schedule), typed(schedule, cron="bad")).text
+    page = editor.post(url(schedule), typed(schedule, cron="bad")).text
     assert page.count("02:30\u00a0WIB") == 5
 
 
@@ -322,7 +299,7 @@ def test_consent_to_one_change_does_not_cover_a_later_one(editor: Client) -> Non
         row.name = name
         row.save()
     consent = sent | {"overwrite": row.version - 1}
-    assert editor.post(change_url(schedule), consent).status_code == 200
+    assert editor.post(url(schedule), consent).status_code == 200
     schedule.refresh_from_db()
     assert schedule.name == "Later"
 
@@ -333,7 +310,7 @@ def test_after_a_reload_the_save_works(editor: Client) -> None:
     row.name = "Theirs"
     row.save()
     reloaded = typed(schedule, name="Mine")
-    assert editor.post(change_url(schedule), reloaded).status_code == 302
+    assert editor.post(url(schedule), reloaded).status_code == 302
     schedule.refresh_from_db()
     assert schedule.name == "Mine"
 
@@ -350,7 +327,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
             client = Client()
             client.force_login(user)
             start.wait(10)
-            answers.append(client.post(change_url(schedule), sent | {"name": name}).status_code)
+            answers.append(client.post(url(schedule), sent | {"name": name}).status_code)
         finally:
             connection.close()
 
@@ -366,7 +343,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
 def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine", seen_version="")
-    assert editor.post(change_url(schedule), sent).status_code == 200
+    assert editor.post(url(schedule), sent).status_code == 200
     schedule.refresh_from_db()
     assert schedule.name == "Report"
 
@@ -390,14 +367,14 @@ def test_bad_rows_are_shown_as_invalid_and_good_ones_continue(editor: Client) ->
     assert "Job &#x27;&#x27;: not registered" in page
     for schedule in Schedule.objects.filter(state="invalid"):
         assert schedule.state_reason
-        assert editor.get(change_url(schedule)).status_code == 200
+        assert editor.get(url(schedule)).status_code == 200
 
 
 def test_fixing_an_invalid_row_in_the_form_makes_it_active(editor: Client) -> None:
     schedule = make_schedule()
     Schedule.objects.update(timezone="Mars/Phobos")
     adopt()
-    editor.post(change_url(schedule), typed(schedule, timezone="Asia/Jakarta"))
+    editor.post(url(schedule), typed(schedule, timezone="Asia/Jakarta"))
     schedule.refresh_from_db()
     assert (schedule.state, schedule.state_reason) == ("active", "")
     assert schedule.next_run_at is not None
@@ -423,8 +400,8 @@ def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name
     assert editor.post(reverse("admin:distcron_schedule_add"), sent).status_code == 302
     schedule = Schedule.objects.get(key="new")
     assert (schedule.name, schedule.arguments) == (name, {"name": "🎉 𝓐"})
-    assert name in editor.get(change_url(schedule)).text
-    assert "🎉 𝓐" in editor.get(change_url(schedule)).text
+    assert name in editor.get(url(schedule)).text
+    assert "🎉 𝓐" in editor.get(url(schedule)).text
     assert name in editor.get(reverse("admin:distcron_schedule_changelist")).text
     run = operations.run_now(schedule, actor="siti", via="cli")
     assert Run.objects.get(pk=run.pk).arguments == {"name": "🎉 𝓐"}

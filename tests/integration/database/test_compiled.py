@@ -17,7 +17,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
-from tests.integration.scheduler.test_dispatch import CONFIG, Member
+from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 

@@ -10,8 +10,9 @@ from distcron_app import lifecycle, operations
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Finished
 from distcron_app.models import AuditEntry, Run, RunOutput, Schedule
-from tests.integration.scheduler.test_dispatch import Counting, Member, due
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Counting, Member
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -21,7 +22,9 @@ WIDE = "🚀𝒜𝓁𝓅𝒽𝒶"
 def test_wide_text_is_kept_by_every_column_and_shown_on_every_page(admin_client: Client) -> None:
     """Names, arguments, notes, output, errors, results, progress and reasons."""
     name, error = (WIDE * 40)[:200], (WIDE * 100)[:500]
-    schedule = due(name=name, job="tests.echo", arguments={"text": WIDE}, notes=WIDE)
+    schedule = due_schedule(
+        ago=1, name=name, job="tests.echo", arguments={"text": WIDE}, notes=WIDE
+    )
     member = Member(Counting())
     (run,) = member.tick().claimed.runs
     lifecycle.start([run], member.row.pk)

@@ -1,0 +1,3 @@
+import pytest
+
+pytest.register_assert_rewrite(f"{__name__}.lifecycle_cases", f"{__name__}.pruning_cases")

@@ -7,12 +7,7 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.lifecycle import (
-    ClaimedRun,
-    Decision,
-    Finished,
-    nodes,
-)
+from distcron_app.lifecycle import ClaimedRun, Decision, Finished, nodes
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Schedule
 from tests.factories import make_schedule
@@ -27,7 +22,7 @@ def due_schedule(*, ago: float = 2, **values: Any) -> Schedule:
     return schedule
 
 
-def whole_second(offset: int = 0) -> datetime:
+def whole_second(offset: float = 0) -> datetime:
     return database_now().replace(microsecond=0) + timedelta(seconds=offset)
 
 

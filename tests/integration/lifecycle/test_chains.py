@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from django.core.exceptions import ValidationError
-from django.db import IntegrityError, connection, connections, transaction
+from django.db import IntegrityError, connection, transaction
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app import ParentRun, lifecycle
@@ -18,17 +17,10 @@ from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
 from distcron_app.locks import new_owner_token
-from distcron_app.models import (
-    ChainLink,
-    ChainStart,
-    Node,
-    Run,
-    RunQuerySet,
-    Schedule,
-    find_path,
-)
+from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
 from distcron_app.scheduler.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
+from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import decide, due_schedule, report, start_next
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -352,28 +344,6 @@ class TestOnce:
         reports = [report(start_next(parent, node)) for parent in parents]
         at_once([lambda outcome=outcome: lifecycle.finish([outcome]) for outcome in reports])  # type: ignore[misc]
         assert sorted(run.state for run in children(then)) == ["queued", "skipped"]
-
-
-def at_once(actions: list[Callable[[], Any]]) -> None:
-    """Run the actions in simultaneous threads, and raise the first error."""
-    start = threading.Barrier(len(actions))
-    errors: list[BaseException] = []
-
-    def act(action: Callable[[], Any]) -> None:
-        try:
-            start.wait(10)
-            action()
-        except BaseException as error:
-            errors.append(error)
-        finally:
-            connections.close_all()
-
-    threads = [threading.Thread(target=act, args=[action]) for action in actions]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(30)
-    assert errors == []
 
 
 def occupy(schedule: Schedule, kind: str) -> Run:

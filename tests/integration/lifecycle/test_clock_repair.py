@@ -12,7 +12,8 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, RunDay, Schedule
 from distcron_app.scheduler.clocks import ClockRepair
 from tests.factories import make_schedule
-from tests.integration.scheduler.test_dispatch import CONFIG, Member, due, whole_second
+from tests.integration.lifecycle.fixtures import due_schedule, whole_second
+from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 HOUR = 3600
@@ -35,7 +36,7 @@ def correct(clock, seconds):
 
 
 def test_skipped_occurrences_run_and_the_one_that_ran_early_is_not_repeated(frozen_clock):
-    schedule = due(-HOUR, every=HOUR)
+    schedule = due_schedule(ago=-HOUR, interval_seconds=HOUR)
     first, second, third, fourth = (whole_second(hours * HOUR) for hours in (1, 2, 3, 4))
     assert run_after(frozen_clock, 3 * HOUR) == [third]
 
@@ -45,7 +46,7 @@ def test_skipped_occurrences_run_and_the_one_that_ran_early_is_not_repeated(froz
 
 
 def test_skipped_span_is_shortened_to_the_past(frozen_clock):
-    due(-60)
+    due_schedule(ago=-60)
     run_after(frozen_clock, HOUR)
 
     correct(frozen_clock, HOUR - 130)
@@ -65,7 +66,7 @@ def test_one_off_schedule_that_the_step_made_misfire_runs_at_its_time(frozen_clo
 
 
 def test_schedule_whose_occurrences_all_ran_does_not_move(frozen_clock):
-    due(-60)
+    due_schedule(ago=-60)
     for _ in range(3):
         run_after(frozen_clock, 60)
 
@@ -73,7 +74,7 @@ def test_schedule_whose_occurrences_all_ran_does_not_move(frozen_clock):
 
 
 def test_schedule_with_pruned_history_moves_only_on_request(frozen_clock):
-    schedule = due(-60)
+    schedule = due_schedule(ago=-60)
     for _ in range(3):
         run_after(frozen_clock, 60)
     Run.objects.filter(scheduled_at__lt=whole_second()).delete()
@@ -89,13 +90,13 @@ def test_schedule_with_pruned_history_moves_only_on_request(frozen_clock):
 def test_queued_runs_and_node_leases_return_to_the_present(frozen_clock):
     frozen_clock.advance(HOUR)
     member = Member(MemoryLockBackend())
-    due(max_attempts=2)
+    due_schedule(ago=1, max_attempts=2)
     (run,) = member.tick().claimed.runs
     lifecycle.start([run], member.row.pk)
     failure = lifecycle.Failure(exceptions=("builtins.OSError",), retry_seconds=30)
     tokens = (run.run_id, run.fencing_token, run.owner_token)
     lifecycle.finish([lifecycle.Finished(*tokens, "failed", frozen_clock.now(), failure=failure)])
-    manual = lifecycle.queue_manual(due(-600), by="test")
+    manual = lifecycle.queue_manual(due_schedule(ago=-600), by="test")
 
     correct(frozen_clock, HOUR)
 

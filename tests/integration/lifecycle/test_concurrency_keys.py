@@ -12,7 +12,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import close_old_connections, connection
 
-from distcron_app import job, lifecycle, operations
+from distcron_app import lifecycle, operations
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
@@ -21,39 +21,11 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule, ScopeLock, scope_bucket
 from distcron_app.scheduler.dispatch import OVERLAP_GRACE_SECONDS
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.lifecycle.fixtures import decide, due_schedule
-from tests.integration.scheduler.test_dispatch import Member
+from tests.integration.lifecycle.fixtures import decide
+from tests.integration.lifecycle.keyed_schedules import KEY, claim, due, occupy, run_of
+from tests.integration.scheduler.members import Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
-
-KEY = "invoices-{customer}"
-
-
-@job(name="tests.bill")
-def bill(customer: str = "acme", token: str = "") -> str:
-    """Do nothing for a customer."""
-    return customer
-
-
-def due(customer: str = "acme", **values: Any) -> Schedule:
-    """Return a due schedule whose concurrency key is the customer's."""
-    defaults = {"job": "tests.bill", "arguments": {"customer": customer}, "concurrency_key": KEY}
-    return due_schedule(**defaults | values)
-
-
-def claim(node: Node, *schedules: Schedule) -> lifecycle.Claimed:
-    return lifecycle.claim([decide(schedule) for schedule in schedules], node.pk)
-
-
-def run_of(schedule: Schedule) -> Run:
-    return Run.objects.get(schedule=schedule, scheduled_at=schedule.next_run_at)
-
-
-def occupy(schedule: Schedule, state: str = "running", **values: Any) -> Run:
-    active = {"attempt": 1} if state == "running" else {}
-    return make_run(
-        schedule=schedule, state=state, concurrency_key=schedule.scope(), **active | values
-    )
 
 
 class TestOverlap:

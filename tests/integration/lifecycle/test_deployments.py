@@ -19,7 +19,7 @@ from distcron_app.lifecycle import audit, nodes
 from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.models import AuditEntry, Deployment, Node
 from distcron_app.queries.nodes import deployments_since, read_membership
-from tests.integration.pages_rows import run, schedule, user
+from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
@@ -80,9 +80,10 @@ def test_without_the_setting_a_newer_distcron_is_marked(
     begin: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin("", 300, state="left")
-    monkeypatch.setattr(distcron_app, "__version__", "0.2.0")
+    newer = f"{distcron_app.__version__}.post1"
+    monkeypatch.setattr(distcron_app, "__version__", newer)
     begin("", 9)
-    assert found() == ["distcron 0.2.0"]
+    assert found() == [f"distcron {newer}"]
 
 
 def test_it_costs_nothing_while_no_node_has_started(
@@ -97,9 +98,9 @@ def test_it_costs_nothing_while_no_node_has_started(
 def test_the_table_beside_the_charts_has_each_mark(begin: Begin, client: Client) -> None:
     begin("2.4.0", 300, state="left")
     newer = begin("<b>2.4.1</b>", 9)
-    schedule()
+    make_schedule("close")
     _end_a_run(database_now())
-    client.force_login(user("siti", "view_dashboard"))
+    client.force_login(make_user("view_dashboard", username="siti", is_staff=False))
     html = client.get("/cron/").text
     minute = int(newer.started_at.replace(second=0, microsecond=0).timestamp())
     (row,) = re.findall(rf'<tr data-at="{minute}">.*?</tr>', html)
@@ -125,17 +126,19 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     begin: Begin, client: Client
 ) -> None:
     """The marker appears between runs, on the heatmap day, and in the change history."""
-    own = schedule(created_at=database_now() - 30 * DAY)
+    own = make_schedule("close", created_at=database_now() - 30 * DAY)
     # Releases are marked from the day of the first finished run, which may be yesterday.
     started_at = database_now() - 40 * MINUTE
-    older = run(own, started_at=started_at, finished_at=started_at + MINUTE)
-    newer = run(own)
+    older = make_past_run(own, started_at=started_at, finished_at=started_at + MINUTE)
+    newer = make_past_run(own)
     audit.record(actor="siti", via="cli", verb="change", target=own, reason="Bank holiday")
     AuditEntry.objects.update(at=database_now() - 60 * MINUTE)
     begin("2.4.0", 300, state="left")
     begin("2.4.1", 20, state="left")
     begin("<b>2.4.2</b>", 19)
-    client.force_login(user("siti", "view_schedule", "view_run", "view_auditentry"))
+    client.force_login(
+        make_user("view_schedule", "view_run", "view_auditentry", username="siti", is_staff=False)
+    )
     html = client.get(own.get_absolute_url()).text
     shown = "2.4.1, &lt;b&gt;2.4.2&lt;/b&gt;"
     assert f"<title>New release: {shown}</title>" in html  # between two dots
@@ -151,14 +154,18 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
 
 
 def test_failures_name_the_release_after_which_they_began(begin: Begin, client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     begin("2.4.0", 300, state="left")
-    old = run(own, "failed", fingerprint="KeyError", finished_at=database_now() - 90 * MINUTE)
+    old = make_past_run(
+        own, "failed", fingerprint="KeyError", finished_at=database_now() - 90 * MINUTE
+    )
     begin("2.4.1", 60)
     for ago in (50, 10):
-        run(own, "failed", fingerprint="OSError", finished_at=database_now() - ago * MINUTE)
+        make_past_run(
+            own, "failed", fingerprint="OSError", finished_at=database_now() - ago * MINUTE
+        )
     begin("2.4.2", 20)
-    client.force_login(user())
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     html = client.get("/cron/failures/").text
     assert re.findall(r"▲ after release ([\d.]+)", html) == ["2.4.1"]
     assert f"/runs/{old.pk}/" in html

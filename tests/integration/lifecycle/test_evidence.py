@@ -13,7 +13,7 @@ from distcron_app.locks import new_owner_token
 from distcron_app.models import Attempt, AuditEntry, Node, Run
 from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_run, make_schedule, make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 

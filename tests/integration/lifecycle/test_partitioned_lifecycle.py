@@ -3,13 +3,8 @@
 import pytest
 
 from distcron_app.checks.doctor.database import check_database
-from tests.integration.lifecycle.test_lifecycle import *  # noqa: F403
-from tests.integration.lifecycle.test_pruning import (  # noqa: F401
-    TestDeletedRuns,
-    TestRetainedRuns,
-    test_a_stale_planner_cannot_run_a_pruned_occurrence_again,
-    thirty_and_ninety_days,
-)
+from tests.integration.lifecycle.lifecycle_cases import *  # noqa: F403
+from tests.integration.lifecycle.pruning_cases import *  # noqa: F403
 from tests.integration.partitioned import partitioned_runs  # noqa: F401
 
 pytestmark = [

@@ -15,9 +15,9 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries import locks
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.lifecycle.test_concurrency_keys import claim, due, occupy, run_of
+from tests.integration.lifecycle.keyed_schedules import claim, due, occupy, run_of
 from tests.integration.lock_rows import redis_locks
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db

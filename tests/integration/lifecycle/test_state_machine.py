@@ -41,8 +41,8 @@ from distcron_app.scheduler.dispatch import Dispatcher
 from distcron_app.scheduler.due import DueReader
 from distcron_app.scheduler.leases import LeaseRegistry
 from distcron_app.scheduler.sweeper import Sweeper
+from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
-from tests.integration.scheduler.test_dispatch import ManualClock
 
 EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", "12"))
 STEPS = int(os.environ.get("DISTCRON_MACHINE_STEPS", "25"))
@@ -60,7 +60,7 @@ PICK = st.integers(min_value=0, max_value=7)
 class Process:
     """A ``runscheduler`` without threads or workers. Tracks its runs and their phases."""
 
-    def __init__(self, backend: MemoryLockBackend, clock: ManualClock) -> None:
+    def __init__(self, backend: MemoryLockBackend, clock: OffsetClock) -> None:
         self.node_id = make_node().pk
         self.leases = LeaseRegistry(15_000, clock=clock)
         self.dispatcher = Dispatcher(
@@ -94,7 +94,7 @@ class Machine(RuleBasedStateMachine):
         super().__init__()
         self._world = transaction.atomic()
         self._world.__enter__()
-        self.clock = ManualClock()
+        self.clock = OffsetClock()
         self.backend = MemoryLockBackend(clock=self.clock)
         # The offset between stored times and the state machine's time.
         self.moved = timedelta()

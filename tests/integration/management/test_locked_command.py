@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.messages import has_terms
+from tests.processes import is_running
 from tests.services import free_port, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -105,14 +106,6 @@ def line_of(process: subprocess.Popen[str]) -> str:
 
 def lose(folder: Path) -> None:
     (folder / "locks" / "name:nightly.lock").unlink()
-
-
-def is_running(pid: int) -> bool:
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except FileNotFoundError:
-        return False
-    return state != "Z"
 
 
 def test_streams_pass_through(run):

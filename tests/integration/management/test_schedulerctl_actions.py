@@ -5,20 +5,13 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 import pytest
-from django.contrib.auth import get_user_model
-from django.contrib.auth.models import Permission
 from django.core.management import call_command
 
 from distcron_app import job
 from distcron_app.management.cli.exits import Exit
 from distcron_app.models import AuditEntry, Node, Run, Schedule
-from tests.integration.schedulerctl_builders import (
-    ctl,
-    make_node,
-    make_run,
-    make_schedule,
-    node_that_finishes,
-)
+from tests.factories import make_invoice_schedule, make_node, make_past_run, make_user
+from tests.integration.schedulerctl import ctl, node_that_finishes
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -34,11 +27,6 @@ def guarded() -> None:
     """Require an extra permission."""
 
 
-def make_user(name: str, *permissions: str) -> None:
-    user = get_user_model().objects.create_user(name)
-    user.user_permissions.set(Permission.objects.filter(codename__in=permissions))
-
-
 def states() -> dict[str, str]:
     return dict(Schedule.objects.values_list("key", "state"))
 
@@ -48,8 +36,8 @@ class TestRun:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("LOGNAME", "ops")
-        make_schedule()
-        make_node()
+        make_invoice_schedule()
+        make_node("web-1")
 
         answer = ctl("run", "invoice-close", "--reason", "month end")
 
@@ -66,7 +54,7 @@ class TestRun:
         )
 
     def test_without_a_node_warns_that_it_waits_for_one(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("run", "invoice-close")
 
@@ -74,7 +62,7 @@ class TestRun:
         assert "manage.py runscheduler" in answer.error
 
     def test_a_busy_schedule_exits_with_5_and_names_the_run(self) -> None:
-        run = make_run(make_schedule(), "running")
+        run = make_past_run(make_invoice_schedule(), "running")
 
         answer = ctl("run", "invoice-close")
 
@@ -82,7 +70,7 @@ class TestRun:
         assert "'invoice-close': busy" in answer.error and f"run {run.pk}" in answer.error
 
     def test_on_a_terminal_a_busy_schedule_gets_a_hint(self) -> None:
-        make_run(make_schedule(), "running")
+        make_past_run(make_invoice_schedule(), "running")
 
         with pytest.raises(Exit) as refused:
             call_command("schedulerctl", "run", "invoice-close")
@@ -90,7 +78,7 @@ class TestRun:
         assert "--behind" in refused.value.hint
 
     def test_behind_queues_it_on_a_busy_schedule(self) -> None:
-        active = make_run(make_schedule(), "running")
+        active = make_past_run(make_invoice_schedule(), "running")
 
         answer = ctl("run", "invoice-close", "--behind", "--json")
 
@@ -100,28 +88,28 @@ class TestRun:
         assert answer.data["run"]["reason"] == "overlap"
 
     def test_an_argument_replaces_only_its_own_value(self) -> None:
-        make_schedule(job="project.demo.greet", arguments={"name": "Ana", "language": "id"})
+        make_invoice_schedule(job="project.demo.greet", arguments={"name": "Ana", "language": "id"})
 
         ctl("run", "invoice-close", "--arg", "name=7")
 
         assert Run.objects.get().arguments == {"name": "7", "language": "id"}
 
     def test_json_replaces_all_arguments(self) -> None:
-        make_schedule(job="project.demo.greet", arguments={"name": "Ana", "language": "id"})
+        make_invoice_schedule(job="project.demo.greet", arguments={"name": "Ana", "language": "id"})
 
         ctl("run", "invoice-close", "--arguments", '{"name": "Bo"}')
 
         assert Run.objects.get().arguments == {"name": "Bo"}
 
     def test_an_argument_completes_the_json(self) -> None:
-        make_schedule(job="project.demo.greet", arguments={"name": "Ana"})
+        make_invoice_schedule(job="project.demo.greet", arguments={"name": "Ana"})
 
         ctl("run", "invoice-close", "--arguments", '{"language": "id"}', "--arg", "name=Bo")
 
         assert Run.objects.get().arguments == {"language": "id", "name": "Bo"}
 
     def test_quiet_leaves_only_the_data(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("run", "invoice-close", "-q")
 
@@ -141,7 +129,7 @@ class TestRun:
     def test_arguments_that_do_not_fit_the_job_are_refused(
         self, words: list[str], error: Terms
     ) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("run", "invoice-close", *words)
 
@@ -150,14 +138,14 @@ class TestRun:
         assert not Run.objects.exists()
 
     def test_secret_arguments_are_masked(self) -> None:
-        make_schedule(job="tests.call_partner", arguments={"api_token": "s3cret-value"})
+        make_invoice_schedule(job="tests.call_partner", arguments={"api_token": "s3cret-value"})
 
         answer = ctl("run", "invoice-close", "--json")
 
         assert answer.data["run"]["arguments"] == {"api_token": "••••"}
 
     def test_json_has_these_keys(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         facts = ctl("run", "invoice-close", "--arg", "batch=7", "--json").data["run"]
 
@@ -185,8 +173,8 @@ class TestRun:
         }
 
     def test_a_user_without_the_permission_is_refused(self) -> None:
-        make_schedule()
-        make_user("ana")
+        make_invoice_schedule()
+        make_user(username="ana", is_staff=False)
 
         answer = ctl("run", "invoice-close", "--user", "ana")
 
@@ -195,19 +183,19 @@ class TestRun:
         assert not Run.objects.exists()
 
     def test_a_user_with_the_permission_is_the_actor(self) -> None:
-        make_schedule()
-        make_user("ana", "run_schedule")
+        make_invoice_schedule()
+        make_user("run_schedule", username="ana", is_staff=False)
 
         assert ctl("run", "invoice-close", "--user", "ana").code == 0
         assert AuditEntry.objects.get().actor == "ana"
 
     def test_an_unknown_user_exits_with_4(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         assert ctl("run", "invoice-close", "--user", "nobody").code == 4
 
     def test_waiting_longer_than_the_timeout_exits_with_7(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("run", "invoice-close", "--wait", "--timeout", "0.3")
 
@@ -220,7 +208,7 @@ class TestRun:
 @pytest.mark.django_db(transaction=True)
 class TestRunAndWait:
     def test_a_success_exits_with_0(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         with node_that_finishes("succeeded", result={"closed": 5}):
             answer = ctl("run", "invoice-close", "--wait", "--timeout", "20", "--json")
@@ -230,7 +218,7 @@ class TestRunAndWait:
         assert answer.data["run"]["result"] == {"closed": 5}
 
     def test_a_failure_exits_with_1_and_the_cause(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         with node_that_finishes("failed", reason="error", error="ValueError: no batch"):
             answer = ctl("run", "invoice-close", "--wait", "--timeout", "20")
@@ -244,9 +232,9 @@ class TestRunAndWait:
 class TestPauseAndResume:
     def test_pause_keeps_reason_and_author(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("LOGNAME", "ops")
-        make_schedule("one")
-        make_schedule("two")
-        make_schedule("three")
+        make_invoice_schedule("one")
+        make_invoice_schedule("two")
+        make_invoice_schedule("three")
 
         answer = ctl("pause", "one", "two", "--reason", "books are closed")
 
@@ -257,7 +245,7 @@ class TestPauseAndResume:
         assert (one.state_reason, one.state_by) == ("books are closed", "cli:ops")
 
     def test_one_unknown_key_leaves_all_as_they_are(self) -> None:
-        make_schedule("one")
+        make_invoice_schedule("one")
 
         answer = ctl("pause", "one", "tow", "--reason", "x")
 
@@ -265,7 +253,7 @@ class TestPauseAndResume:
         assert states() == {"one": "active"}
 
     def test_pause_of_a_paused_schedule_changes_nothing(self) -> None:
-        make_schedule("one", state="paused", state_reason="first")
+        make_invoice_schedule("one", state="paused", state_reason="first")
 
         answer = ctl("pause", "one", "--reason", "second", "--json")
 
@@ -286,13 +274,13 @@ class TestPauseAndResume:
         }
 
     def test_an_empty_reason_is_refused(self) -> None:
-        make_schedule("one")
+        make_invoice_schedule("one")
 
         assert ctl("pause", "one", "--reason", " ").code == 2
         assert states() == {"one": "active"}
 
     def test_a_reason_that_is_too_long_is_refused(self) -> None:
-        make_schedule("one")
+        make_invoice_schedule("one")
 
         answer = ctl("pause", "one", "--reason", "x" * 501)
 
@@ -300,9 +288,9 @@ class TestPauseAndResume:
         assert states() == {"one": "active"}
 
     def test_all_without_confirmation_is_refused_with_the_count(self) -> None:
-        make_schedule("one")
-        make_schedule("two", state="paused")
-        make_schedule("three")
+        make_invoice_schedule("one")
+        make_invoice_schedule("two", state="paused")
+        make_invoice_schedule("three")
 
         answer = ctl("pause", "--all", "--reason", "move")
 
@@ -311,14 +299,14 @@ class TestPauseAndResume:
         assert states() == {"one": "active", "two": "paused", "three": "active"}
 
     def test_all_with_yes_changes_those_in_the_state(self) -> None:
-        make_schedule("one", state="paused")
-        make_schedule("two")
+        make_invoice_schedule("one", state="paused")
+        make_invoice_schedule("two")
 
         assert ctl("resume", "--all", "--state", "paused", "--yes").code == 0
         assert states() == {"one": "active", "two": "active"}
 
     def test_a_dry_run_shows_and_changes_nothing(self) -> None:
-        make_schedule("one")
+        make_invoice_schedule("one")
 
         answer = ctl("pause", "--all", "--reason", "move", "--dry-run")
 
@@ -328,13 +316,13 @@ class TestPauseAndResume:
 
     @pytest.mark.parametrize("words", [[], ["one", "--all"], ["one", "--state", "active"]])
     def test_keys_and_all_exclude_each_other(self, words: list[str]) -> None:
-        make_schedule("one")
+        make_invoice_schedule("one")
 
         assert ctl("resume", *words).code == 2
 
     def test_a_user_needs_the_permission(self) -> None:
-        make_schedule("one")
-        make_user("ana")
+        make_invoice_schedule("one")
+        make_user(username="ana", is_staff=False)
 
         assert ctl("pause", "one", "--reason", "x", "--user", "ana").code == 5
         assert states() == {"one": "active"}
@@ -343,7 +331,7 @@ class TestPauseAndResume:
 class TestCancel:
     def test_a_queued_run_is_cancelled_at_once(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("LOGNAME", "ops")
-        run = make_run(make_schedule(), "queued")
+        run = make_past_run(make_invoice_schedule(), "queued")
 
         answer = ctl("cancel", str(run.pk), "--reason", "wrong month")
 
@@ -355,7 +343,7 @@ class TestCancel:
         assert (entry.actor, entry.via, entry.verb) == ("cli:ops", "cli", "cancel")
 
     def test_a_running_one_is_asked(self) -> None:
-        run = make_run(make_schedule(), "running", attempt=1)
+        run = make_past_run(make_invoice_schedule(), "running", attempt=1)
 
         answer = ctl("cancel", f"#{run.pk}", "--reason", "wrong month", "--json")
 
@@ -367,7 +355,7 @@ class TestCancel:
         assert answer.data["run"]["cancel_cause"].endswith(": wrong month")
 
     def test_asking_again_changes_nothing_and_says_so(self) -> None:
-        run = make_run(make_schedule(), "running", attempt=1)
+        run = make_past_run(make_invoice_schedule(), "running", attempt=1)
         ctl("cancel", str(run.pk), "--reason", "first")
 
         answer = ctl("cancel", str(run.pk), "--reason", "second")
@@ -377,7 +365,7 @@ class TestCancel:
         assert AuditEntry.objects.count() == 1
 
     def test_a_final_run_exits_with_5(self) -> None:
-        run = make_run(make_schedule(), "succeeded")
+        run = make_past_run(make_invoice_schedule(), "succeeded")
 
         answer = ctl("cancel", str(run.pk), "--reason", "late")
 
@@ -409,9 +397,9 @@ class TestCancel:
         assert problem in answer.error
 
     def test_a_user_needs_the_permission_and_is_in_the_audit(self) -> None:
-        run = make_run(make_schedule(), "queued")
-        make_user("ana", "run_schedule")
-        make_user("siti", "cancel_run")
+        run = make_past_run(make_invoice_schedule(), "queued")
+        make_user("run_schedule", username="ana", is_staff=False)
+        make_user("cancel_run", username="siti", is_staff=False)
 
         refused = ctl("cancel", str(run.pk), "--reason", "x", "--user", "ana")
         done = ctl("cancel", str(run.pk), "--reason", "x", "--user", "siti")
@@ -423,7 +411,7 @@ class TestCancel:
 
 class TestAgain:
     def test_a_failed_run_is_queued_again(self) -> None:
-        run = make_run(make_schedule(), "failed", attempt=1, error="boom")
+        run = make_past_run(make_invoice_schedule(), "failed", attempt=1, error="boom")
 
         answer = ctl("again", str(run.pk), "--reason", "disk was full", "--json")
 
@@ -436,7 +424,7 @@ class TestAgain:
         assert (entry.verb, entry.via, entry.reason) == ("run_again", "cli", "disk was full")
 
     def test_a_run_that_succeeded_exits_with_5(self) -> None:
-        run = make_run(make_schedule(), "succeeded")
+        run = make_past_run(make_invoice_schedule(), "succeeded")
 
         answer = ctl("again", str(run.pk))
 
@@ -444,9 +432,9 @@ class TestAgain:
         assert "succeeded" in answer.error
 
     def test_a_busy_schedule_exits_with_5_and_names_the_run(self) -> None:
-        schedule = make_schedule()
-        failed = make_run(schedule, "failed", attempt=1)
-        active = make_run(schedule, "running", attempt=1)
+        schedule = make_invoice_schedule()
+        failed = make_past_run(schedule, "failed", attempt=1)
+        active = make_past_run(schedule, "running", attempt=1)
 
         answer = ctl("again", str(failed.pk))
 
@@ -460,9 +448,11 @@ class TestAgain:
         assert "run 7: not found" in answer.error
 
     def test_a_user_needs_the_permission_of_the_job_too(self) -> None:
-        run = make_run(make_schedule(job="tests.guarded", arguments={}), "failed", attempt=1)
-        make_user("ana", "run_schedule")
-        make_user("siti", "run_schedule", "view_group")
+        run = make_past_run(
+            make_invoice_schedule(job="tests.guarded", arguments={}), "failed", attempt=1
+        )
+        make_user("run_schedule", username="ana", is_staff=False)
+        make_user("run_schedule", "auth.view_group", username="siti", is_staff=False)
 
         refused = ctl("again", str(run.pk), "--user", "ana")
         done = ctl("again", str(run.pk), "--user", "siti")
@@ -524,7 +514,7 @@ class TestDrain:
 
     def test_a_user_needs_the_permission(self) -> None:
         make_node("web-1")
-        make_user("ana", "view_node")
+        make_user("view_node", username="ana", is_staff=False)
 
         answer = ctl("drain", "web-1", "--reason", "x", "--yes", "--user", "ana")
 
@@ -533,7 +523,7 @@ class TestDrain:
 
 class TestDryRun:
     def test_run_shows_the_call_and_queues_nothing(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
         words = ("run", "invoice-close", "--arg", "batch=100", "--dry-run")
 
         answer, as_json = ctl(*words), ctl(*words, "--json").data
@@ -546,8 +536,8 @@ class TestDryRun:
         assert not Run.objects.exists() and not AuditEntry.objects.exists()
 
     def test_run_is_refused_as_it_would_be(self) -> None:
-        schedule = make_schedule()
-        make_run(schedule, "running", node=make_node())
+        schedule = make_invoice_schedule()
+        make_past_run(schedule, "running", node=make_node("web-1"))
 
         assert ctl("run", "invoice-close", "--dry-run").code == 5
         assert ctl("run", "invoice-close", "--arg", "batch=many", "--dry-run").code == 2
@@ -561,7 +551,7 @@ class TestDryRun:
         ],
     )
     def test_a_run_stays_as_it_is(self, verb: str, state: str, effect: str) -> None:
-        run = make_run(make_schedule(), state, node=make_node())
+        run = make_past_run(make_invoice_schedule(), state, node=make_node("web-1"))
         before = Run.objects.values().get()
 
         answer = ctl(verb, str(run.pk), "--reason", "wrong month", "--dry-run")
@@ -572,7 +562,7 @@ class TestDryRun:
         assert not AuditEntry.objects.exists()
 
     def test_a_failure_still_needs_attention(self) -> None:
-        run = make_run(make_schedule(), "failed", fingerprint="OSError in shop.send")
+        run = make_past_run(make_invoice_schedule(), "failed", fingerprint="OSError in shop.send")
         words = ("--until", "2090-01-01T00:00Z", "--reason", "vendor outage", "--dry-run")
 
         answer = ctl("silence", str(run.pk), *words)
@@ -586,7 +576,7 @@ class TestResumeMissed:
     @pytest.fixture
     def paused(self) -> Schedule:
         """Return a schedule that was paused while 12:10, 12:20 and 12:30 came due."""
-        schedule = make_schedule(cron="*/10 * * * *", state="paused", state_reason="move")
+        schedule = make_invoice_schedule(cron="*/10 * * * *", state="paused", state_reason="move")
         since = datetime(2026, 1, 2, 12, 1, tzinfo=UTC)
         Schedule.objects.filter(pk=schedule.pk).update(planned_from=since, next_run_at=None)
         return schedule
@@ -620,7 +610,7 @@ class TestResumeMissed:
         assert (Run.objects.count(), Schedule.objects.get().state) == (0, "paused")
 
     def test_a_user_needs_the_permission_to_run_a_past_range(self, paused: Schedule) -> None:
-        make_user("ana", "pause_schedule")
+        make_user("pause_schedule", username="ana", is_staff=False)
 
         answer = ctl("resume", "invoice-close", "--missed", "all", "--user", "ana")
 

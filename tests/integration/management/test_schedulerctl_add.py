@@ -6,7 +6,8 @@ import pytest
 from django.contrib.auth import get_user_model
 
 from distcron_app.models import AuditEntry, Schedule
-from tests.integration.schedulerctl_builders import ctl, make_schedule
+from tests.factories import make_invoice_schedule
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 GREET = ("add", "hello", "project.demo.greet")
@@ -65,7 +66,7 @@ def test_invalid_input_is_reported_and_creates_nothing(
 
 
 def test_a_schedule_that_exists_is_left_as_it_is() -> None:
-    make_schedule("hello")
+    make_invoice_schedule("hello")
     answer = ctl(*GREET, "0 9 * * *", "--arg", "name=Siti")
     assert answer.code == 5
     assert "already exists" in answer.error

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
-from tests.factories import make_user
-from tests.integration.schedulerctl_builders import Answer, ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run, make_user
+from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.interface]
@@ -21,7 +21,7 @@ def backfill(*words: str) -> Answer:
 
 
 def test_a_dry_run_counts_and_writes_nothing() -> None:
-    make_schedule()
+    make_invoice_schedule()
     answer = backfill("--dry-run", "--per-minute", "2")
     assert answer.code == 0
     span, pace = answer.lines
@@ -33,9 +33,9 @@ def test_a_dry_run_counts_and_writes_nothing() -> None:
 
 
 def test_exclusions_are_reported() -> None:
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     instant = "2026-06-01T19:00:00+00:00"
-    make_run(schedule, "succeeded", nominal_at=instant)
+    make_past_run(schedule, "succeeded", nominal_at=instant)
     left_out = backfill("--dry-run")
     assert left_out.lines[0].startswith("2 runs of invoice-close")
     assert "Excluded: 1 scheduled time" in left_out.lines[2]
@@ -46,7 +46,7 @@ def test_exclusions_are_reported() -> None:
 
 
 def test_it_queues_the_counted_runs_and_shows_how_to_follow_them() -> None:
-    make_schedule()
+    make_invoice_schedule()
     answer = backfill("--yes", "--reason", "after the outage")
     row = Backfill.objects.get()
     assert answer.code == 0
@@ -59,7 +59,7 @@ def test_it_queues_the_counted_runs_and_shows_how_to_follow_them() -> None:
 
 
 def test_without_a_terminal_it_needs_a_yes() -> None:
-    make_schedule()
+    make_invoice_schedule()
     answer = backfill()
     assert answer.code == 5
     assert "Queue 3 runs? Not confirmed." in answer.error
@@ -67,7 +67,7 @@ def test_without_a_terminal_it_needs_a_yes() -> None:
 
 
 def test_its_json_has_the_plan_and_the_backfill() -> None:
-    make_schedule(arguments={"batch": 5})
+    make_invoice_schedule(arguments={"batch": 5})
     counted = backfill("--dry-run", "--json").data
     assert (counted["verb"], counted["dry_run"], counted["backfill"]) == ("backfill", True, None)
     assert counted["plan"] == {
@@ -95,7 +95,7 @@ def test_its_json_has_the_plan_and_the_backfill() -> None:
 
 
 def test_nothing_left_to_run_is_not_an_error() -> None:
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes")
     answer = backfill("--yes")
     assert answer.code == 0
@@ -117,7 +117,7 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
     ],
 )
 def test_invalid_input_is_reported(words: tuple[str, ...], code: int, text: Terms) -> None:
-    make_schedule()
+    make_invoice_schedule()
     answer = ctl("backfill", "invoice-close", "--yes", *words)
     assert answer.code == code
     assert has_terms(answer.error, text)
@@ -126,7 +126,7 @@ def test_invalid_input_is_reported(words: tuple[str, ...], code: int, text: Term
 
 @pytest.mark.parametrize("lacking", ["distcron.backfill_schedule", "auth.view_group"])
 def test_a_user_needs_the_permission_and_the_one_of_the_job(lacking: str) -> None:
-    make_schedule(job="tests.call_api", arguments={"api_key": "s3cr3t"})
+    make_invoice_schedule(job="tests.call_api", arguments={"api_key": "s3cr3t"})
     needed = {"distcron.backfill_schedule", "auth.view_group"}
     make_user(*(needed - {lacking}), username="siti")
     answer = backfill("--yes", "--user", "siti")
@@ -138,7 +138,7 @@ def test_a_user_needs_the_permission_and_the_one_of_the_job(lacking: str) -> Non
 def test_backfills_are_listed_with_how_far_they_are() -> None:
     assert "--all" in ctl("backfills").error
     assert "--dry-run" in ctl("backfills", "--all").error
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes")
     Run.objects.filter(pk=Run.objects.first().pk).update(state="succeeded")
     listed = ctl("backfills")
@@ -153,7 +153,7 @@ def test_backfills_are_listed_with_how_far_they_are() -> None:
 
 
 def test_one_backfill_is_shown_with_a_bar_and_its_states() -> None:
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes", "--reason", "after the outage")
     row = Backfill.objects.get()
     Run.objects.filter(pk=Run.objects.first().pk).update(state="failed")
@@ -167,7 +167,7 @@ def test_one_backfill_is_shown_with_a_bar_and_its_states() -> None:
 
 
 def test_cancel_requires_confirmation_and_a_reason() -> None:
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes")
     number = str(Backfill.objects.get().pk)
     refused = ctl("backfills", "cancel", number, "--reason", "wrong month")
@@ -184,7 +184,7 @@ def test_cancel_requires_confirmation_and_a_reason() -> None:
 
 
 def test_cancel_dry_run_reports_the_affected_runs_and_changes_nothing() -> None:
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes")
     number = str(Backfill.objects.get().pk)
     answer = ctl("backfills", "cancel", number, "--dry-run", "--reason", "wrong month")
@@ -194,7 +194,7 @@ def test_cancel_dry_run_reports_the_affected_runs_and_changes_nothing() -> None:
 
 
 def test_cancel_requires_permission() -> None:
-    make_schedule()
+    make_invoice_schedule()
     backfill("--yes")
     make_user("distcron.backfill_schedule", username="siti")
     number = str(Backfill.objects.get().pk)
@@ -206,7 +206,7 @@ def test_cancel_requires_permission() -> None:
 
 
 def run_at(text: str, **fields: Any) -> Answer:
-    make_schedule(**fields)
+    make_invoice_schedule(**fields)
     return ctl("run", "invoice-close", "--at", text, "--json")
 
 

@@ -6,13 +6,14 @@ import pytest
 from django.contrib.auth.models import Permission, User
 
 from distcron_app.models import AuditEntry, Run, Schedule
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
 
 def test_delete_is_audited_and_keeps_the_runs() -> None:
-    run = make_run(make_schedule("old"), "succeeded")
+    run = make_past_run(make_invoice_schedule("old"), "succeeded")
     user = User.objects.create_user("siti")
     user.user_permissions.add(Permission.objects.get(codename="delete_schedule"))
 
@@ -42,8 +43,8 @@ def test_delete_is_audited_and_keeps_the_runs() -> None:
     ],
 )
 def test_a_dry_run_or_refusal_deletes_nothing(words: list[str], code: int) -> None:
-    make_schedule("old")
-    make_schedule("coded", defined_in="shop.jobs:12")
+    make_invoice_schedule("old")
+    make_invoice_schedule("coded", defined_in="shop.jobs:12")
     User.objects.create_user("siti")
 
     assert ctl("delete", "--reason", "unused", "old", *words).code == code

@@ -6,7 +6,8 @@ import pytest
 
 from distcron_app.management.cli.suggestions import suggest_subcommands
 from distcron_app.transfer import COLUMNS
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -31,7 +32,7 @@ def test_help_lists_every_field(name: str, capsys: pytest.CaptureFixture[str]) -
     ("alias", "name", "flags"), [("again", "retry", ["--dry-run"]), ("output", "logs", [])]
 )
 def test_an_alias_keeps_its_json(alias: str, name: str, flags: list[str]) -> None:
-    run = make_run(make_schedule(), "failed", attempt=1)
+    run = make_past_run(make_invoice_schedule(), "failed", attempt=1)
     old, new = (ctl(verb, str(run.pk), *flags, "--json").data for verb in (alias, name))
     assert (old.pop("verb"), new.pop("verb")) == (alias, name)
     assert old == new

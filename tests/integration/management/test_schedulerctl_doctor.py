@@ -24,7 +24,8 @@ from distcron_app.checks.doctor import database_rules, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from project.service_urls import cache_settings
-from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run
+from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
 from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
 
@@ -74,7 +75,7 @@ def good_redis() -> Iterator[RedisServer]:
 
 @pytest.fixture
 def healthy(good_redis: RedisServer) -> Iterator[None]:
-    make_node()
+    make_node("web-1")
     with locks_on(good_redis.url):
         yield
 
@@ -189,7 +190,7 @@ def test_a_good_redis(healthy: None) -> None:
     ],
 )
 def test_a_setting_of_redis(options: tuple[str, ...], code: str, expected: str) -> None:
-    make_node()
+    make_node("web-1")
     with redis_server(*options) as server, locks_on(server.url):
         answer = doctor()
 
@@ -199,7 +200,7 @@ def test_a_setting_of_redis(options: tuple[str, ...], code: str, expected: str) 
 
 
 def test_a_redis_whose_memory_is_nearly_full() -> None:
-    make_node()
+    make_node("web-1")
     with redis_server() as server, locks_on(server.url):
         doctor()  # the connection and the scripts take their memory
         with server.client() as client:
@@ -210,7 +211,7 @@ def test_a_redis_whose_memory_is_nearly_full() -> None:
 
 
 def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
-    make_node()
+    make_node("web-1")
     with redis_server() as server:
         with server.client() as client:
             client.config_set("requirepass", "s3cret")
@@ -227,7 +228,7 @@ def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
 
 
 def test_a_replica_takes_no_locks(good_redis: RedisServer) -> None:
-    make_node()
+    make_node("web-1")
     with redis_server("--replicaof", "127.0.0.1", str(good_redis.port)) as replica:
         with good_redis.client() as client:
             wait_for(lambda: client.info()["connected_slaves"] == 1, 30, "the replica")
@@ -258,7 +259,7 @@ def unsaving_redis() -> Iterator[RedisServer]:
 def test_a_redis_that_cannot_save_refuses_locks(
     unsaving_redis: RedisServer, health_check_interval: int
 ) -> None:
-    make_node()
+    make_node("web-1")
     caches = cache_settings(unsaving_redis.url)
     options = caches["distcron"]["OPTIONS"]
     options["CONNECTION_POOL_KWARGS"]["health_check_interval"] = health_check_interval
@@ -273,7 +274,7 @@ def test_a_redis_that_cannot_save_refuses_locks(
 
 
 def test_a_dead_redis_is_a_finding_and_the_rest_continues() -> None:
-    make_node()
+    make_node("web-1")
     with locks_on(NOBODY):
         answer = doctor()
 
@@ -283,7 +284,7 @@ def test_a_dead_redis_is_a_finding_and_the_rest_continues() -> None:
 
 
 def test_a_hung_redis_costs_a_moment(good_redis: RedisServer) -> None:
-    make_node()
+    make_node("web-1")
     with redis_server() as server, locks_on(server.url):
         server.pause()
         answer = doctor()
@@ -293,7 +294,7 @@ def test_a_hung_redis_costs_a_moment(good_redis: RedisServer) -> None:
 
 
 def test_an_alias_without_a_client() -> None:
-    make_node()
+    make_node("web-1")
     with override_settings(CACHES={}, DISTCRON={"LOCK_BACKEND": "redis"}):
         answer = doctor()
 
@@ -302,7 +303,7 @@ def test_an_alias_without_a_client() -> None:
 
 
 def test_commands_that_are_refused_are_one_warning() -> None:
-    make_node()
+    make_node("web-1")
     hidden = [*("--rename-command", "CONFIG", ""), *("--rename-command", "INFO", "")]
     hidden += ["--rename-command", "ACL", ""]
     with redis_server(*hidden, appendonly=True) as server, locks_on(server.url):
@@ -319,7 +320,7 @@ def test_commands_that_are_refused_are_one_warning() -> None:
     ("doctors_own", "code", "readable"), [(True, 0, None), (False, 0, "warning")]
 )
 def test_the_documented_acl_is_enough(doctors_own: bool, code: int, readable: str | None) -> None:
-    make_node()
+    make_node("web-1")
     (line,) = [
         block
         for block in DOCTOR_PAGE.replace("\\\n", " ").split("\n")
@@ -339,7 +340,7 @@ def test_the_documented_acl_is_enough(doctors_own: bool, code: int, readable: st
 
 
 def test_an_acl_without_the_scripts_is_a_problem() -> None:
-    make_node()
+    make_node("web-1")
     with redis_server(appendonly=True) as server:
         with server.client() as client:
             client.acl_setuser(
@@ -394,7 +395,7 @@ def instances() -> Iterator[list[RedisServer]]:
 def test_a_quorum_that_has_just_started(
     good_redis: RedisServer, instances: list[RedisServer]
 ) -> None:
-    make_node()
+    make_node("web-1")
     with locks_on(good_redis.url, *(each.url for each in instances), LOCK_TTL_SECONDS=3600.0):
         answer = doctor()
 
@@ -416,7 +417,7 @@ def test_a_quorum_that_misses_instances(
     code: int,
     expected: str,
 ) -> None:
-    make_node()
+    make_node("web-1")
     given = [NOBODY if place is None else instances[place].url for place in urls]
     with locks_on(good_redis.url, *given):
         answer = doctor()
@@ -428,7 +429,7 @@ def test_a_quorum_that_misses_instances(
 
 
 def test_two_instances_on_one_server(good_redis: RedisServer, instances: list[RedisServer]) -> None:
-    make_node()
+    make_node("web-1")
     a, b, _c = instances
     with locks_on(good_redis.url, a.url, b.url, b.url_of(1)):
         answer = doctor()
@@ -458,7 +459,7 @@ def test_response_time_is_compared_with_the_limit(healthy, monkeypatch, limit_ms
 def test_each_fix_is_listed_once(healthy: None) -> None:
     Schedule.objects.all().delete()
     for key in ("first", "second"):
-        schedule = make_schedule(key)
+        schedule = make_invoice_schedule(key)
         long_ago = database_now() - timedelta(hours=1)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=long_ago)
     answer = ctl("doctor", "--fix-hints")
@@ -696,8 +697,8 @@ def test_a_node_whose_clock_is_off(healthy: None) -> None:
 
 
 def test_node_warnings(healthy: None) -> None:
-    make_node("late", heartbeat_age_seconds=9)
-    make_node("dead", heartbeat_age_seconds=60, alert="not alive, not shown")
+    make_node("late", heartbeat_age_seconds=9, lease_seconds=15)
+    make_node("dead", heartbeat_age_seconds=60, alert="not alive, not shown", lease_seconds=15)
     make_node("sick", alert="locks unavailable", zone_data="2020a")
 
     answer = doctor()
@@ -717,17 +718,17 @@ def test_nodes_that_may_need_more_connections_than_there_are(healthy: None) -> N
 
 
 def test_schedule_warnings(healthy: None) -> None:
-    make_schedule("good")
-    broken = make_schedule("broken")
-    late = make_schedule("late")
-    strict = make_schedule("strict")
+    make_invoice_schedule("good")
+    broken = make_invoice_schedule("broken")
+    late = make_invoice_schedule("late")
+    strict = make_invoice_schedule("strict")
     Schedule.objects.filter(pk=broken.pk).mark_invalid("Job 'gone': not registered.")
     hour_ago = database_now() - timedelta(hours=1)
     Schedule.objects.filter(pk=late.pk).update(next_run_at=hour_ago)
     Schedule.objects.filter(pk=strict.pk).update(lock_level="quorum")
-    make_run(late, "lost")
-    make_run(late, "lost", delivery="at_least_once")
-    make_run(late, "lost", finished_at=database_now() - timedelta(hours=25))
+    make_past_run(late, "lost")
+    make_past_run(late, "lost", delivery="at_least_once")
+    make_past_run(late, "lost", finished_at=database_now() - timedelta(hours=25))
 
     answer = doctor()
 
@@ -744,7 +745,7 @@ def test_schedule_warnings(healthy: None) -> None:
 
 
 def test_lock_files_need_room_and_no_redis(tmp_path: Path) -> None:
-    make_node()
+    make_node("web-1")
     folder = tmp_path / "locks"
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(folder)}):
         answer = doctor()
@@ -755,7 +756,7 @@ def test_lock_files_need_room_and_no_redis(tmp_path: Path) -> None:
 
 
 def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
-    make_node()
+    make_node("web-1")
     tmp_path.chmod(0o777)
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):
         answer = doctor()
@@ -809,12 +810,15 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(schedules, "_MANY_RUNS", 2)
-    endless, rare = make_schedule("endless", keep_days=0), make_schedule("rare", keep_days=0)
-    limited = make_schedule("limited", keep_days=0, keep_succeeded=5, keep_failed=5)
-    usual = make_schedule("usual")
+    endless, rare = (
+        make_invoice_schedule("endless", keep_days=0),
+        make_invoice_schedule("rare", keep_days=0),
+    )
+    limited = make_invoice_schedule("limited", keep_days=0, keep_succeeded=5, keep_failed=5)
+    usual = make_invoice_schedule("usual")
     for schedule, count in ((endless, 3), (rare, 2), (limited, 3), (usual, 3)):
         for _ in range(count):
-            make_run(schedule, "succeeded")
+            make_past_run(schedule, "succeeded")
     findings = {each["code"]: each for each in doctor().data["findings"]}
     assert "1 (endless)" in findings["schedules.retention"]["text"]
 

@@ -11,7 +11,8 @@ from distcron_app.errors import StaleVersion
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer import editable_text, import_schedules, parse_edited
-from tests.integration.schedulerctl_builders import ctl, make_schedule
+from tests.factories import make_invoice_schedule
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 AUTHOR = Actor("ratna", user=None, via="cli", reason="")
@@ -23,7 +24,7 @@ def report_to(api_token: str) -> None:
 
 
 def test_changes_the_named_fields_and_records_the_actor() -> None:
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
 
     answer = ctl(
         *("edit", "invoice-close", "--set", "cron=0 19 * * *", "--set", "priority=10"),
@@ -46,7 +47,7 @@ def test_changes_the_named_fields_and_records_the_actor() -> None:
 
 
 def test_a_dry_run_says_when_it_would_come_next_and_changes_nothing() -> None:
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
 
     answer = ctl("edit", "invoice-close", "--set", "cron=0 19 * * *", "--dry-run", "--json")
 
@@ -77,7 +78,7 @@ def test_a_dry_run_says_when_it_would_come_next_and_changes_nothing() -> None:
     ],
 )
 def test_a_value_is_read_as_its_column_says(pair: str, column: str, value: object) -> None:
-    make_schedule(max_runs=5)
+    make_invoice_schedule(max_runs=5)
 
     assert ctl("edit", "invoice-close", "--set", pair).code == 0
 
@@ -98,7 +99,7 @@ def test_invalid_edit_is_reported_and_changes_nothing(
     words: tuple[str, ...], code: int, text: str
 ) -> None:
     get_user_model().objects.create_user("dewi")
-    before = make_schedule().version
+    before = make_invoice_schedule().version
 
     answer = ctl("edit", "invoice-close", *words)
 
@@ -108,7 +109,7 @@ def test_invalid_edit_is_reported_and_changes_nothing(
 
 
 def test_a_schedule_in_code_is_changed_there() -> None:
-    make_schedule(defined_in="billing/jobs.py:41")
+    make_invoice_schedule(defined_in="billing/jobs.py:41")
 
     answer = ctl("edit", "invoice-close", "--set", "priority=1")
 
@@ -117,7 +118,9 @@ def test_a_schedule_in_code_is_changed_there() -> None:
 
 
 def test_arguments_and_notes_of_a_schedule_in_code_are_changed_here() -> None:
-    make_schedule(defined_in="billing/jobs.py:41", arguments={"batch": 5}, notes="Ask Budi.")
+    make_invoice_schedule(
+        defined_in="billing/jobs.py:41", arguments={"batch": 5}, notes="Ask Budi."
+    )
 
     assert ctl("edit", "invoice-close", "--set", 'arguments={"batch": 7}').code == 0
 
@@ -130,7 +133,7 @@ def test_arguments_and_notes_of_a_schedule_in_code_are_changed_here() -> None:
 
 def test_deleting_a_line_in_the_editor_restores_the_code_value() -> None:
     said = {"arguments": {"batch": 5}, "notes": "Ask Budi."}
-    schedule = make_schedule(
+    schedule = make_invoice_schedule(
         defined_in="billing/jobs.py:41", arguments={"batch": 7}, notes="mine", overridden=said
     )
     text = editable_text(schedule)
@@ -149,7 +152,7 @@ def test_deleting_a_line_in_the_editor_restores_the_code_value() -> None:
 
 
 def test_editing_a_schedule_removed_from_code_makes_it_user_managed() -> None:
-    make_schedule(defined_in="billing/jobs.py:41", left_code_at=database_now())
+    make_invoice_schedule(defined_in="billing/jobs.py:41", left_code_at=database_now())
     assert ctl("edit", "invoice-close", "--set", "priority=1").code == 0
     assert (Schedule.objects.get().defined_in, Schedule.objects.get().priority) == ("", 1)
 
@@ -160,7 +163,7 @@ def test_an_unknown_schedule_exits_with_4() -> None:
 
 def test_a_text_that_is_left_as_it_is_changes_nothing() -> None:
     secret = {"api_token": "s3cret"}
-    schedule = make_schedule(job="tests.report_to", arguments=secret, notes="Ask Budi: 1")
+    schedule = make_invoice_schedule(job="tests.report_to", arguments=secret, notes="Ask Budi: 1")
 
     text = editable_text(schedule)
     (done,) = import_schedules([parse_edited(schedule, text)], AUTHOR)
@@ -170,7 +173,7 @@ def test_a_text_that_is_left_as_it_is_changes_nothing() -> None:
 
 
 def test_stale_edit_is_rejected() -> None:
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     text = editable_text(schedule).replace("#priority: 0", "priority: 7")
     ctl("edit", "invoice-close", "--set", "notes=mine")
 

@@ -20,14 +20,9 @@ from distcron_app.management.cli.registry import ALIASES, NAMES
 from distcron_app.management.cli.subcommands.schema import document_schemas
 from distcron_app.models import Schedule
 from distcron_app.transfer import scheduler_tables
-from tests.integration.schedulerctl_builders import (
-    ctl,
-    make_node,
-    make_run,
-    make_schedule,
-    node_that_finishes,
-    tables_of,
-)
+from tests.factories import make_invoice_schedule, make_node, make_past_run
+from tests.integration.import_builders import tables_of
+from tests.integration.schedulerctl import ctl, node_that_finishes
 
 pytestmark = pytest.mark.interface
 
@@ -58,13 +53,13 @@ def invoice_close() -> None:
 def prepare(verb: str) -> None:
     """Create the objects that the examples refer to."""
     for number, key in enumerate(("invoice-close", "mail-digest")):
-        schedule = make_schedule(key)
+        schedule = make_invoice_schedule(key)
         if verb == "cancel":
-            make_run(schedule, "running", id=88140 + number, attempt=1)
+            make_past_run(schedule, "running", id=88140 + number, attempt=1)
         if verb in ("retry", "silence", "end-silence"):
-            make_run(schedule, "failed", id=88123 + number, attempt=1, fingerprint="OSError")
+            make_past_run(schedule, "failed", id=88123 + number, attempt=1, fingerprint="OSError")
     if verb in ("logs", "show", "tail"):
-        make_run(schedule, "succeeded", id=88122, attempt=1)
+        make_past_run(schedule, "succeeded", id=88122, attempt=1)
     if verb == "drain":
         for name in ("web-1", "web-2"):
             make_node(name)
@@ -73,7 +68,9 @@ def prepare(verb: str) -> None:
     if verb == "export-crontab":
         Schedule.objects.all().delete()
         command = {"command": "clearsessions"}
-        make_schedule("clear-sessions", job="distcron.management_command", arguments=command)
+        make_invoice_schedule(
+            "clear-sessions", job="distcron.management_command", arguments=command
+        )
     Path("schedules.yaml").write_text(json.dumps(DOCUMENT))
     Path("backup.crontab").write_text("30 2 * * * /srv/bin/backup.sh\n")
 

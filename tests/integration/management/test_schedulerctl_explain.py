@@ -14,9 +14,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
 from distcron_app.queries.time_explanations import TimeExplanation, explain_time
-from tests.integration.pages_rows import user
-from tests.integration.scheduler.test_dispatch import Member, due
-from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run, make_user
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Member
+from tests.integration.schedulerctl import FAR, ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -40,7 +41,7 @@ def old_schedule(key: str = "invoice-close", **fields: Any) -> Schedule:
     }
     past_the_form = (*stored, "runs_planned", "lock_level")
     after = {name: fields.pop(name) for name in past_the_form if name in fields}
-    schedule = make_schedule(key, **fields)
+    schedule = make_invoice_schedule(key, **fields)
     Schedule.objects.filter(pk=schedule.pk).update(**(stored | after))
     return Schedule.objects.get(pk=schedule.pk)
 
@@ -79,7 +80,7 @@ class TestARowExists:
         self, state: str, code: str, terms: Terms
     ) -> None:
         schedule = old_schedule()
-        run = make_run(schedule, state, scheduled_at=NIGHT, reason="error" * (code != "ran"))
+        run = make_past_run(schedule, state, scheduled_at=NIGHT, reason="error" * (code != "ran"))
 
         answer = asked(schedule)
 
@@ -89,7 +90,7 @@ class TestARowExists:
 
     def test_a_run_that_waits_is_queued(self) -> None:
         schedule = old_schedule()
-        make_run(schedule, "queued", scheduled_at=NIGHT, due_at=NIGHT, owner_token="")
+        make_past_run(schedule, "queued", scheduled_at=NIGHT, due_at=NIGHT, owner_token="")
 
         answer = asked(schedule)
 
@@ -97,7 +98,7 @@ class TestARowExists:
 
     def test_a_jittered_run_waits_for_its_time(self) -> None:
         schedule, due_at = old_schedule(), NIGHT + timedelta(seconds=300)
-        make_run(schedule, "queued", scheduled_at=NIGHT, due_at=due_at, owner_token="")
+        make_past_run(schedule, "queued", scheduled_at=NIGHT, due_at=due_at, owner_token="")
 
         answer = asked(schedule, now=NIGHT + timedelta(seconds=60))
 
@@ -107,7 +108,7 @@ class TestARowExists:
 
     def test_an_active_run_is_running_on_its_node(self) -> None:
         schedule, node = old_schedule(), make_node("web-1", expires_at=FAR)
-        make_run(schedule, "running", scheduled_at=NIGHT, node=node)
+        make_past_run(schedule, "running", scheduled_at=NIGHT, node=node)
 
         answer = asked(schedule)
 
@@ -116,7 +117,7 @@ class TestARowExists:
 
     def test_a_lost_run_has_an_unknown_outcome(self) -> None:
         schedule, node = old_schedule(), make_node("web-1")
-        make_run(
+        make_past_run(
             schedule,
             "lost",
             reason="node_died",
@@ -135,7 +136,7 @@ class TestARowExists:
     def test_an_overlap_names_the_run_the_node_and_the_policy(self) -> None:
         schedule, node = old_schedule(), make_node("web-1")
         decided_at = datetime(2026, 11, 27, 19, 0, 0, 113_000, tzinfo=UTC)
-        run = make_run(
+        run = make_past_run(
             schedule,
             "skipped",
             reason="overlap",
@@ -179,7 +180,7 @@ class TestARowExists:
             "count": 3,
             "why": "Nyepi",
         }
-        row = make_run(
+        row = make_past_run(
             schedule,
             "skipped",
             reason=reason,
@@ -198,13 +199,13 @@ class TestARowExists:
     def test_the_first_time_of_an_excluded_range_has_the_reason_of_its_day(self) -> None:
         schedule = old_schedule()
         details = {"why": "2026-11-28 is excluded: Nyepi"}
-        make_run(schedule, "skipped", reason="calendar", scheduled_at=NIGHT, details=details)
+        make_past_run(schedule, "skipped", reason="calendar", scheduled_at=NIGHT, details=details)
 
         assert asked(schedule).sentence == "Skipped: 2026-11-28 is excluded: Nyepi."
 
     def test_a_time_after_a_span_is_not_explained_by_it(self) -> None:
         schedule = old_schedule()
-        make_run(
+        make_past_run(
             schedule,
             "skipped",
             reason="misfire",
@@ -221,7 +222,7 @@ class TestARowExists:
     def test_a_range_of_another_rule_is_not_used_as_the_explanation(self) -> None:
         replanned = datetime(2026, 11, 29, tzinfo=UTC)
         schedule = old_schedule(planned_from=replanned)
-        make_run(
+        make_past_run(
             schedule,
             "skipped",
             reason="misfire",
@@ -242,7 +243,7 @@ class TestARowExists:
         schedule = old_schedule()
         make_node("web-1", state="left", started_at=CREATED, expires_at=stopped)
         make_node("web-2", started_at=started, expires_at=FAR)
-        make_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
+        make_past_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
 
         answer = asked(schedule, now=now)
 
@@ -254,7 +255,7 @@ class TestARowExists:
     def test_nodes_that_may_be_forgotten_prove_no_gap(self) -> None:
         schedule = old_schedule()
         make_node("web-2", started_at=NIGHT + timedelta(minutes=7), expires_at=FAR)
-        make_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
+        make_past_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
 
         answer = asked(schedule, now=NIGHT + timedelta(hours=25))
 
@@ -270,7 +271,7 @@ class TestARowExists:
     )
     def test_other_skips(self, reason: str, term: str) -> None:
         schedule = old_schedule()
-        make_run(schedule, "skipped", reason=reason, scheduled_at=NIGHT)
+        make_past_run(schedule, "skipped", reason=reason, scheduled_at=NIGHT)
 
         answer = asked(schedule)
 
@@ -279,7 +280,7 @@ class TestARowExists:
 
     def test_a_row_is_explained_even_if_the_rule_is_now_invalid(self) -> None:
         schedule = old_schedule()
-        make_run(schedule, "succeeded", scheduled_at=NIGHT)
+        make_past_run(schedule, "succeeded", scheduled_at=NIGHT)
         Schedule.objects.filter(pk=schedule.pk).update(cron="99 * * * *")
 
         assert asked(schedule).code == "ran"
@@ -289,7 +290,7 @@ class TestARowExists:
         schedule = old_schedule(
             kind="interval", cron="", interval_seconds=60, interval_anchor=anchor
         )
-        make_run(schedule, "succeeded", scheduled_at=anchor)
+        make_past_run(schedule, "succeeded", scheduled_at=anchor)
 
         assert (asked(schedule).at, asked(schedule).code) == (anchor, "ran")
 
@@ -373,7 +374,7 @@ class TestDst:
 
     def test_a_time_that_dst_skips_and_made_up_for(self) -> None:
         schedule = self.rule("30 2 * * *")
-        make_run(schedule, "succeeded", scheduled_at=datetime(2026, 3, 8, 7, 0, tzinfo=UTC))
+        make_past_run(schedule, "succeeded", scheduled_at=datetime(2026, 3, 8, 7, 0, tzinfo=UTC))
 
         answer = asked(schedule, self.GAP)
 
@@ -397,7 +398,7 @@ class TestDst:
     ) -> None:
         schedule = self.rule("30 1 * * *", fold=fold)
         at = datetime(2026, 11, 1, hour, 30, tzinfo=UTC)
-        make_run(schedule, "succeeded", scheduled_at=at)
+        make_past_run(schedule, "succeeded", scheduled_at=at)
 
         answer = asked(schedule, self.FOLD)
 
@@ -432,7 +433,7 @@ class TestThePast:
         schedule = old_schedule(planned_from=resumed)
         stretch = {"first_at": first.isoformat(), "last_at": last.isoformat(), "count": 4}
         skipped = {"reason": "paused", "scheduled_at": first, "finished_at": resumed}
-        run = make_run(schedule, "skipped", details=stretch, **skipped)
+        run = make_past_run(schedule, "skipped", details=stretch, **skipped)
 
         answer = asked(schedule)
 
@@ -499,7 +500,7 @@ class TestThePast:
         Schedule.objects.filter(pk=schedule.pk).write_plan(
             Schedule(state="exhausted", next_run_at=None)
         )
-        make_run(schedule, "succeeded", scheduled_at=NIGHT - timedelta(days=1))
+        make_past_run(schedule, "succeeded", scheduled_at=NIGHT - timedelta(days=1))
 
         answer = asked(schedule)
 
@@ -508,7 +509,7 @@ class TestThePast:
 
     def test_a_history_that_was_deleted(self) -> None:
         schedule = old_schedule(runs_planned=300)
-        make_run(schedule, "succeeded", scheduled_at=NIGHT + timedelta(days=1))
+        make_past_run(schedule, "succeeded", scheduled_at=NIGHT + timedelta(days=1))
 
         answer = asked(schedule)
 
@@ -711,7 +712,7 @@ class TestTheCommand:
 
 class TestThePage:
     def opened(self, client: Client, schedule: Schedule, at: str, *abilities: str) -> Any:
-        client.force_login(user("siti", "view_schedule", *abilities))
+        client.force_login(make_user("view_schedule", *abilities, username="siti", is_staff=False))
         return client.get(reverse("distcron:explain", args=[schedule.pk]), {"at": at})
 
     def test_matches_the_command(self, client: Client) -> None:
@@ -724,7 +725,7 @@ class TestThePage:
 
     def test_a_run_is_shown_with_permission_to_view_runs(self, client: Client) -> None:
         schedule = old_schedule()
-        run = make_run(schedule, "succeeded", scheduled_at=NIGHT)
+        run = make_past_run(schedule, "succeeded", scheduled_at=NIGHT)
 
         answer = self.opened(client, schedule, "2026-11-28T02:00", "view_run")
 
@@ -733,7 +734,7 @@ class TestThePage:
 
     def test_a_run_is_hidden_without_permission(self, client: Client) -> None:
         schedule = old_schedule()
-        make_run(schedule, "failed", reason="error", error="Boom", scheduled_at=NIGHT)
+        make_past_run(schedule, "failed", reason="error", error="Boom", scheduled_at=NIGHT)
 
         answer = self.opened(client, schedule, "2026-11-28T02:00")
 
@@ -752,7 +753,7 @@ class TestDispatcherRows:
     """With rows written by the real dispatcher, every scheduled time is explained."""
 
     def test_after_an_outage_each_time_is_explained_by_its_row(self) -> None:
-        schedule = due(seconds_ago=1200, catchup_window_seconds=610)
+        schedule = due_schedule(ago=1200, catchup_window_seconds=610)
         first = schedule.next_run_at
         assert first is not None
         created = first - timedelta(days=2)
@@ -778,13 +779,13 @@ def test_five_questions_have_five_different_true_sentences() -> None:
     hours = [NIGHT - timedelta(hours=ago) for ago in (4, 3, 2, 1)]
     make_node("web-1", state="left", started_at=CREATED, expires_at=hours[2])
     make_node("web-2", started_at=NIGHT, expires_at=FAR)
-    make_run(
+    make_past_run(
         schedule, "skipped", reason="overlap", scheduled_at=hours[0], details={"blocked_by": 1}
     )
     audited(schedule, "pause", hours[1] - timedelta(minutes=5), after={"state": "paused"})
     audited(schedule, "resume", hours[1] + timedelta(minutes=5), after={"state": "active"})
-    make_run(schedule, "skipped", reason="misfire", scheduled_at=hours[2])
-    make_run(schedule, "skipped", reason="misfire", scheduled_at=hours[3])
+    make_past_run(schedule, "skipped", reason="misfire", scheduled_at=hours[2])
+    make_past_run(schedule, "skipped", reason="misfire", scheduled_at=hours[3])
 
     found = [asked(schedule, at, now) for at in (*hours, NIGHT + timedelta(minutes=1))]
 

@@ -15,7 +15,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.management.cli import times
 from distcron_app.management.cli.subcommands import tail
 from distcron_app.models import AuditEntry, Run, RunOutput
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -29,8 +30,10 @@ def written(run: Run, text: str) -> None:
 
 class TestShow:
     def test_a_schedule_shows_its_rule_non_default_options_runs_and_changes(self) -> None:
-        schedule = make_schedule(overlap="queue_one", arguments={"batch": 5, "api_token": "hush"})
-        failed = make_run(schedule, "failed", attempt=1, error="OSError: no route")
+        schedule = make_invoice_schedule(
+            overlap="queue_one", arguments={"batch": 5, "api_token": "hush"}
+        )
+        failed = make_past_run(schedule, "failed", attempt=1, error="OSError: no route")
         operations.pause([schedule], reason="books are closed", actor="ana", via="cli")
 
         answer = ctl("show", "invoice-close")
@@ -44,7 +47,7 @@ class TestShow:
         assert answer.lines[-1].split("WIB")[1].split()[:2] == ["ana", "pause"]
 
     def test_a_run_shows_why_it_is_as_it_is(self) -> None:
-        run = make_run(make_schedule(), "lost", attempt=1, reason="node_died")
+        run = make_past_run(make_invoice_schedule(), "lost", attempt=1, reason="node_died")
 
         answer = ctl("show", f"#{run.pk}")
 
@@ -52,13 +55,13 @@ class TestShow:
         assert f"To retry: schedulerctl retry {run.pk}" in answer.error
 
     def test_a_number_is_a_run_unless_a_schedule_has_it_as_its_key(self) -> None:
-        run = make_run(make_schedule("7", id=3), "succeeded", id=7)
+        run = make_past_run(make_invoice_schedule("7", id=3), "succeeded", id=7)
 
         assert ctl("show", "7", "--json").data["schedule"]["key"] == "7"
         assert ctl("show", "#7", "--json").data["run"]["id"] == run.pk
 
     def test_an_unknown_key_names_those_that_come_near(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("show", "invoice-clos")
 
@@ -67,9 +70,9 @@ class TestShow:
 
 class TestTail:
     def test_the_newest_runs_come_last_with_their_output(self) -> None:
-        schedule = make_schedule()
-        first = make_run(schedule, "succeeded")
-        second = make_run(schedule, "failed", error="OSError: no route")
+        schedule = make_invoice_schedule()
+        first = make_past_run(schedule, "succeeded", started_at=None)
+        second = make_past_run(schedule, "failed", error="OSError: no route", started_at=None)
         written(second, "page 1\n")
 
         lines = ctl("tail", "-n", "2").lines
@@ -79,7 +82,7 @@ class TestTail:
         assert f"✖ failed      invoice-close #{second.pk} · OSError: no route" in lines[2]
 
     def test_a_level_omits_lower_records_and_their_continuation_lines(self) -> None:
-        run = make_run(make_schedule(), "succeeded")
+        run = make_past_run(make_invoice_schedule(), "succeeded", started_at=None)
         written(run, LOG)
 
         answer = ctl("tail", str(run.pk), "--level", "warning")
@@ -88,17 +91,17 @@ class TestTail:
         assert "begin" not in answer.out and "end" not in answer.out
 
     def test_since_omits_runs_that_ended_earlier(self) -> None:
-        schedule, now = make_schedule(), database_now()
-        make_run(schedule, "succeeded", finished_at=now - timedelta(hours=2))
-        new = make_run(schedule, "succeeded", finished_at=now - timedelta(minutes=30))
+        schedule, now = make_invoice_schedule(), database_now()
+        make_past_run(schedule, "succeeded", finished_at=now - timedelta(hours=2))
+        new = make_past_run(schedule, "succeeded", finished_at=now - timedelta(minutes=30))
 
         events = ctl("tail", "--since", "1h", "--json").data["events"]
 
         assert [event["run"]["id"] for event in events] == [new.pk]
 
     def test_to_follow_a_run_that_ended_long_ago_ends_at_once(self) -> None:
-        old = make_run(make_schedule(), "succeeded", id=5)
-        make_run(old.schedule, "succeeded", id=5_000)
+        old = make_past_run(make_invoice_schedule(), "succeeded", id=5)
+        make_past_run(old.schedule, "succeeded", id=5_000)
 
         assert ctl("tail", "5", "--follow").code == 0
 
@@ -110,7 +113,9 @@ class TestTail:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(tail, "_POLL_SECONDS", 0.01)
-        run = make_run(make_schedule(), "running", attempt=1, started_at=database_now())
+        run = make_past_run(
+            make_invoice_schedule(), "running", attempt=1, started_at=database_now()
+        )
         written(run, "one\ntw")
         reported: list[str] = []
         real = tail._Tail._output
@@ -142,13 +147,15 @@ class TestTail:
 
 class TestFailures:
     def test_runs_of_one_schedule_with_one_type_of_error_are_one_group(self) -> None:
-        invoices, digest = make_schedule(), make_schedule("mail-digest")
+        invoices, digest = make_invoice_schedule(), make_invoice_schedule("mail-digest")
         for error in ("OSError: no route", "OSError: timed out", "ValueError: month"):
             kind = error.partition(":")[0]
-            make_run(invoices, "failed", error=error, fingerprint=f"{kind} in shop.close")
-        make_run(digest, "failed", error="OSError: no route", fingerprint="OSError in shop.send")
-        lost = make_run(digest, "lost", reason="node_died", fingerprint="node_died")
-        make_run(digest, "failed", finished_at=database_now() - timedelta(hours=25))
+            make_past_run(invoices, "failed", error=error, fingerprint=f"{kind} in shop.close")
+        make_past_run(
+            digest, "failed", error="OSError: no route", fingerprint="OSError in shop.send"
+        )
+        lost = make_past_run(digest, "lost", reason="node_died", fingerprint="node_died")
+        make_past_run(digest, "failed", finished_at=database_now() - timedelta(hours=25))
 
         groups = ctl("failures", "--json").data["failures"]
 
@@ -168,8 +175,8 @@ class TestFailures:
 
     def test_a_failure_is_silenced_by_one_of_its_runs_and_the_silence_ended(self) -> None:
         alike = {"error": "OSError: no route", "fingerprint": "OSError in shop.send"}
-        schedule = make_schedule()
-        first, second = (make_run(schedule, "failed", **alike) for _ in range(2))
+        schedule = make_invoice_schedule()
+        first, second = (make_past_run(schedule, "failed", **alike) for _ in range(2))
         until = "2090-01-01T00:00Z"
 
         silenced = ctl("silence", str(first.pk), "--until", until, "--reason", "vendor outage")
@@ -193,9 +200,9 @@ class TestFailures:
 
     def test_to_silence_needs_the_permission_and_a_run_that_failed(self) -> None:
         get_user_model().objects.create_user("ana")
-        schedule = make_schedule()
-        failed = make_run(schedule, "failed", fingerprint="timeout")
-        fine = make_run(schedule, "succeeded")
+        schedule = make_invoice_schedule()
+        failed = make_past_run(schedule, "failed", fingerprint="timeout")
+        fine = make_past_run(schedule, "succeeded")
 
         refused = ctl("end-silence", str(failed.pk), "--user", "ana")
 
@@ -205,7 +212,7 @@ class TestFailures:
 
 class TestAudit:
     def test_narrows_by_schedule_user_and_action(self) -> None:
-        invoices, digest = make_schedule(), make_schedule("mail-digest")
+        invoices, digest = make_invoice_schedule(), make_invoice_schedule("mail-digest")
         operations.pause([invoices, digest], reason="move", actor="ana", via="cli")
         operations.resume([invoices], reason="done", actor="siti", via="cli")
 
@@ -223,8 +230,8 @@ class TestAudit:
 
 
 def test_jsonl_has_a_line_for_each_row() -> None:
-    make_schedule()
-    make_schedule("mail-digest")
+    make_invoice_schedule()
+    make_invoice_schedule("mail-digest")
 
     lines = [json.loads(line) for line in ctl("list", "--jsonl").lines]
 

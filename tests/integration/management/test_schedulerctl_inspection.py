@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from django.test import override_settings
 
+from distcron_app import __version__
 from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend
 from distcron_app.models import Schedule
-from tests.integration.schedulerctl_builders import FAR, ctl, make_node, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run
+from tests.integration.schedulerctl import FAR, ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -44,34 +46,34 @@ class TestList:
         assert "schedulerctl add" in answer.error and "schedulerctl next" in answer.error
 
     def test_shows_state_words_outcome_and_next(self) -> None:
-        schedule = make_schedule()
+        schedule = make_invoice_schedule()
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=FAR)
-        make_run(schedule, "succeeded")
+        make_past_run(schedule, "succeeded")
 
         header, row = ctl("list").lines
 
         assert header.split() == ["STATE", "KEY", "WHEN", "LAST", "NEXT", "IN", "P50", "STREAK"]
         assert row.startswith(
-            "● active  invoice-close  At 02:00 every day  ✔ succeeded 4 min ago  "
+            "● active  invoice-close  At 02:00 every day  ✔ succeeded 5 min ago  "
             "Sun 01 Jan 2090 07:00 WIB  in "
         )
 
     def test_the_last_outcome_is_a_day_ago_whatever_the_hours(self) -> None:
         finished_at = database_now() - timedelta(days=1, hours=2)
-        make_run(make_schedule(), "succeeded", finished_at=finished_at)
+        make_past_run(make_invoice_schedule(), "succeeded", finished_at=finished_at)
 
         assert "✔ succeeded 1 day ago  " in ctl("list").out
 
     def test_times_can_be_shown_in_utc(self) -> None:
-        Schedule.objects.filter(pk=make_schedule().pk).update(next_run_at=FAR)
+        Schedule.objects.filter(pk=make_invoice_schedule().pk).update(next_run_at=FAR)
 
         assert "Sun 01 Jan 2090 00:00 UTC  in " in ctl("list", "--utc").out
 
     def test_a_schedule_whose_last_outcome_is_failed_is_failing(self) -> None:
-        make_run(make_schedule("good"), "succeeded")
-        bad = make_schedule("bad")
-        make_run(bad, "failed", error="Boom")
-        make_run(bad, "skipped")
+        make_past_run(make_invoice_schedule("good"), "succeeded")
+        bad = make_invoice_schedule("bad")
+        make_past_run(bad, "failed", error="Boom")
+        make_past_run(bad, "skipped")
 
         answer = ctl("list", "--failing", "--no-header")
 
@@ -81,30 +83,32 @@ class TestList:
         assert "schedulerctl show bad" in answer.error
 
     def test_a_schedule_with_an_active_run_is_running(self) -> None:
-        make_run(make_schedule(), "running")
+        make_past_run(make_invoice_schedule(), "running")
 
         assert ctl("list", "--no-header").out.startswith("▶ running  invoice-close")
 
     def test_filters_by_the_word_that_the_table_shows(self) -> None:
-        make_schedule("over", kind="once", cron="", run_at=database_now() - timedelta(days=1))
-        make_schedule("on")
+        make_invoice_schedule(
+            "over", kind="once", cron="", run_at=database_now() - timedelta(days=1)
+        )
+        make_invoice_schedule("on")
 
         answer = ctl("list", "--state", "finished", "--no-header")
 
         assert [line.split()[:3] for line in answer.lines] == [["■", "finished", "over"]]
 
     def test_filters_by_part_of_the_job_name(self) -> None:
-        make_schedule("one")
-        make_schedule("two", job="project.demo.heartbeat", arguments={})
+        make_invoice_schedule("one")
+        make_invoice_schedule("two", job="project.demo.heartbeat", arguments={})
 
         answer = ctl("list", "--job", "heart", "--json")
 
         assert [each["key"] for each in answer.data["schedules"]] == ["two"]
 
     def test_json_has_these_keys(self) -> None:
-        schedule = make_schedule()
+        schedule = make_invoice_schedule()
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=FAR)
-        run = make_run(schedule, "failed", reason="error", error="Boom", finished_at=FAR)
+        run = make_past_run(schedule, "failed", reason="error", error="Boom", finished_at=FAR)
 
         assert ctl("list", "--json").data == {
             "version": 1,
@@ -148,7 +152,7 @@ class TestList:
         }
 
     def test_json_keys_and_states_are_not_translated(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         (there,) = ctl("list", "--json", "--lang", "id").data["schedules"]
 
@@ -159,18 +163,18 @@ class TestList:
         self, django_assert_num_queries: object
     ) -> None:
         for number in range(7):
-            make_run(make_schedule(f"s{number}"), "succeeded")
+            make_past_run(make_invoice_schedule(f"s{number}"), "succeeded")
 
         with django_assert_num_queries(8):  # type: ignore[operator]
             ctl("list")
 
     def test_an_escape_sequence_in_a_reason_is_not_sent_to_the_terminal(self) -> None:
-        make_schedule(state="paused", state_reason="a\x1b[31mb")
+        make_invoice_schedule(state="paused", state_reason="a\x1b[31mb")
 
         assert "a\\x1b[31mb" in ctl("list", "--wide").out
 
     def test_a_stream_without_utf8_gets_ascii_symbols(self) -> None:
-        make_schedule(state="paused", state_reason="naïve 日")
+        make_invoice_schedule(state="paused", state_reason="naïve 日")
 
         answer = ctl("list", "--wide", "--no-header", encoding="ascii")
 
@@ -247,7 +251,7 @@ class TestNext:
         assert answer.data["occurrences"][0]["scheduled_at"] == "2026-12-31T17:00:00Z"
 
     def test_a_key_names_a_schedule_with_its_own_bounds(self) -> None:
-        make_schedule(ends_at=FAR)
+        make_invoice_schedule(ends_at=FAR)
 
         answer = ctl("next", "invoice-close", "--from", "2089-12-31", "--json")
 
@@ -257,7 +261,7 @@ class TestNext:
         ]
 
     def test_a_paused_schedule_says_that_nothing_runs(self) -> None:
-        make_schedule(state="paused")
+        make_invoice_schedule(state="paused")
 
         answer = ctl("next", "invoice-close")
 
@@ -283,7 +287,7 @@ class TestNext:
         assert (answer.code, answer.out) == (code, "")
 
     def test_an_unknown_key_names_the_nearest(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("next", "invoice-clos")
 
@@ -300,9 +304,9 @@ class TestNodes:
 
     @pytest.mark.usefixtures("frozen_clock")
     def test_state_is_computed_from_heartbeat_and_lease(self) -> None:
-        make_node("a", heartbeat_age_seconds=1)
-        make_node("b", heartbeat_age_seconds=9)
-        make_node("c", heartbeat_age_seconds=60)
+        make_node("a", heartbeat_age_seconds=1, lease_seconds=15)
+        make_node("b", heartbeat_age_seconds=9, lease_seconds=15)
+        make_node("c", heartbeat_age_seconds=60, lease_seconds=15)
         make_node("d", state="draining")
         make_node("e", state="left")
 
@@ -330,14 +334,33 @@ class TestNodes:
 
     @pytest.mark.usefixtures("frozen_clock")
     def test_shows_process_lag_slots_clock_and_alert(self) -> None:
-        make_node(running=3, tick_lag_ms=12, clock_offset_ms=-11, alert="redis away")
+        make_node(
+            "web-1",
+            heartbeat_age_seconds=1,
+            host="app-1",
+            pid=3990,
+            slots=16,
+            running=3,
+            tick_lag_ms=12,
+            clock_offset_ms=-11,
+            alert="redis away",
+        )
 
         assert ctl("nodes", "--no-header").out == (
-            "✔ alive  web-1  app-1:3990  0.1.0  1 s ago  12 ms  3/16  all  -11 ms  redis away\n"
+            f"✔ alive  web-1  app-1:3990  {__version__}  1 s ago  "
+            "12 ms  3/16  all  -11 ms  redis away\n"
         )
 
     def test_json_has_these_keys(self) -> None:
-        node = make_node()
+        started_at = datetime(2026, 1, 2, 3, 4, tzinfo=UTC)
+        node = make_node(
+            "web-1",
+            heartbeat_age_seconds=1,
+            host="app-1",
+            pid=3990,
+            slots=16,
+            started_at=started_at,
+        )
 
         (facts,) = ctl("nodes", "--json").data["nodes"]
 
@@ -349,7 +372,7 @@ class TestNodes:
             "state": "alive",
             "host": "app-1",
             "pid": 3990,
-            "version": "0.1.0",
+            "version": __version__,
             "release": "",
             "zone_data": "",
             "started_at": "2026-01-02T03:04:00Z",
@@ -366,8 +389,10 @@ class TestNodes:
 @pytest.mark.usefixtures("memory_locks")
 class TestLocks:
     def test_a_lock_whose_run_is_alive_is_healthy(self) -> None:
-        schedule = make_schedule()
-        run = make_run(schedule, "running", node=make_node(), fencing_token=7)
+        schedule = make_invoice_schedule()
+        run = make_past_run(
+            schedule, "running", node=make_node("web-1"), fencing_token=7, owner_token="f" * 32
+        )
         get_backend().acquire({f"schedule:{schedule.pk}": "f" * 32}, 60_000)
 
         document = ctl("locks", "--json").data
@@ -404,9 +429,9 @@ class TestLocks:
     def test_a_lock_of_a_dead_node_or_another_owner_expires_by_itself(
         self, heartbeat_age_seconds: float, owner_token: str
     ) -> None:
-        schedule = make_schedule()
-        node = make_node(heartbeat_age_seconds=heartbeat_age_seconds)
-        make_run(schedule, "running", node=node)
+        schedule = make_invoice_schedule()
+        node = make_node("web-1", heartbeat_age_seconds=heartbeat_age_seconds, lease_seconds=15)
+        make_past_run(schedule, "running", node=node, owner_token="f" * 32)
         get_backend().acquire({f"schedule:{schedule.pk}": owner_token}, 60_000)
 
         assert ctl("locks", "--no-header").out.rstrip().endswith("○ expiring")
@@ -428,8 +453,8 @@ class TestLocks:
 @pytest.mark.usefixtures("memory_locks")
 class TestStatus:
     def test_healthy_status_exits_with_0(self) -> None:
-        make_schedule()
-        make_node()
+        make_invoice_schedule()
+        make_node("web-1")
 
         answer = ctl("status")
 
@@ -438,10 +463,10 @@ class TestStatus:
         assert "✔ ok  schedules       1 active\n" in answer.out
 
     def test_json_has_these_keys(self) -> None:
-        make_schedule()
-        make_schedule("off", state="paused")
-        make_run(make_schedule("bad"), "failed")
-        make_run(make_schedule("busy"), "running", node=make_node())
+        make_invoice_schedule()
+        make_invoice_schedule("off", state="paused")
+        make_past_run(make_invoice_schedule("bad"), "failed")
+        make_past_run(make_invoice_schedule("busy"), "running", node=make_node("web-1"))
 
         document = ctl("status", "--json").data
 
@@ -452,7 +477,7 @@ class TestStatus:
         assert document == {
             "version": 1,
             "verb": "status",
-            "distcron": "0.1.0",
+            "distcron": __version__,
             "healthy": False,
             "problems": ["failing schedules: 1"],
             "checks": {
@@ -479,8 +504,8 @@ class TestStatus:
         }
 
     def test_no_node_overdue_and_lost_are_problems(self) -> None:
-        schedule = make_schedule()
-        make_run(schedule, "lost")
+        schedule = make_invoice_schedule()
+        make_past_run(schedule, "lost")
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at="2020-01-01T00:00:00Z")
 
         answer = ctl("status")
@@ -491,10 +516,10 @@ class TestStatus:
         assert "failing schedules: 1" in answer.error
 
     def test_a_lost_run_is_not_a_problem_after_a_success(self) -> None:
-        make_node()
-        schedule = make_schedule()
-        make_run(schedule, "lost")
-        make_run(schedule, "succeeded")
+        make_node("web-1")
+        schedule = make_invoice_schedule()
+        make_past_run(schedule, "lost")
+        make_past_run(schedule, "succeeded")
 
         assert ctl("status").code == 0
 
@@ -508,7 +533,7 @@ class TestWithoutRedis:
         assert answer.error.startswith("Lock backend 'redis': unavailable")
 
     def test_status_shows_the_rest_and_exits_with_6(self) -> None:
-        make_node()
+        make_node("web-1")
 
         answer = ctl("status", "--json")
 
@@ -517,8 +542,8 @@ class TestWithoutRedis:
         assert answer.data["nodes"]["alive"] == 1
 
     def test_list_next_and_nodes_need_no_redis(self) -> None:
-        make_schedule()
-        make_node()
+        make_invoice_schedule()
+        make_node("web-1")
 
         codes = [ctl(*words).code for words in (["list"], ["next", "invoice-close"], ["nodes"])]
 

@@ -20,8 +20,9 @@ from django.test import override_settings
 from distcron_app.locks import new_owner_token
 from distcron_app.management.cli.width import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
-from tests.integration.schedulerctl_builders import Answer, ctl, make_node, make_run, make_schedule
+from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -39,9 +40,11 @@ def namespace() -> Iterator[str]:
 @pytest.fixture
 def running(namespace: str) -> Run:
     """Return an active run whose schedule's lock is held."""
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     Schedule.objects.filter(pk=schedule.pk).update(fencing_token=4712)
-    run = make_run(schedule, "running", node=make_node(), fencing_token=4712)
+    run = make_past_run(
+        schedule, "running", owner_token=TOKEN, node=make_node("web-1"), fencing_token=4712
+    )
     hold(f"schedule:{schedule.pk}", TOKEN, holder="web-1", namespace=namespace)
     return run
 
@@ -163,12 +166,12 @@ class TestTtl:
         assert has_terms(answer.error, ("'invoice-clsoe'", "not held", "invoice-close"))
 
     def test_without_locks_says_that_none_is_held(self, namespace: str) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         assert "No locks" in ctl("locks", "ttl", "invoice-close").error
 
     def test_a_name_of_two_locks_is_refused_with_both(self, namespace: str) -> None:
-        schedule = make_schedule("export")
+        schedule = make_invoice_schedule("export")
         for name in (f"schedule:{schedule.pk}", "name:export"):
             hold(name, TOKEN, holder="web-1", namespace=namespace)
 
@@ -263,7 +266,7 @@ class TestRelease:
         assert not AuditEntry.objects.exists()
 
     def test_an_idle_schedule_has_no_lock_to_release(self, running: Run) -> None:
-        make_schedule("mail-digest")
+        make_invoice_schedule("mail-digest")
 
         assert release("mail-digest").code == 4
 
@@ -280,7 +283,9 @@ class TestRelease:
 
     def test_while_redis_is_down_the_run_is_still_taken_from_its_node(self) -> None:
         with override_settings(CACHES=NO_REDIS, DISTCRON={"LOCK_BACKEND": "redis"}):
-            run = make_run(make_schedule(), "running", node=make_node())
+            run = make_past_run(
+                make_invoice_schedule(), "running", owner_token=TOKEN, node=make_node("web-1")
+            )
 
             answer = release("invoice-close")
 

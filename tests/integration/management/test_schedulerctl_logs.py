@@ -13,7 +13,8 @@ from distcron_app.management.cli import run_display
 from distcron_app.management.cli.run_display import appended_text
 from distcron_app.management.cli.subcommands import logs
 from distcron_app.models import Run, RunOutput
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -24,7 +25,7 @@ def written(run: Run, text: str) -> None:
 
 
 def test_prints_the_current_output_of_a_running_job() -> None:
-    run = make_run(make_schedule(), "running", attempt=1)
+    run = make_past_run(make_invoice_schedule(), "running", attempt=1)
     written(run, "page 1\npage 2\n")
 
     answer = ctl("output", f"#{run.pk}")
@@ -33,7 +34,7 @@ def test_prints_the_current_output_of_a_running_job() -> None:
 
 
 def test_a_run_without_output_gets_a_notice() -> None:
-    run = make_run(make_schedule(), "succeeded")
+    run = make_past_run(make_invoice_schedule(), "succeeded")
 
     answer = ctl("output", str(run.pk))
 
@@ -46,14 +47,14 @@ def test_an_unknown_run_exits_with_4() -> None:
 
 
 def test_control_characters_do_not_reach_the_terminal() -> None:
-    run = make_run(make_schedule(), "running", attempt=1)
+    run = make_past_run(make_invoice_schedule(), "running", attempt=1)
     written(run, "\x1b[31mred\x1b[0m\x07\n")
 
     assert ctl("output", str(run.pk)).out == "red\\x07\n"
 
 
 def test_json_has_the_run_and_its_output() -> None:
-    run = make_run(make_schedule(), "failed", attempt=1)
+    run = make_past_run(make_invoice_schedule(), "failed", attempt=1)
     written(run, "page 1\n")
 
     answer = ctl("output", str(run.pk), "--json")
@@ -64,7 +65,7 @@ def test_json_has_the_run_and_its_output() -> None:
 
 
 def test_to_follow_a_run_that_failed_exits_with_1_and_says_why() -> None:
-    run = make_run(make_schedule(), "failed", attempt=1, error="OSError: no route")
+    run = make_past_run(make_invoice_schedule(), "failed", attempt=1, error="OSError: no route")
     written(run, "page 1")
 
     answer = ctl("output", str(run.pk), "--follow")
@@ -78,7 +79,7 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_POLL_SECONDS", 0.01)
-    run = make_run(make_schedule(), "running", attempt=1)
+    run = make_past_run(make_invoice_schedule(), "running", attempt=1)
     written(run, "one\n")
     printed: list[str] = []
     real = logs._print

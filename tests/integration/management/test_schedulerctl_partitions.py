@@ -13,8 +13,9 @@ from django.test import override_settings
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run
+from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.partitioned import partition_as_if_earlier
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -79,10 +80,10 @@ def test_extend_makes_as_many_as_are_wanted_once() -> None:
 @only_postgresql
 def test_prune_drops_expired_partitions() -> None:
     partition_as_if_earlier(days=100)
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     for days in (1, 70):
         at = database_now() - timedelta(days=days)
-        make_run(schedule, "succeeded", scheduled_at=at, due_at=at, finished_at=at)
+        make_past_run(schedule, "succeeded", scheduled_at=at, due_at=at, finished_at=at)
     before = names()
     assert ctl("partitions", "prune").code == 5
     assert names() == before
@@ -98,7 +99,7 @@ def test_prune_drops_expired_partitions() -> None:
 @only_postgresql
 def test_disable_leaves_one_table_with_all_runs() -> None:
     partition_as_if_earlier(days=40)
-    run = make_run(make_schedule(), "succeeded", scheduled_at=database_now())
+    run = make_past_run(make_invoice_schedule(), "succeeded", scheduled_at=database_now())
     connection.check_constraints()
     assert ctl("partitions", "disable", "--yes").code == 0
     assert "not partitioned" in ctl("partitions").out

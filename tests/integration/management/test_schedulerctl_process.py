@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from distcron_app import __version__
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.interface
@@ -331,7 +332,7 @@ def iter_until(read: Callable[[], str], wanted: str) -> Iterator[str]:
 
 
 def test_version_is_that_of_distcron(environment: dict[str, str]) -> None:
-    assert run_ctl(environment, "--version") == (0, "0.1.0\n", "")
+    assert run_ctl(environment, "--version") == (0, f"{__version__}\n", "")
 
 
 @pytest.mark.parametrize("words", [["--help"], ["next", "--help"]])

@@ -25,7 +25,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import PruneOptions
 from distcron_app.management.cli import progress
 from distcron_app.models import AuditEntry, Run, Schedule
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -41,13 +42,13 @@ def thirty_and_ninety_days() -> Iterator[None]:
 
 def old_runs(schedule: Schedule, count: int, state: str = "succeeded", days: int = 40) -> None:
     for _ in range(count):
-        make_run(schedule, state, finished_at=database_now() - timedelta(days=days))
+        make_past_run(schedule, state, finished_at=database_now() - timedelta(days=days))
 
 
 @pytest.fixture
 def history() -> Schedule:
     """Three runs beyond the retention period and two within it."""
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     old_runs(schedule, 3)
     old_runs(schedule, 2, days=1)
     return schedule
@@ -88,7 +89,7 @@ def test_deletes_and_is_audited_with_the_count(
 
 
 def test_limits_and_schedule_of_the_command_line_come_first(history: Schedule) -> None:
-    other = make_schedule("other")
+    other = make_invoice_schedule("other")
     old_runs(other, 2)
     old_runs(history, 3, "failed", days=2)
     words = ["prune", "--schedule", "invoice-close", "--keep-days", "0", "--keep-failed", "1"]

@@ -8,17 +8,20 @@ from datetime import UTC, datetime
 import pytest
 from pytest_django import DjangoAssertNumQueries
 
-from tests.integration.schedulerctl_builders import ctl, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_past_run
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
 
 @pytest.fixture(autouse=True)
 def runs() -> None:
-    mail = make_schedule("mail", name="Weekly digest", job="project.demo.heartbeat", arguments={})
-    make_run(mail, "failed", id=1, error="OSError: The mail server answered 451")
-    make_run(mail, "succeeded", id=2, queue="slow", due_at=datetime(2020, 1, 1, tzinfo=UTC))
-    make_run(make_schedule(), "lost", id=3, error="\x1b[31mred")
+    mail = make_invoice_schedule(
+        "mail", name="Weekly digest", job="project.demo.heartbeat", arguments={}
+    )
+    make_past_run(mail, "failed", id=1, error="OSError: The mail server answered 451")
+    make_past_run(mail, "succeeded", id=2, queue="slow", due_at=datetime(2020, 1, 1, tzinfo=UTC))
+    make_past_run(make_invoice_schedule(), "lost", id=3, error="\x1b[31mred")
 
 
 @pytest.mark.parametrize(

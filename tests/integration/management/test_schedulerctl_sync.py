@@ -7,8 +7,8 @@ import pytest
 from distcron_app import cron, every
 from distcron_app.models import AuditEntry, Schedule
 from tests.code import Code
-from tests.factories import make_user
-from tests.integration.schedulerctl_builders import ctl, make_schedule
+from tests.factories import make_invoice_schedule, make_user
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -43,7 +43,7 @@ def test_a_change_names_the_columns(code: Code) -> None:
 
 
 def test_sync_says_it_all_as_json(code: Code) -> None:
-    make_schedule("mine")
+    make_invoice_schedule("mine")
     code.define(cron("0 2 * * *"), every(5, "minutes", key="mine"), cron("bad", key="bad"))
 
     answer = ctl("sync", "--json")
@@ -69,7 +69,7 @@ def test_sync_says_it_all_as_json(code: Code) -> None:
 
 
 def test_skipped_definitions_are_reported_and_set_the_exit_code(code: Code) -> None:
-    make_schedule(KEY)
+    make_invoice_schedule(KEY)
     refused = ctl("sync", "-q")
     code.define(cron("bad", key="bad"))
     unusable = ctl("sync", "-q")
@@ -89,7 +89,7 @@ def test_a_dry_run_changes_nothing(code: Code) -> None:
 
 
 def test_adopt_takes_over_a_user_created_schedule(code: Code) -> None:
-    make_schedule(KEY)
+    make_invoice_schedule(KEY)
     answer = ctl("sync", "--adopt", KEY)
     assert answer.code == 0
     assert answer.lines[1].startswith("adopted  shop-close-books")
@@ -130,7 +130,7 @@ def test_without_schedules_in_code_sync_shows_how_to_define_one(code: Code) -> N
 
 
 def test_list_says_where_a_schedule_is_defined(code: Code) -> None:
-    make_schedule("mine")
+    make_invoice_schedule("mine")
     ctl("sync")
     found = {each["key"]: each for each in ctl("list", "--json").data["schedules"]}
     assert (found[KEY]["defined_in"], found[KEY]["left_code_at"]) == ("shop.jobs:42", None)

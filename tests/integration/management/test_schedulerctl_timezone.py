@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from distcron_app.models import Schedule
-from tests.integration.schedulerctl_builders import ctl, make_schedule
+from tests.factories import make_invoice_schedule
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -37,7 +38,7 @@ def test_new_schedules_use_timezone_and_fall_back_to_tz(
 
 
 def test_edit_changes_the_zone_only_with_timezone() -> None:
-    make_schedule("hello")
+    make_invoice_schedule("hello")
     answer = ctl("edit", "hello", "--set", "cron=0 8 * * *", "--tz", "Europe/Berlin")
     assert (answer.code, Schedule.objects.get().timezone) == (0, "Asia/Jakarta")
     assert "--timezone" in answer.error
@@ -47,7 +48,7 @@ def test_edit_changes_the_zone_only_with_timezone() -> None:
 
 
 def test_a_timezone_that_cannot_apply_is_rejected() -> None:
-    make_schedule("hello", defined_in="shop.jobs:12")
+    make_invoice_schedule("hello", defined_in="shop.jobs:12")
     assert ctl("edit", "hello", "--timezone", "UTC").code == 5
     assert ctl("edit", "hello", "--timezone", "UTC", "--set", "timezone=Asia/Tokyo").code == 2
     assert ctl("next", "hello", "--timezone", "UTC").code == 2

@@ -11,7 +11,8 @@ from distcron_app.conf import Config
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Calendar, CalendarEntry, Node, Schedule
 from distcron_app.timetable import tzdata_version
-from tests.integration.schedulerctl_builders import ctl, make_node, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run
+from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
@@ -90,7 +91,7 @@ class TestRules:
         assert (answer.code, answer.out) == (2, "")
 
     def test_policies_are_refused_for_a_stored_schedule(self) -> None:
-        make_schedule()
+        make_invoice_schedule()
 
         answer = ctl("next", "invoice-close", "--gap", "skip")
 
@@ -118,7 +119,7 @@ class TestRules:
         assert code in codes(ctl("next", rule, "--tz", "UTC", "--json").data)
 
     def test_a_calendar_interval_has_a_rule_in_text(self) -> None:
-        make_schedule(
+        make_invoice_schedule(
             kind="calendar",
             cron="",
             calendar_every=2,
@@ -134,7 +135,7 @@ class TestRules:
 
 class TestSchedules:
     def test_an_excluded_scheduled_time_is_shown_as_skipped_and_why(self) -> None:
-        make_schedule(calendar=new_year())
+        make_invoice_schedule(calendar=new_year())
 
         lines = ctl("next", "invoice-close", "--from", "2090-01-01", "-n2", "--utc").lines
 
@@ -142,7 +143,7 @@ class TestSchedules:
         assert "skipped" not in lines[2]
 
     def test_json_says_why_a_scheduled_time_is_excluded(self) -> None:
-        make_schedule(calendar=new_year())
+        make_invoice_schedule(calendar=new_year())
 
         words = ("next", "invoice-close", "--from", "2090-01-01", "-n2", "--json")
         first, second = ctl(*words).data["occurrences"]
@@ -151,7 +152,7 @@ class TestSchedules:
         assert second["excluded"] == ""
 
     def test_a_scheduled_time_that_was_moved_is_marked(self) -> None:
-        make_schedule(calendar=new_year(weekdays="7"), calendar_action="next")
+        make_invoice_schedule(calendar=new_year(weekdays="7"), calendar_action="next")
 
         words = ("next", "invoice-close", "--from", "2090-01-02", "-n1", "--json")
         (first,) = ctl(*words).data["occurrences"]
@@ -160,7 +161,7 @@ class TestSchedules:
         assert (first["scheduled_at"], first["excluded"]) == ("2090-01-01T19:00:00Z", "")
 
     def test_a_jittered_schedule_shows_when_each_occurrence_is_due(self) -> None:
-        schedule = make_schedule(spread_seconds=600, spread_key="tenant-7")
+        schedule = make_invoice_schedule(spread_seconds=600, spread_key="tenant-7")
         at = datetime(2090, 1, 1, 19, tzinfo=UTC)
         due_at = schedule.spread(at)
 
@@ -171,7 +172,7 @@ class TestSchedules:
         assert "jitter" in answer.lines[2] and "600 s" in answer.lines[2]
 
     def test_json_has_the_time_that_is_due(self) -> None:
-        schedule = make_schedule(spread_seconds=600)
+        schedule = make_invoice_schedule(spread_seconds=600)
         at = datetime(2090, 1, 1, 19, tzinfo=UTC)
 
         words = ("next", "invoice-close", "--from", "2090-01-02", "-n1", "--json")
@@ -182,7 +183,7 @@ class TestSchedules:
         assert due_at == schedule.spread(at)
 
     def test_no_more_scheduled_times_than_runs_are_left(self) -> None:
-        schedule = make_schedule(max_runs=10)
+        schedule = make_invoice_schedule(max_runs=10)
         Schedule.objects.filter(pk=schedule.pk).update(runs_planned=8)
 
         lines = ctl("next", "invoice-close").lines
@@ -192,26 +193,23 @@ class TestSchedules:
 
     def test_many_others_at_the_same_second_are_a_burst(self) -> None:
         for number in range(21):
-            make_schedule(f"s{number}")
+            make_invoice_schedule(f"s{number}")
 
         assert codes(ctl("next", "s0", "--json").data) == ["herd"]
 
     def test_a_jittered_schedule_is_not_part_of_a_burst(self) -> None:
         for number in range(22):
-            make_schedule(f"s{number}", spread_seconds=60 if number else 0)
+            make_invoice_schedule(f"s{number}", spread_seconds=60 if number else 0)
 
         assert codes(ctl("next", "s0", "--json").data) == []
         assert codes(ctl("next", "s1", "--json").data) == []
 
     def test_runs_that_take_longer_than_the_period_are_marked(self) -> None:
-        schedule = make_schedule(cron="* * * * *")
+        schedule = make_invoice_schedule(cron="* * * * *")
         began = datetime(2027, 1, 1, tzinfo=UTC)
         for _number in range(3):
-            make_run(
-                schedule,
-                "succeeded",
-                started_at=began,
-                finished_at=began + timedelta(seconds=61),
+            make_past_run(
+                schedule, "succeeded", started_at=began, finished_at=began + timedelta(seconds=61)
             )
 
         assert codes(ctl("next", "invoice-close", "--json").data) == ["overlap"]
@@ -219,7 +217,7 @@ class TestSchedules:
 
 def make_quick() -> None:
     """Insert a schedule of every minute, planned long ago."""
-    make_schedule("quick", cron="* * * * *")
+    make_invoice_schedule("quick", cron="* * * * *")
     long_ago = datetime(2026, 1, 1, tzinfo=UTC)
     Schedule.objects.filter(key="quick").update(next_run_at=long_ago, planned_from=long_ago)
 
@@ -227,7 +225,7 @@ def make_quick() -> None:
 class TestForecast:
     def test_says_how_many_runs_come(self) -> None:
         make_quick()
-        make_schedule("paused", cron="* * * * *", state="paused")
+        make_invoice_schedule("paused", cron="* * * * *", state="paused")
 
         lines = ctl("forecast", "--hours", "2", "--utc").lines
 
@@ -323,7 +321,9 @@ class TestZoneData:
 def test_list_and_edit_show_the_next_run_that_is_not_skipped() -> None:
     calendar = Calendar.objects.create(name="New Year", timezone="UTC")
     calendar.entries.create(first=date(2090, 1, 1), last=date(2090, 1, 1))
-    make_schedule(timezone="UTC", calendar=calendar, starts_at=datetime(2090, 1, 1, tzinfo=UTC))
+    make_invoice_schedule(
+        timezone="UTC", calendar=calendar, starts_at=datetime(2090, 1, 1, tzinfo=UTC)
+    )
 
     assert "02 Jan 2090" in ctl("list").out
     assert "01 Jan 2090 02:00 UTC  ⤼" in ctl("show", "invoice-close").out

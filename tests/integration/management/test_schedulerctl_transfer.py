@@ -19,7 +19,9 @@ from distcron_app.management.cli.progress import Progress
 from distcron_app.models import AuditEntry, Calendar, ChainLink, Schedule
 from distcron_app.timetable.events import Event
 from distcron_app.transfer import scheduler_tables
-from tests.integration.schedulerctl_builders import Answer, ctl, make_schedule, tables_of
+from tests.factories import make_invoice_schedule
+from tests.integration.import_builders import tables_of
+from tests.integration.schedulerctl import Answer, ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -135,7 +137,7 @@ class TestCrontab:
         self, crontab: Path, tmp_path: Path
     ) -> None:
         ctl("import-crontab", str(crontab), "--yes")
-        make_schedule()
+        make_invoice_schedule()
         exported = ctl("export-crontab")
         copy = tmp_path / "copy.crontab"
         copy.write_text(exported.out)
@@ -152,13 +154,13 @@ class TestDocument:
     def schedules(self) -> Sequence[Schedule]:
         holidays = Calendar.objects.create(name="Holidays", timezone="Asia/Jakarta", weekdays="7")
         holidays.replace_entries([Event(date(2026, 12, 25), date(2026, 12, 26), "Natal")])
-        first = make_schedule(
+        first = make_invoice_schedule(
             arguments={"batch": 5},
             calendar=holidays,
             overlap="queue_one",
             starts_at=datetime(2026, 1, 2, 3, 4, tzinfo=UTC),
         )
-        second = make_schedule(
+        second = make_invoice_schedule(
             "month-end",
             kind="calendar",
             cron="",
@@ -167,7 +169,7 @@ class TestDocument:
             calendar_date=date(2026, 1, 31),
             calendar_time=time(18),
         )
-        paused = make_schedule("legacy", state="paused", state_reason="vendor outage")
+        paused = make_invoice_schedule("legacy", state="paused", state_reason="vendor outage")
         ChainLink.objects.create(schedule=first, follower=second, event="failed")
         return first, second, paused
 
@@ -214,7 +216,7 @@ class TestDocument:
 
     def test_a_secret_is_masked_and_kept_if_it_is_already_stored(self, tmp_path: Path) -> None:
         arguments = {"batch": 5, "api_token": "hush"}
-        schedule = make_schedule(arguments=arguments, job="tests.sends_invoices")
+        schedule = make_invoice_schedule(arguments=arguments, job="tests.sends_invoices")
         assert "hush" in ctl("export", "--json", "--with-secrets").out
         path = tmp_path / "schedules.json"
         path.write_text(ctl("export", "--json").out.replace('"batch": 5', '"batch": 6'))
@@ -263,7 +265,7 @@ class TestDocument:
 
     def test_a_schedule_defined_in_code_is_refused(self, tmp_path: Path) -> None:
         path = tmp_path / "schedules.json"
-        make_schedule()
+        make_invoice_schedule()
         path.write_text(ctl("export", "--json").out)
         Schedule.objects.update(defined_in="shop.jobs:7", name="In code")
 
@@ -410,7 +412,7 @@ def test_ctrl_c_ends_an_import_between_two_schedules_and_says_how_to_continue(
 
 @pytest.mark.django_db
 def test_export_falls_back_to_json_without_pyyaml(monkeypatch: pytest.MonkeyPatch) -> None:
-    make_schedule()
+    make_invoice_schedule()
     monkeypatch.setitem(sys.modules, "yaml", None)
 
     answer = ctl("export")

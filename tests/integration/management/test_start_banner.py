@@ -9,14 +9,15 @@ import pytest
 from distcron_app.management.commands.runscheduler import _print_schedules
 from distcron_app.models import Schedule
 from distcron_app.scheduler.console import TextConsole
-from tests.integration.schedulerctl_builders import FAR, make_schedule
+from tests.factories import make_invoice_schedule
+from tests.integration.schedulerctl import FAR
 
 
 @pytest.mark.django_db
 def test_banner_lists_invalid_schedules_and_the_next_run() -> None:
-    make_schedule("geo-import", job="geo.jobs.load")
+    make_invoice_schedule("geo-import", job="geo.jobs.load")
     for key in ("later", "invoice-close"):
-        make_schedule(key)
+        make_invoice_schedule(key)
     Schedule.objects.filter(key="invoice-close").update(next_run_at=FAR)
     Schedule.objects.filter(key="later").update(next_run_at=FAR.replace(year=2091))
     written = io.StringIO()

@@ -12,7 +12,7 @@ from distcron_app.errors import StaleVersion
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from distcron_app.scheduler.sweeper import Sweeper
-from tests.integration.scheduler.test_dispatch import CONFIG, Member
+from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [
     pytest.mark.django_db,

@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from distcron_app import operations
 from tests.factories import make_run, make_schedule
-from tests.integration.admin.test_schedule_edit import change_url, typed
+from tests.integration.admin.schedule_pages import typed, url
 from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -28,7 +28,7 @@ def test_the_schedule_page_and_its_links_work(admin_client, key):
     links = set(re.findall(r'/cron/(?:badge/|feed/|\w+/\?schedule=)[^"<\s)]*', page.text))
     by_page = {urlsplit(link).path.split("/")[2]: html.unescape(link) for link in sorted(links)}
     assert by_page.keys() >= {"badge", "feed", "calendar", "runs"}
-    for link in [*by_page.values(), change_url(schedule)]:
+    for link in [*by_page.values(), url(schedule)]:
         assert admin_client.get(link).status_code == 200, link
     assert "\nlines" not in admin_client.get(by_page["feed"]).text
 
@@ -37,8 +37,8 @@ def test_the_api_finds_every_key(client, admin_user):
     _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
     for key in KEYS:
         make_schedule(key=key)
-        url = reverse("distcron:api_schedule", args=[key])
-        response = client.get(url, headers={"Authorization": f"Bearer {secret}"})
+        path = reverse("distcron:api_schedule", args=[key])
+        response = client.get(path, headers={"Authorization": f"Bearer {secret}"})
         assert response.json()["schedule"]["key"] == key
 
 
@@ -49,8 +49,8 @@ def test_a_key_that_cannot_be_stored_is_not_found(client, segment):
 
 def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admin_client):
     schedule = make_schedule(key="digest:42")
-    assert admin_client.post(change_url(schedule), typed(schedule, name="New")).status_code == 302
-    response = admin_client.post(change_url(schedule), typed(schedule, key="digest:43"))
+    assert admin_client.post(url(schedule), typed(schedule, name="New")).status_code == 302
+    response = admin_client.post(url(schedule), typed(schedule, key="digest:43"))
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 
@@ -63,4 +63,4 @@ def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments)
         assert has_terms(text, ("must be", "JSON object"))
         assert "hunter22" not in text
     call_command("schedulerctl", "show", schedule.key, "--json", stdout=output)
-    assert "hunter22" not in output.getvalue() + admin_client.get(change_url(schedule)).text
+    assert "hunter22" not in output.getvalue() + admin_client.get(url(schedule)).text

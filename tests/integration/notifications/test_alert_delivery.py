@@ -14,9 +14,9 @@ from distcron_app.models import Notification, NotificationLook, Schedule
 from distcron_app.notifications.pings import ping_fleet
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.factories import make_schedule
-from tests.integration.notifications.test_notifications import SECOND, ended, scan_now
-from tests.integration.queries.test_health import check, invalid, repair
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.notifications.incidents import check, invalid, repair
+from tests.integration.notifications.scans import SECOND, ended, scan_now
+from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 from tests.receivers import WebhookServer, mail_server, webhook_server
 

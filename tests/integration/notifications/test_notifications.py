@@ -25,10 +25,11 @@ from distcron_app.models import Notification, NotificationLook, Run, Schedule
 from distcron_app.notifications.scanner import scan
 from distcron_app.scheduler.sweeper import Sweeper
 from distcron_app.views.cache import clear_caches
-from tests.factories import make_node, make_run, make_schedule
-from tests.integration.operations.test_pauses import at_once
-from tests.integration.queries.test_indexes import plan_of
-from tests.integration.schedulerctl_builders import ctl
+from tests.factories import make_node, make_schedule
+from tests.integration.concurrency import at_once
+from tests.integration.notifications.scans import SECOND, ended, scan_now
+from tests.integration.queries.plans import plan_of
+from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 from tests.receivers import MailServer, WebhookServer, mail_server, webhook_server
 from tests.services import wait_for
@@ -36,7 +37,6 @@ from tests.services import wait_for
 pytestmark = pytest.mark.django_db
 
 OPS = {"ops": {"mail": ["ops@example.com"]}}
-SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 
 
@@ -54,27 +54,6 @@ def notify(settings: Any) -> Any:
         NOTIFY_GATHER_SECONDS=0,
     )
     return change
-
-
-def ended(schedule: Schedule, state: str = "failed", ago: timedelta = SECOND, **values: Any) -> Run:
-    """Return a scheduled run that ended the given time ago."""
-    at = database_now() - ago
-    defaults: dict[str, Any] = {
-        "scheduled_at": at - SECOND,
-        "due_at": at - SECOND,
-        "started_at": at,
-        "finished_at": at,
-        "attempt": 1,
-    }
-    if state in Run.BROKEN_STATES:
-        defaults |= {"error": "OSError: no route to host", "fingerprint": "OSError in shop.send"}
-    return make_run(schedule=schedule, state=state, **defaults | values)
-
-
-def scan_now() -> None:
-    """Scan for events, ignoring the scan interval."""
-    NotificationLook.objects.update(until=database_now() - 5 * SECOND)
-    scan(get_config())
 
 
 def notified() -> list[tuple[str, str]]:
@@ -468,7 +447,7 @@ class TestNodes:
                 notifier.poll()
                 notifier.wait(30)
 
-        at_once(4, act)
+        at_once([act] * 4)
         assert Notification.objects.filter(sent_at__isnull=False).count() == 3
         assert len(smtp.messages) == 1
 

@@ -18,9 +18,8 @@ from distcron_app.models import AuditEntry, FailureSilence, Node, Run
 from distcron_app.queries.failures import failure_groups
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.overview import overview
-from tests.factories import make_node
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.lifecycle.fixtures import report, started_run
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
 
 pytestmark = pytest.mark.django_db
 
@@ -56,14 +55,14 @@ def test_a_lost_run_has_its_reason_until_its_node_reports_after_all() -> None:
 
 
 def test_groups_are_by_schedule_and_cause_and_take_three_queries() -> None:
-    close, digest = schedule(), schedule("digest")
-    first, second = node("web-1"), node("web-2")
+    close, digest = make_schedule("close"), make_schedule("digest")
+    first, second = make_node("web-1"), make_node("web-2")
     now = database_now()
     for own, holder in ((close, first), (close, second), (digest, first)):
-        run(own, "failed", node=holder, fingerprint=BOOM)
-    newest = run(close, "lost", node=second, fingerprint="node_died")
-    run(close, "failed", fingerprint=BOOM, finished_at=now - timedelta(days=2))
-    run(close, "succeeded")
+        make_past_run(own, "failed", node=holder, fingerprint=BOOM)
+    newest = make_past_run(close, "lost", node=second, fingerprint="node_died")
+    make_past_run(close, "failed", fingerprint=BOOM, finished_at=now - timedelta(days=2))
+    make_past_run(close, "succeeded")
     with CaptureQueriesContext(connection) as queries:
         groups = failure_groups(now - timedelta(days=1))
         found = [
@@ -80,10 +79,10 @@ def test_groups_are_by_schedule_and_cause_and_take_three_queries() -> None:
 
 
 def test_a_cause_names_the_other_schedules_that_it_has_hit(admin_client: Client) -> None:
-    hit = [schedule(f"hit-{number}") for number in range(5)]
+    hit = [make_schedule(f"hit-{number}") for number in range(5)]
     for own in hit:
-        run(own, "failed", fingerprint=BOOM)
-    run(schedule("apart"), "failed", fingerprint="timeout")
+        make_past_run(own, "failed", fingerprint=BOOM)
+    make_past_run(make_schedule("apart"), "failed", fingerprint="timeout")
     apart, newest, *_rest = failure_groups(database_now() - timedelta(days=1))
     assert apart.others == ()
     assert newest.newest.schedule == hit[4]
@@ -97,9 +96,9 @@ def test_a_cause_names_the_other_schedules_that_it_has_hit(admin_client: Client)
 
 
 def test_a_group_is_run_again_after_its_count_was_shown(admin_client: Client) -> None:
-    own = schedule()
-    alike = [run(own, "failed", fingerprint=BOOM) for _ in range(3)]
-    other = run(own, "failed", fingerprint="ValueError in shop.close")
+    own = make_schedule("close")
+    alike = [make_past_run(own, "failed", fingerprint=BOOM) for _ in range(3)]
+    other = make_past_run(own, "failed", fingerprint="ValueError in shop.close")
     address = path("run_failures_again", own)
     assert len(admin_client.get(address).context["group"].runs) == 3
     for _ in range(2):
@@ -114,17 +113,17 @@ def test_a_group_is_run_again_after_its_count_was_shown(admin_client: Client) ->
 
 
 def test_a_group_without_an_error_is_named_by_its_reason_in_words(admin_client: Client) -> None:
-    own = schedule()
-    run(own, "lost", reason="node_died", fingerprint="node_died")
+    own = make_schedule("close")
+    make_past_run(own, "lost", reason="node_died", fingerprint="node_died")
     for verb in ("run_failures_again", "silence_failures"):
         html = admin_client.get(path(verb, own, "node_died")).text
         assert "<p>The node stopped" in html
 
 
 def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     for _ in range(2):
-        run(own, "failed", fingerprint=BOOM)
+        make_past_run(own, "failed", fingerprint=BOOM)
     admin_client.post(path("run_failures_again", own), {"idempotency_key": KEY})
     holder = make_node()
     queued = list(Run.objects.queued_due().startable())
@@ -137,8 +136,8 @@ def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
 
 
 def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client) -> None:
-    own = schedule()
-    run(own, "failed", fingerprint=BOOM, error="OSError: no route")
+    own = make_schedule("close")
+    make_past_run(own, "failed", fingerprint=BOOM, error="OSError: no route")
     until = (database_now() + timedelta(days=2)).strftime("%Y-%m-%dT%H:%M:%S")
     given = {"idempotency_key": KEY, "reason": "vendor outage", "until": until}
     assert admin_client.post(path("silence_failures", own), given).status_code == 302
@@ -153,8 +152,8 @@ def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client
 def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     admin_client: Client,
 ) -> None:
-    own = schedule()
-    run(own, "failed", fingerprint=BOOM)
+    own = make_schedule("close")
+    make_past_run(own, "failed", fingerprint=BOOM)
     until = (database_now() + timedelta(days=2)).strftime("%Y-%m-%dT%H:%M:%S")
     begun = {"idempotency_key": KEY, "reason": "vendor outage", "until": until}
     admin_client.post(path("silence_failures", own), begun)
@@ -180,18 +179,20 @@ def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     ],
 )
 def test_each_action_asks_for_its_permission(client: Client, name: str, permission: str) -> None:
-    own = schedule()
-    run(own, "failed", fingerprint=BOOM)
-    client.force_login(user("siti", *VIEWS))
+    own = make_schedule("close")
+    make_past_run(own, "failed", fingerprint=BOOM)
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert client.post(path(name, own), {"idempotency_key": KEY}).status_code == 403
-    client.force_login(user("ratna", *VIEWS, permission))
+    client.force_login(make_user(*VIEWS, permission, username="ratna", is_staff=False))
     assert client.get(path(name, own)).status_code == 200
 
 
 def test_the_run_page_says_how_often_its_failure_was_seen(admin_client: Client) -> None:
-    own = schedule()
-    alike = [run(own, "failed", fingerprint=BOOM, error="OSError: no route") for _ in range(2)]
-    run(own, "failed", fingerprint="ValueError", error="ValueError: no")
+    own = make_schedule("close")
+    alike = [
+        make_past_run(own, "failed", fingerprint=BOOM, error="OSError: no route") for _ in range(2)
+    ]
+    make_past_run(own, "failed", fingerprint="ValueError", error="ValueError: no")
     html = admin_client.get(alike[0].get_absolute_url()).text
     assert "2 times since" in html
     query = urlencode(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import uuid
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -23,7 +22,8 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries import run_explanations
 from distcron_app.scheduler.sweeper import Sweeper, SweepResult
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.concurrency import at_once
+from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 from tests.services import wait_for
 
@@ -133,7 +133,7 @@ class TestEnd:
 def test_two_nodes_resume_a_schedule_once() -> None:
     paused()
     Schedule.objects.update(paused_until=database_now() - timedelta(seconds=1))
-    at_once(2, sweep)
+    at_once([sweep] * 2)
     assert AuditEntry.objects.filter(verb="resume").count() == 1
     assert Run.objects.filter(reason="paused").count() == 1
 
@@ -142,7 +142,7 @@ def test_two_nodes_resume_a_schedule_once() -> None:
 @pytest.mark.django_db(transaction=True)
 def test_two_nodes_pause_a_failing_schedule_once() -> None:
     ended(make_schedule(auto_pause_after=1), "failed")
-    at_once(2, sweep)
+    at_once([sweep] * 2)
     assert AuditEntry.objects.filter(verb="pause").count() == 1
 
 
@@ -176,27 +176,6 @@ def is_session_waiting() -> bool:
             cursor.execute("SELECT pg_stat_clear_snapshot()")
         cursor.execute(waiting[connection.vendor])
         return bool(cursor.fetchone()[0])
-
-
-def at_once(count: int, action: Callable[[], object]) -> None:
-    barrier = threading.Barrier(count)
-    problems: list[BaseException] = []
-
-    def act() -> None:
-        try:
-            barrier.wait()
-            action()
-        except BaseException as error:
-            problems.append(error)
-        finally:
-            connection.close()
-
-    threads = [threading.Thread(target=act) for _ in range(count)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert problems == []
 
 
 @pytest.mark.usefixtures("frozen_clock")

@@ -12,21 +12,23 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from distcron_app.queries.backlog import QueueDepth, backlog
-from tests.integration.pages_rows import node, run, schedule
-from tests.integration.views.test_pages_backfills import begin, own
+from tests.factories import make_node, make_past_run, make_schedule
+from tests.integration.views.backfills import begin, own
 
 pytestmark = pytest.mark.django_db
 
 
 def test_waiting_runs_are_counted_by_queue_and_priority_in_four_queries() -> None:
     now = database_now()
-    close = schedule("orders")
-    oldest = run(close, "queued", queue="billing", priority=5, due_at=now - timedelta(hours=1))
-    run(close, "queued", queue="billing", priority=5, due_at=now - timedelta(minutes=1))
-    run(
+    close = make_schedule("orders")
+    oldest = make_past_run(
+        close, "queued", queue="billing", priority=5, due_at=now - timedelta(hours=1)
+    )
+    make_past_run(close, "queued", queue="billing", priority=5, due_at=now - timedelta(minutes=1))
+    make_past_run(
         close, "queued", queue="billing", reason="retry", attempt=1, due_at=now + timedelta(hours=1)
     )
-    run(close, "running")
+    make_past_run(close, "running")
     found = begin(own())
     Schedule.objects.filter(pk=close.pk).update(next_run_at=now - timedelta(seconds=3))
     with CaptureQueriesContext(connection) as queries:
@@ -44,8 +46,8 @@ def test_waiting_runs_are_counted_by_queue_and_priority_in_four_queries() -> Non
 
 
 def test_a_queue_that_no_node_serves_is_marked(admin_client: Client) -> None:
-    node(queues=["default"], slots=8, running=3)
-    run(schedule(), "queued", queue="billing")
+    make_node("web-1", queues=["default"], slots=8, running=3)
+    make_past_run(make_schedule("close"), "queued", queue="billing")
     html = " ".join(admin_client.get("/cron/queue/").text.split())
     assert "no node<" in html
     assert "<b>5</b> slots free" in html

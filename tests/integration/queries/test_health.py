@@ -10,21 +10,30 @@ from distcron_app import notifications, operations
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.models import Incident, Node, Notification, NotificationLook, Run, Schedule
+from distcron_app.models import Incident, Node, Notification, NotificationLook, Run
 from distcron_app.notifications.incidents import check_incidents
 from distcron_app.notifications.scanner import scan
 from distcron_app.queries.health import read_health
 from distcron_app.queries.nodes import read_membership
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.notifications.test_notifications import ended, scan_now
-from tests.integration.operations.test_pauses import at_once
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.concurrency import at_once
+from tests.integration.notifications.incidents import (
+    DAY,
+    HOUR,
+    MINUTE,
+    check,
+    check_once,
+    invalid,
+    repair,
+    update,
+)
+from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.schedulerctl import ctl
 from tests.prometheus import samples_of
 
 pytestmark = pytest.mark.django_db
 
-MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 AUTHOR = {"reason": "test", "actor": "operator", "via": "cli"}
 
 
@@ -47,10 +56,6 @@ def schedule():
     )
 
 
-def update(schedule, **values):
-    Schedule.objects.filter(pk=schedule.pk).update(**values)
-
-
 def skip(schedule, count, reason="overlap", age=HOUR):
     for _ in range(count):
         make_run(schedule=schedule, state="skipped", reason=reason, due_at=database_now() - age)
@@ -59,10 +64,6 @@ def skip(schedule, count, reason="overlap", age=HOUR):
 def running(schedule, **values):
     due_at = database_now() - DAY
     return make_run(schedule=schedule, state="running", attempt=1, due_at=due_at, **values)
-
-
-def invalid(schedule):
-    Schedule.objects.filter(pk=schedule.pk).mark_invalid("Job 'gone': not registered.")
 
 
 def overdue(schedule):
@@ -119,12 +120,6 @@ def cut_off(schedule):
     ended(schedule, "lost", reason="shutdown")
 
 
-def repair(schedule):
-    Run.objects.all().delete()
-    now = database_now()
-    update(schedule, state="active", queue="default", planned_from=now, next_run_at=now + HOUR)
-
-
 STALLS = [
     (invalid, "invalid", "not registered"),
     (overdue, "overdue", "No node has claimed"),
@@ -142,22 +137,6 @@ STALLS = [
 
 def problems():
     return {name: count for name, count in read_health(read_membership()).checks.items() if count}
-
-
-def check_once():
-    NotificationLook.objects.update_or_create(
-        pk=1, defaults={"until": database_now(), "checked_at": None}
-    )
-    check_incidents(get_config())
-
-
-def check():
-    """Run two checks a minute apart, deliver, and return the kinds of all notifications."""
-    check_once()
-    Incident.objects.update(opened_at=database_now() - MINUTE)
-    check_once()
-    notifications.deliver(get_config())
-    return [row.kind for row in Notification.objects.order_by("pk")]
 
 
 @pytest.mark.parametrize(
@@ -384,5 +363,5 @@ def test_concurrent_checks_raise_one_alert(schedule):
     invalid(schedule)
     check_once()
     NotificationLook.objects.update(checked_at=database_now() - MINUTE)
-    at_once(4, lambda: check_incidents(get_config()))
+    at_once([lambda: check_incidents(get_config())] * 4)
     assert Notification.objects.count() == 1

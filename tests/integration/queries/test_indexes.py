@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from django.db import connection
@@ -20,23 +19,11 @@ from distcron_app.lifecycle.overlap import Scope, runs_in_scope
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.due import MIN_READ_ROWS, DueReader
 from tests.factories import make_node, make_schedule
+from tests.integration.queries.plans import plan_of
 
 SQLITE_INDEXES = ["distcron_run_history"] if connection.vendor == "sqlite" else []
 
 pytestmark = pytest.mark.django_db
-
-
-def plan_of(queryset: Any) -> str:
-    with connection.cursor() as cursor:
-        if connection.vendor == "postgresql":
-            cursor.execute("SET LOCAL enable_seqscan = off")
-        if connection.vendor != "mysql":
-            cursor.execute("ANALYZE distcron_run")
-        elif not connection.mysql_is_mariadb:
-            # Lists the usable indexes, like MariaDB. On small tables the choice is arbitrary.
-            cursor.execute("SET explain_format = TRADITIONAL")
-            return str(queryset.explain(format="text"))
-    return str(queryset.explain())
 
 
 def indexes_used(plan: str, names: Sequence[str]) -> bool:

@@ -22,8 +22,8 @@ from distcron_app.queries.locks import (
     matching_locks,
     release_effects,
 )
+from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, redis_locks, remove_ttl
-from tests.integration.schedulerctl_builders import make_node, make_run, make_schedule
 from tests.messages import has_terms
 from tests.services import wait_for
 
@@ -49,8 +49,10 @@ def held_by(schedule: Schedule, namespace: str, holder: str = "web-1", token: st
 
 
 def test_a_lock_whose_run_is_active_on_a_live_node_is_healthy(namespace: str) -> None:
-    schedule = make_schedule()
-    run = make_run(schedule, "running", node=make_node(), fencing_token=7)
+    schedule = make_invoice_schedule()
+    run = make_past_run(
+        schedule, "running", owner_token=TOKEN, node=make_node("web-1"), fencing_token=7
+    )
     name = held_by(schedule, namespace)
 
     lock = found()[name]
@@ -63,8 +65,13 @@ def test_a_lock_whose_run_is_active_on_a_live_node_is_healthy(namespace: str) ->
 
 
 def test_a_lock_of_a_dead_node_expires_by_itself(namespace: str) -> None:
-    schedule = make_schedule()
-    make_run(schedule, "running", node=make_node(heartbeat_age_seconds=60))
+    schedule = make_invoice_schedule()
+    make_past_run(
+        schedule,
+        "running",
+        owner_token=TOKEN,
+        node=make_node("web-1", heartbeat_age_seconds=60, lease_seconds=15),
+    )
     name = held_by(schedule, namespace)
 
     lock = found()[name]
@@ -74,8 +81,8 @@ def test_a_lock_of_a_dead_node_expires_by_itself(namespace: str) -> None:
 
 
 def test_a_lock_of_another_owner_than_the_run_says_so(namespace: str) -> None:
-    schedule = make_schedule()
-    run = make_run(schedule, "running", node=make_node())
+    schedule = make_invoice_schedule()
+    run = make_past_run(schedule, "running", owner_token=TOKEN, node=make_node("web-1"))
     name = held_by(schedule, namespace, holder="web-9", token="a" * 32)
 
     lock = found()[name]
@@ -86,8 +93,8 @@ def test_a_lock_of_another_owner_than_the_run_says_so(namespace: str) -> None:
 
 
 def test_the_holder_of_a_lock_without_a_run_is_found_by_its_name(namespace: str) -> None:
-    make_node("web-3", heartbeat_age_seconds=900)
-    name = held_by(make_schedule(), namespace, holder="web-3")
+    make_node("web-3", heartbeat_age_seconds=900, lease_seconds=15)
+    name = held_by(make_invoice_schedule(), namespace, holder="web-3")
 
     lock = found()[name]
 
@@ -98,8 +105,8 @@ def test_the_holder_of_a_lock_without_a_run_is_found_by_its_name(namespace: str)
 
 def test_a_name_that_a_dead_and_a_live_node_had_is_the_live_one(namespace: str) -> None:
     make_node("web-3")
-    make_node("web-3", heartbeat_age_seconds=900)
-    name = held_by(make_schedule(), namespace, holder="web-3")
+    make_node("web-3", heartbeat_age_seconds=900, lease_seconds=15)
+    name = held_by(make_invoice_schedule(), namespace, holder="web-3")
 
     assert found()[name].node_state == "alive"
 
@@ -144,9 +151,11 @@ def test_a_lock_of_a_deleted_schedule_has_no_schedule(namespace: str) -> None:
 def test_queries_do_not_grow_with_the_locks(namespace: str, django_assert_num_queries: Any) -> None:
     def grow(prefix: str) -> None:
         for number in range(5):
-            schedule = make_schedule(f"{prefix}-{number}")
+            schedule = make_invoice_schedule(f"{prefix}-{number}")
             if number % 2:
-                make_run(schedule, "running", node=make_node(f"{prefix}-{number}"))
+                make_past_run(
+                    schedule, "running", owner_token=TOKEN, node=make_node(f"{prefix}-{number}")
+                )
             held_by(schedule, namespace, holder=f"{prefix}-{number}")
 
     now = database_now()
@@ -182,7 +191,7 @@ def test_unavailable_unused_level_is_omitted() -> None:
     settings = {"LOCK_BACKEND": "memory", "LOCK_LEVELS": {"spare": ["redis"]}}
     with override_settings(CACHES=NO_REDIS, DISTCRON=settings):
         names = [level.name for level in held_locks(database_now()).levels]
-        schedule = make_schedule()
+        schedule = make_invoice_schedule()
         Schedule.objects.filter(pk=schedule.pk).update(lock_level="spare")
         held = held_locks(database_now())
 
@@ -220,8 +229,8 @@ def test_a_lock_in_all_parts_of_a_level_is_that_levels(tmp_path: Any) -> None:
 def test_an_active_run_whose_lock_is_not_seen_is_found_by_the_name_of_its_lock(
     namespace: str,
 ) -> None:
-    schedule = make_schedule()
-    run = make_run(schedule, "running", node=make_node())
+    schedule = make_invoice_schedule()
+    run = make_past_run(schedule, "running", owner_token=TOKEN, node=make_node("web-1"))
 
     (lock,) = lock_by_name(f"schedule:{schedule.pk}", database_now()).locks
 
@@ -230,7 +239,7 @@ def test_an_active_run_whose_lock_is_not_seen_is_found_by_the_name_of_its_lock(
 
 
 def test_the_lock_of_an_idle_schedule_is_free(namespace: str) -> None:
-    assert lock_for_schedule(make_schedule(), database_now()).locks == ()
+    assert lock_for_schedule(make_invoice_schedule(), database_now()).locks == ()
 
 
 @pytest.mark.parametrize(
@@ -245,9 +254,9 @@ def test_the_lock_of_an_idle_schedule_is_free(namespace: str) -> None:
 def test_release_effects_are_previewed(
     namespace: str, state: str, fields: dict[str, Any], next_state: str
 ) -> None:
-    schedule = make_schedule()
+    schedule = make_invoice_schedule()
     Schedule.objects.filter(pk=schedule.pk).update(fencing_token=4712)
-    run = make_run(schedule, state, node=make_node(), **fields)
+    run = make_past_run(schedule, state, owner_token=TOKEN, node=make_node("web-1"), **fields)
     name = held_by(schedule, namespace)
 
     following = release_effects(found()[name])
@@ -259,7 +268,7 @@ def test_release_effects_are_previewed(
 
 
 def test_lock_is_found_by_any_of_its_names(namespace: str) -> None:
-    schedule = make_schedule("export")
+    schedule = make_invoice_schedule("export")
     name = held_by(schedule, namespace)
     hold("name:backup", TOKEN, holder="web-1", namespace=namespace)
     held = held_locks(database_now())
@@ -273,7 +282,7 @@ def test_lock_is_found_by_any_of_its_names(namespace: str) -> None:
 
 
 def test_a_name_that_means_two_locks_finds_both(namespace: str) -> None:
-    name = held_by(make_schedule("export"), namespace)
+    name = held_by(make_invoice_schedule("export"), namespace)
     hold("name:export", TOKEN, holder="web-1", namespace=namespace)
 
     locks = matching_locks(held_locks(database_now()), "export")
@@ -294,8 +303,8 @@ def test_a_lock_that_a_backend_cannot_list_is_asked_for_by_name(
     in_session: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(MemoryLockBackend, "held", lambda backend: [])
-    schedule, idle = make_schedule(), make_schedule("idle")
-    make_run(schedule, "running", node=make_node("web-3"))
+    schedule, idle = make_invoice_schedule(), make_invoice_schedule("idle")
+    make_past_run(schedule, "running", owner_token=TOKEN, node=make_node("web-3"))
     names = [f"schedule:{each.pk}" for each in (schedule, idle)]
     get_backend().acquire(dict.fromkeys(names, TOKEN), 60_000)
 
@@ -303,8 +312,8 @@ def test_a_lock_that_a_backend_cannot_list_is_asked_for_by_name(
 
 
 def test_a_session_lock_of_a_dead_node_is_stuck(in_session: None) -> None:
-    make_node("web-3", heartbeat_age_seconds=900)
-    name = f"schedule:{make_schedule().pk}"
+    make_node("web-3", heartbeat_age_seconds=900, lease_seconds=15)
+    name = f"schedule:{make_invoice_schedule().pk}"
     get_backend().acquire({name: TOKEN}, 60_000)
 
     lock = found()[name]

@@ -13,8 +13,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
-from tests.integration.scheduler.test_dispatch import CONFIG, Counting, Member, due
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import CONFIG, Counting, Member
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
@@ -68,11 +69,11 @@ def test_after_days_of_pause_the_next_scheduled_time_runs_and_none_before_it(
 def test_a_new_schedule_runs_no_past_time_within_the_grace_period() -> None:
     """It ran on time 29 minutes ago, and its grace period is an hour."""
     member = Member(Counting())
-    done = due(seconds_ago=1740, every=3600, misfire_grace_seconds=3600)
+    done = due_schedule(ago=1740, interval_seconds=3600, misfire_grace_seconds=3600)
     (run,) = member.tick().claimed.runs
     member.finish(run)
 
-    added = due()
+    added = due_schedule(ago=1)
     for seen in (member, Member(Counting())):
         sweep(seen)
         assert {each.schedule_id for each in seen.tick().claimed.runs} <= {added.pk}

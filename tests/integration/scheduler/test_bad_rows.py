@@ -15,7 +15,8 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle import Failure, Finished
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.replanning import plan_unplanned
-from tests.integration.scheduler.test_dispatch import Counting, Member, due
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Counting, Member
 
 pytestmark = pytest.mark.django_db
 
@@ -141,9 +142,9 @@ def test_an_odd_row_is_planned_as_it_says() -> None:
 def test_rows_that_went_bad_after_they_were_planned_stop_no_tick() -> None:
     """Neither the claim, nor the start, nor the end of their runs and of the others."""
     settings = {"max_attempts": 3, "overlap": "queue_all"}
-    good = due(**settings)
+    good = due_schedule(ago=1, **settings)
     for values in BAD:
-        plain.filter(pk=due(**settings).pk).update(**values)
+        plain.filter(pk=due_schedule(ago=1, **settings).pk).update(**values)
     member = Member(Counting())
 
     runs = {run.schedule_id: run for run in member.tick().claimed.runs}
@@ -201,6 +202,6 @@ def test_a_broken_validator_does_not_stop_other_schedules(
 
 @pytest.mark.parametrize("column", ["max_active", "max_attempts", "spread_seconds", "version"])
 def test_the_database_refuses_a_negative_number(column: str) -> None:
-    due()
+    due_schedule(ago=1)
     with pytest.raises(DatabaseError, match=r"(?i)constraint|out of range"), transaction.atomic():
         models.QuerySet(Schedule).update(**{column: -1})

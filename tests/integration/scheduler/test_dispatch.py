@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from datetime import datetime, timedelta
+from collections.abc import Collection
+from datetime import timedelta
 from itertools import pairwise
 from typing import Any
 
@@ -13,21 +13,19 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
-from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
-from distcron_app.locks import Lease, Level, LockBackend, new_owner_token, schedule_lock_name
-from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.models import Node, Run, Schedule
+from distcron_app.locks import Lease, Level, new_owner_token, schedule_lock_name
+from distcron_app.models import Run, Schedule
 from distcron_app.scheduler import dispatch
 from distcron_app.scheduler import due as due_reading
 from distcron_app.scheduler.dispatch import Dispatcher
 from distcron_app.scheduler.due import MIN_READ_ROWS
-from distcron_app.scheduler.leases import LeaseRegistry
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
+from tests.integration.lifecycle.fixtures import due_schedule, whole_second
+from tests.integration.scheduler.members import CONFIG, Counting, Member
 from tests.messages import has_terms
 
 pytestmark = [
@@ -36,97 +34,15 @@ pytestmark = [
     pytest.mark.usefixtures("frozen_clock"),
 ]
 
-CONFIG = Config(lock_backend="memory", lock_ttl_seconds=15, misfire_grace_seconds=30)
-
-
-class ManualClock(Clock):
-    """A clock whose monotonic time a test moves."""
-
-    def __init__(self) -> None:
-        self.ahead = 0.0
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.ahead
-
-
-class Counting(MemoryLockBackend):
-    """The memory backend, with a call counter and a simulated outage."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.calls: list[str] = []
-        self.is_unavailable = False
-
-    def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
-        self.calls.append("acquire")
-        if self.is_unavailable:
-            raise LockUnavailable("memory", "switched off by the test")
-        return super().acquire(wanted, ttl_ms)
-
-    def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
-        self.calls.append("renew")
-        if self.is_unavailable:
-            raise LockUnavailable("memory", "switched off by the test")
-        return super().renew(leases, ttl_ms)
-
-
-class Member:
-    """A node without a process: a dispatcher with its own row and leases."""
-
-    def __init__(self, backend: LockBackend, config: Config = CONFIG) -> None:
-        self.clock = ManualClock()
-        self.row: Node = make_node()
-        self.leases = LeaseRegistry(15_000, clock=self.clock)
-        self.dispatcher = Dispatcher(
-            config=config,
-            clock=self.clock,
-            find_level=lambda name: Level(name=name, parts=("memory",), backend=backend),
-            leases=self.leases,
-        )
-
-    def tick(self, capacity: int = 100) -> dispatch.Tick:
-        return self.dispatcher.tick(self.row.pk, capacity)
-
-    def finish(self, run: lifecycle.ClaimedRun) -> None:
-        if run.state == "claimed":
-            lifecycle.start([run], self.row.pk)
-        lifecycle.finish(
-            [
-                Finished(
-                    run_id=run.run_id,
-                    fencing_token=run.fencing_token,
-                    owner_token=run.owner_token,
-                    state="succeeded",
-                    finished_at=database_now(),
-                )
-            ]
-        )
-        self.leases.release_runs([run.run_id])
-
 
 @pytest.fixture
 def backend() -> Counting:
     return Counting()
 
 
-def whole_second(offset: float = 0) -> datetime:
-    return database_now().replace(microsecond=0) + timedelta(seconds=offset)
-
-
-def due(seconds_ago: float = 1, every: int = 60, **values: Any) -> Schedule:
-    """Return an interval schedule with an unclaimed scheduled time ``seconds_ago``."""
-    at = whole_second(-seconds_ago)
-    schedule = make_schedule(
-        kind="interval", cron="", interval_seconds=every, interval_anchor=at, **values
-    )
-    Schedule.objects.filter(pk=schedule.pk).update(next_run_at=at)
-    schedule.refresh_from_db()
-    return schedule
-
-
 def coming(member: Member, count: int, clock) -> set[int]:
     """Let the member read upcoming schedules; return their ids when they are due."""
-    herd = {due(every=3600).pk for _ in range(count)}
+    herd = {due_schedule(ago=1, interval_seconds=3600).pk for _ in range(count)}
     models.QuerySet(Schedule).update(next_run_at=database_now() + timedelta(seconds=0.5))
     assert member.tick().claimed.runs == ()
     clock.advance(0.505)
@@ -136,7 +52,7 @@ def coming(member: Member, count: int, clock) -> set[int]:
 
 class TestOneTick:
     def test_a_due_schedule_is_claimed_and_its_next_run_planned(self, backend: Counting) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         at = schedule.next_run_at
         tick = Member(backend).tick()
         assert [run.schedule_id for run in tick.claimed.runs] == [schedule.pk]
@@ -155,25 +71,25 @@ class TestOneTick:
         assert backend.calls == []
 
     def test_the_wait_ends_at_the_next_scheduled_time(self, backend: Counting) -> None:
-        schedule = due(every=3600)
+        schedule = due_schedule(ago=1, interval_seconds=3600)
         soon = database_now() + timedelta(seconds=0.6)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=soon)
         assert Member(backend).tick().wait_seconds == pytest.approx(0.6, abs=0.002)
 
     def test_a_hundred_due_schedules_cost_one_lock_call(self, backend: Counting) -> None:
         for _ in range(100):
-            due()
+            due_schedule(ago=1)
         tick = Member(backend).tick(capacity=100)
         assert len(tick.claimed.runs) == 100
         assert backend.calls == ["acquire"]
 
     def test_no_more_is_claimed_than_can_start(self, backend: Counting) -> None:
         for _ in range(10):
-            due()
+            due_schedule(ago=1)
         assert len(Member(backend).tick(capacity=3).claimed.runs) == 3
 
     def test_two_nodes_share_the_due_schedules(self, backend: Counting) -> None:
-        schedules = {due().pk for _ in range(10)}
+        schedules = {due_schedule(ago=1).pk for _ in range(10)}
         first, second = Member(backend), Member(backend)
         mine = first.tick(capacity=6).claimed.runs
         theirs = second.tick().claimed.runs
@@ -181,7 +97,7 @@ class TestOneTick:
         assert len(mine) + len(theirs) == 10
 
     def test_each_node_claims_its_own_share_of_a_burst_first(self, backend: Counting) -> None:
-        herd = {due().pk for _ in range(CONFIG.slots + 2)}
+        herd = {due_schedule(ago=1).pk for _ in range(CONFIG.slots + 2)}
         members = [(Member(backend), Shard(number, 2)) for number in range(2)]
         ticks = [member.dispatcher.tick(member.row.pk, 100, shard=at) for member, at in members]
         parts = [{run.schedule_id for run in tick.claimed.runs} for tick in ticks]
@@ -191,7 +107,7 @@ class TestOneTick:
     def test_another_nodes_unclaimed_share_is_claimed_in_the_next_tick(
         self, backend: Counting
     ) -> None:
-        herd = {due().pk for _ in range(CONFIG.slots + 2)}
+        herd = {due_schedule(ago=1).pk for _ in range(CONFIG.slots + 2)}
         member, claimed = Member(backend), set()
         for _ in range(2):
             tick = member.dispatcher.tick(member.row.pk, 100, shard=Shard(0, 2))
@@ -202,9 +118,9 @@ class TestOneTick:
     def test_high_priority_schedules_do_not_wait_for_a_specific_node(
         self, backend: Counting, number: int
     ) -> None:
-        urgent = due(priority=5)
+        urgent = due_schedule(ago=1, priority=5)
         for _ in range(2 * CONFIG.slots):
-            due()
+            due_schedule(ago=1)
         member = Member(backend)
         tick = member.dispatcher.tick(member.row.pk, 1, shard=Shard(number, 2))
         assert [run.schedule_id for run in tick.claimed.runs] == [urgent.pk]
@@ -214,7 +130,7 @@ class TestOneTick:
     ) -> None:
         count = MIN_READ_ROWS + 1
         for _ in range(count):
-            due(every=3600)
+            due_schedule(ago=1, interval_seconds=3600)
         Schedule.objects.update(next_run_at=database_now() + timedelta(seconds=0.9))
         member = Member(backend)
         assert member.tick(capacity=1).claimed.runs == ()
@@ -232,7 +148,7 @@ class TestOneTick:
         self, backend: Counting, is_late: bool, frozen_clock
     ) -> None:
         """A node that wakes late reads again, because the occurrence may have finished."""
-        schedule = due(every=3600)
+        schedule = due_schedule(ago=1, interval_seconds=3600)
         at = database_now() + timedelta(seconds=0.5)
         models.QuerySet(Schedule).update(next_run_at=at)
         member = Member(backend)
@@ -284,7 +200,7 @@ class TestOneTick:
     def test_a_schedule_changed_after_the_prefetch_is_not_claimed(
         self, backend: Counting, frozen_clock
     ) -> None:
-        schedule = due(every=3600)
+        schedule = due_schedule(ago=1, interval_seconds=3600)
         models.QuerySet(Schedule).update(next_run_at=database_now() + timedelta(seconds=0.3))
         member = Member(backend)
         assert member.tick().claimed.runs == ()
@@ -299,7 +215,7 @@ class TestLocks:
     def test_a_loser_at_the_lock_asks_the_database_nothing_more(
         self, backend: Counting, django_assert_num_queries: Any
     ) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 15_000)
         member = Member(backend)
         with django_assert_num_queries(3):  # due ids, their rows, and uncached rules
@@ -308,7 +224,7 @@ class TestLocks:
         assert not Run.objects.exists()
 
     def test_a_loser_does_not_ask_again_at_once(self, backend: Counting) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 15_000)
         member = Member(backend)
         member.tick()
@@ -321,7 +237,7 @@ class TestLocks:
     def test_the_lease_is_held_while_the_run_lives_and_released_after(
         self, backend: Counting
     ) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
         name = schedule_lock_name(schedule.pk)
@@ -332,7 +248,7 @@ class TestLocks:
     def test_a_lock_won_for_a_claim_that_was_lost_is_released(
         self, backend: Counting, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
 
         def another_node_was_quicker(*args: Any, **options: Any) -> lifecycle.Claimed:
@@ -343,7 +259,7 @@ class TestLocks:
         assert backend.inspect([schedule_lock_name(schedule.pk)]) == {}
 
     def test_without_the_backend_the_database_decides_alone(self, backend: Counting) -> None:
-        due()
+        due_schedule(ago=1)
         backend.is_unavailable = True
         first, second = Member(backend), Member(backend)
         assert len(first.tick().claimed.runs) == 1
@@ -354,7 +270,7 @@ class TestLocks:
     def test_a_run_without_a_lease_gets_one_when_the_backend_is_back(
         self, backend: Counting
     ) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         backend.is_unavailable = True
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -364,7 +280,10 @@ class TestLocks:
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
     def test_a_stuck_lock_delays_a_job_and_never_blocks_it(self, backend: Counting) -> None:
-        recent, stuck = due(seconds_ago=10, every=3600), due(seconds_ago=18, every=3600)
+        recent, stuck = (
+            due_schedule(ago=10, interval_seconds=3600),
+            due_schedule(ago=18, interval_seconds=3600),
+        )
         for schedule in (recent, stuck):
             backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 3_600_000)
         tick = Member(backend).tick()
@@ -372,7 +291,7 @@ class TestLocks:
         assert tick.lost_races == (recent.key,)
 
     def test_a_wiped_backend_loses_no_run(self, backend: Counting) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
         name = schedule_lock_name(schedule.pk)
@@ -381,7 +300,7 @@ class TestLocks:
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
     def test_a_lease_with_another_holder_is_lost_and_reported_once(self, backend: Counting) -> None:
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
         name = schedule_lock_name(schedule.pk)
@@ -391,7 +310,7 @@ class TestLocks:
         assert member.leases.renew() == {}
 
     def test_a_backend_that_is_down_at_a_renewal_loses_nothing(self, backend: Counting) -> None:
-        due()
+        due_schedule(ago=1)
         member = Member(backend)
         member.tick()
         backend.is_unavailable = True
@@ -404,7 +323,7 @@ class TestOverlap:
     def test_the_holder_decides_about_the_next_occurrence_of_its_schedule(
         self, backend: Counting, frozen_clock
     ) -> None:
-        schedule = due(every=1, seconds_ago=2)
+        schedule = due_schedule(ago=2, interval_seconds=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
         soon = database_now() + timedelta(seconds=0.02)
@@ -416,7 +335,7 @@ class TestOverlap:
     def test_an_occurrence_that_was_due_before_the_run_began_waits_its_turn(
         self, backend: Counting
     ) -> None:
-        due(every=1, seconds_ago=3)
+        due_schedule(ago=3, interval_seconds=1)
         member = Member(backend)
         ran = []
         for _ in range(3):
@@ -430,7 +349,7 @@ class TestOverlap:
     def test_a_long_run_overlaps_the_times_waiting_behind_it(
         self, backend: Counting, frozen_clock
     ) -> None:
-        schedule = due(every=1, seconds_ago=3)
+        schedule = due_schedule(ago=3, interval_seconds=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
         frozen_clock.advance(dispatch.OVERLAP_GRACE_SECONDS)
@@ -445,7 +364,7 @@ class TestMisfire:
     def test_after_an_outage_the_newest_runs_and_one_row_stands_for_the_rest(
         self, backend: Counting
     ) -> None:
-        schedule = due(every=60, seconds_ago=200)
+        schedule = due_schedule(ago=200, interval_seconds=60)
         first = schedule.next_run_at
         assert first is not None
         tick = Member(backend).tick()
@@ -462,7 +381,7 @@ class TestMisfire:
         assert schedule.next_run_at == first + timedelta(seconds=240)
 
     def test_a_time_older_than_the_catch_up_window_is_a_misfire(self, backend: Counting) -> None:
-        schedule = due(every=60, seconds_ago=1000)
+        schedule = due_schedule(ago=1000, interval_seconds=60)
         tick = Member(backend).tick()
         assert len(tick.claimed.runs) == 1
         rows = Run.objects.filter(schedule=schedule, state="skipped")
@@ -472,15 +391,15 @@ class TestMisfire:
         }
 
     def test_within_the_grace_a_late_occurrence_just_runs(self, backend: Counting) -> None:
-        due(every=3600, seconds_ago=25)
+        due_schedule(ago=25, interval_seconds=3600)
         tick = Member(backend).tick()
         assert (len(tick.claimed.runs), tick.claimed.skipped) == (1, ())
 
 
 class TestBadRows:
     def test_a_broken_rule_is_marked_and_the_others_run(self, backend: Counting) -> None:
-        good = [due() for _ in range(10)]
-        broken = [due(), due(), due()]
+        good = [due_schedule(ago=1) for _ in range(10)]
+        broken = [due_schedule(ago=1), due_schedule(ago=1), due_schedule(ago=1)]
         changes = [{"timezone": "Mars/Phobos"}, {"kind": "cron", "cron": "0 0 31 2 *"}, {"job": ""}]
         for schedule, change in zip(broken, changes, strict=True):
             Schedule.objects.filter(pk=schedule.pk).update(**change, next_run_at=whole_second(-40))
@@ -495,7 +414,7 @@ class TestBadRows:
     def test_a_job_that_this_node_does_not_know_is_left_to_others_for_the_grace(
         self, backend: Counting
     ) -> None:
-        schedule = due(seconds_ago=5)
+        schedule = due_schedule(ago=5)
         Schedule.objects.filter(pk=schedule.pk).update(job="billing.new", version=2)
         tick = Member(backend).tick()
         assert (tick.claimed.runs, tick.invalid) == ((), ())
@@ -523,7 +442,7 @@ class TestBadRows:
         Schedule.objects.filter(pk=once.pk).update(
             run_at=whole_second(-3), next_run_at=whole_second(-3)
         )
-        periodic = [due(), due()]
+        periodic = [due_schedule(ago=1), due_schedule(ago=1)]
         member = Member(backend)
         tick = member.tick()
         assert {run.schedule_id for run in tick.claimed.runs} == {
@@ -640,7 +559,7 @@ class TestUnknownCommit:
     ) -> None:
         from django.db import OperationalError
 
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
         really = lifecycle.claim
 
@@ -662,7 +581,7 @@ class TestUnknownCommit:
     ) -> None:
         from django.db import OperationalError
 
-        schedule = due()
+        schedule = due_schedule(ago=1)
         member = Member(backend)
 
         def fail(*args: Any, **options: Any) -> lifecycle.Claimed:
@@ -716,8 +635,8 @@ class TestLevels:
     def member(self, backend: Counting, strict: Counting) -> Members:
         return Members(backend, strict)
 
-    def at(self, level: str, **values: Any) -> Schedule:
-        schedule = due(**values)
+    def at(self, level: str, ago: float = 1, **values: Any) -> Schedule:
+        schedule = due_schedule(ago=ago, **values)
         Schedule.objects.filter(pk=schedule.pk).update(
             lock_level=level, next_run_at=schedule.next_run_at
         )
@@ -747,7 +666,7 @@ class TestLevels:
         self, member: Members, strict: Counting
     ) -> None:
         for _ in range(MIN_READ_ROWS + 6):
-            self.at("quorum", seconds_ago=5)
+            self.at("quorum", ago=5)
         other = self.at("standard")
         strict.is_unavailable, strict.state = True, "open"
         member.dispatcher.gate.unavailable["quorum"] = "known from before"
@@ -781,7 +700,7 @@ class TestLevels:
     def test_a_strict_lock_is_never_ignored_however_late(
         self, member: Members, backend: Counting, strict: Counting
     ) -> None:
-        gate, guarded = (self.at(level, seconds_ago=25) for level in ("standard", "quorum"))
+        gate, guarded = (self.at(level, ago=25) for level in ("standard", "quorum"))
         for where, schedule in ((backend, gate), (strict, guarded)):
             where.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 3_600_000)
         assert [run.schedule_id for run in member.tick().claimed.runs] == [gate.pk]
@@ -799,7 +718,7 @@ class TestLevels:
     def test_a_queued_run_waits_for_its_strict_level(
         self, member: Members, strict: Counting
     ) -> None:
-        schedule = self.at("quorum", every=3600)
+        schedule = self.at("quorum", interval_seconds=3600)
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
         make_run(schedule=schedule, state="queued")
         strict.is_unavailable = True
@@ -837,7 +756,7 @@ class TestLevels:
     def test_without_its_strict_lock_a_node_decides_only_overlaps(
         self, member: Members, strict: Counting, frozen_clock
     ) -> None:
-        schedule = self.at("quorum", every=1, seconds_ago=2)
+        schedule = self.at("quorum", interval_seconds=1, ago=2)
         (run,) = member.tick().claimed.runs
         lifecycle.start([run], member.row.pk)
         # Another node declared this one dead. The job still runs here and holds the lock.
@@ -872,7 +791,7 @@ class TestLevels:
 class TestMissedRuns:
     def late(self, **values: Any) -> Schedule:
         """Return an every-minute schedule that missed its last five times by 90 s or more."""
-        return due(seconds_ago=330, every=60, **values)
+        return due_schedule(ago=330, interval_seconds=60, **values)
 
     def rows(self, schedule: Schedule) -> list[tuple[int, str, str]]:
         """Return (minutes after the first scheduled time, state, reason) for each run."""
@@ -932,8 +851,10 @@ class TestMissedRuns:
         assert row.details["count"] == 6
 
     def test_the_schedule_s_own_grace_counts(self, backend: Counting) -> None:
-        patient = due(seconds_ago=45, every=3600, misfire="skip", misfire_grace_seconds=60)
-        strict = due(seconds_ago=45, every=3600, misfire="skip")
+        patient = due_schedule(
+            ago=45, interval_seconds=3600, misfire="skip", misfire_grace_seconds=60
+        )
+        strict = due_schedule(ago=45, interval_seconds=3600, misfire="skip")
         Member(backend).tick()
         assert [self.rows(each)[0][1:] for each in (patient, strict)] == [
             ("claimed", ""),
@@ -941,7 +862,7 @@ class TestMissedRuns:
         ]
 
     def test_a_run_past_its_start_deadline_is_skipped_as_expired(self, backend: Counting) -> None:
-        schedule = due(seconds_ago=25, every=3600, start_deadline_seconds=10)
+        schedule = due_schedule(ago=25, interval_seconds=3600, start_deadline_seconds=10)
         Member(backend).tick()
         assert self.rows(schedule) == [(0, "skipped", "expired")]
 

@@ -15,7 +15,7 @@ from distcron_app.jobs import inspection
 from distcron_app.jobs.runner import Assignment
 from distcron_app.models import IsolatedSchedule
 from distcron_app.scheduler.isolation import IsolationPolicy
-from tests.integration import pages_rows
+from tests.factories import make_schedule
 
 
 def isolated(policy):
@@ -43,7 +43,7 @@ def test_suspects_are_isolated_on_every_node_until_the_culprit_is_known():
 
 @pytest.mark.interface
 def test_the_schedule_page_names_the_culprit(admin_client):
-    schedule = pages_rows.schedule()
+    schedule = make_schedule("close")
     row = IsolatedSchedule.objects.create(schedule=schedule, reason="crashed")
     assert row.get_reason_display() in admin_client.get(schedule.get_absolute_url()).text
 

@@ -16,11 +16,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Failure
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Run, Schedule
-from tests.factories import make_node, make_schedule, make_user
-from tests.integration import pages_rows
+from tests.factories import make_node, make_past_run, make_schedule, make_user
+from tests.integration.lifecycle.attempts import again, failed, started
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
-from tests.integration.lifecycle.test_retries import again, failed, started
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
@@ -170,13 +169,13 @@ def test_the_form_takes_every_limit() -> None:
 
 @pytest.fixture
 def holder() -> Node:
-    return pages_rows.node()
+    return make_node("web-1")
 
 
 def over_limit(holder: Node, **values: Any) -> Run:
-    own = pages_rows.schedule(run_timeout_seconds=30, **values)
+    own = make_schedule("close", run_timeout_seconds=30, **values)
     since = database_now() - timedelta(minutes=3)
-    return pages_rows.run(own, "running", node=holder, over_limit_at=since)
+    return make_past_run(own, "running", node=holder, over_limit_at=since)
 
 
 def shown(client: Client, run: Run) -> str:
@@ -203,7 +202,7 @@ def test_a_process_over_its_limit_is_shown_with_when_it_is_killed(
 
 
 def test_a_run_in_time_is_not_called_over_its_limit(admin_client: Client, holder: Node) -> None:
-    run = pages_rows.run(pages_rows.schedule(), "running", node=holder)
+    run = make_past_run(make_schedule("close"), "running", node=holder)
     assert "over_limit" not in shown(admin_client, run)
     ended = over_limit(holder, key="ended")
     Run.objects.filter(pk=ended.pk).update(state="failed", reason="timeout")
@@ -213,7 +212,7 @@ def test_a_run_in_time_is_not_called_over_its_limit(admin_client: Client, holder
 
 
 def test_the_schedule_page_says_its_limits(admin_client: Client) -> None:
-    own = pages_rows.schedule(**LIMITS)
+    own = make_schedule("close", **LIMITS)
     html = admin_client.get(own.get_absolute_url()).text
     assert own.get_isolation_display() in html
     assert "256 MB" in html
@@ -241,6 +240,6 @@ def test_the_command_line_shows_runs_over_their_limit(holder: Node) -> None:
 def test_cancellation_shows_whether_the_job_can_be_killed(
     admin_client: Client, holder: Node, isolation: str, text: Terms
 ) -> None:
-    own = pages_rows.schedule(isolation=isolation, kill_grace_seconds=7)
-    run = pages_rows.run(own, "running", node=holder)
+    own = make_schedule("close", isolation=isolation, kill_grace_seconds=7)
+    run = make_past_run(own, "running", node=holder)
     assert has_terms(admin_client.get(reverse("distcron:cancel_run", args=[run.pk])).text, text)

@@ -8,7 +8,8 @@ from distcron_app.database import limits
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run
 from distcron_app.scheduler.contention import RETRY_SECONDS, BlockedRows, locked_runs
-from tests.integration.scheduler.test_dispatch import Member, due
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Member
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),
@@ -35,7 +36,7 @@ def lock(holder, run_id):
 def test_only_the_locked_run_waits(holder, find_locked):
     member = Member(MemoryLockBackend())
     for _ in range(3):
-        due()
+        due_schedule(ago=1)
     runs = member.tick().claimed.runs
     blocked = BlockedRows(member.clock, find_locked)
     lock(holder, runs[0].run_id)
@@ -53,7 +54,7 @@ def test_only_the_locked_run_waits(holder, find_locked):
 
 def test_locked_run_at_the_head_of_the_queue_is_passed_over(holder, frozen_clock):
     member = Member(MemoryLockBackend())
-    first, second = (lifecycle.queue_manual(due(-600), by="test") for _ in range(2))
+    first, second = (lifecycle.queue_manual(due_schedule(ago=-600), by="test") for _ in range(2))
     lock(holder, first.pk)
 
     claims = [member.dispatcher.claim_queued(member.row.pk, 1) for _ in range(2)]

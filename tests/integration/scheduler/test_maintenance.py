@@ -16,7 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 

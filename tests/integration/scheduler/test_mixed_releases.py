@@ -11,7 +11,8 @@ from distcron_app.models import Run, Schedule
 from distcron_app.scheduler import replanning
 from distcron_app.scheduler.due import MIN_READ_ROWS
 from tests.factories import make_node
-from tests.integration.scheduler.test_dispatch import CONFIG, Member, due
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [
     pytest.mark.django_db,
@@ -34,8 +35,8 @@ def write(schedule, **values):
 def test_overdue_schedules_of_other_nodes_stay_active_and_do_not_fill_the_batch(member):
     make_node(jobs=[NEW_JOB])
     for _ in range(MIN_READ_ROWS + 1):
-        write(due(50), job=NEW_JOB)
-    own = due(1)
+        write(due_schedule(ago=50), job=NEW_JOB)
+    own = due_schedule(ago=1)
 
     assert member.tick(1).wait_seconds == 0
     assert [run.schedule_id for run in member.tick(1).claimed.runs] == [own.pk]
@@ -45,18 +46,18 @@ def test_overdue_schedules_of_other_nodes_stay_active_and_do_not_fill_the_batch(
 @pytest.mark.parametrize("other", [{"queues": ["reports"]}, {"state": "draining"}])
 def test_job_of_a_node_that_will_not_claim_it_counts_as_unknown(member, other):
     make_node(jobs=[NEW_JOB], **other)
-    schedule = due(50)
+    schedule = due_schedule(ago=50)
     write(schedule, job=NEW_JOB)
 
     assert member.tick().invalid == (schedule.key,)
 
 
 def test_queued_runs_of_unknown_jobs_do_not_fill_the_batch(member):
-    schedule = due(-600)
+    schedule = due_schedule(ago=-600)
     for _ in range(MIN_READ_ROWS):
         lifecycle.queue_manual(schedule, by="test", behind=True)
     Run.objects.update(job=NEW_JOB)
-    own = lifecycle.queue_manual(due(-600), by="test")
+    own = lifecycle.queue_manual(due_schedule(ago=-600), by="test")
 
     claimed = member.dispatcher.claim_queued(member.row.pk, 4)
 
@@ -65,14 +66,14 @@ def test_queued_runs_of_unknown_jobs_do_not_fill_the_batch(member):
 
 def test_planning_is_left_to_the_node_that_has_the_job():
     make_node(jobs=[NEW_JOB])
-    write(due(), job=NEW_JOB, next_run_at=None)
+    write(due_schedule(ago=1), job=NEW_JOB, next_run_at=None)
 
     assert replanning.plan_unplanned() == ()
     assert Schedule.objects.get().state == "active"
 
 
 def test_schedule_that_an_older_release_invalidated_continues_after_its_last_row(member):
-    schedule = due(590, misfire="skip")
+    schedule = due_schedule(ago=590, misfire="skip")
     first = schedule.next_run_at
     assert member.tick().claimed.skipped[0].details["count"] == 10
     write(schedule, state="invalid", next_run_at=None, planned_from=first - timedelta(days=1))
@@ -83,14 +84,14 @@ def test_schedule_that_an_older_release_invalidated_continues_after_its_last_row
 
 @pytest.mark.parametrize("wrong", [{"job": NEW_JOB}, {"lock_level": "x"}, {"arguments": {"x": 1}}])
 def test_schedule_that_still_cannot_run_stays_invalid(member, wrong):
-    write(due(), state="invalid", next_run_at=None, **wrong)
+    write(due_schedule(ago=1), state="invalid", next_run_at=None, **wrong)
 
     assert replanning.Reactivator(CONFIG, member.clock).reactivate() == ()
     assert Schedule.objects.get().state == "invalid"
 
 
 def test_only_crashes_count_against_max_recoveries(member):
-    lifecycle.queue_manual(due(-600, delivery="at_least_once"), by="test")
+    lifecycle.queue_manual(due_schedule(ago=-600, delivery="at_least_once"), by="test")
     states = []
     for reason in ("shutdown", "shutdown", "worker_died", "shutdown", "worker_died"):
         (run,) = member.dispatcher.claim_queued(member.row.pk, 1).runs

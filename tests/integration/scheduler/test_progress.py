@@ -10,7 +10,6 @@ from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
-from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.locks import new_owner_token
@@ -18,9 +17,10 @@ from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.scheduler.attempts import build_assignment
 from distcron_app.scheduler.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
+from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule
+from tests.integration.lifecycle.attempts import again, failed, started
 from tests.integration.lifecycle.fixtures import kill_node, report, started_run
-from tests.integration.lifecycle.test_retries import again, failed, started
 
 pytestmark = pytest.mark.django_db
 
@@ -240,15 +240,6 @@ class TestRecoveries:
         with pytest.raises(ValidationError) as caught:
             schedule.full_clean()
         assert "100" in caught.value.message_dict["max_recoveries"][0]
-
-
-class ManualClock(Clock):
-    """A clock that the test moves."""
-
-    seconds = 100.0
-
-    def monotonic(self) -> float:
-        return self.seconds
 
 
 class TestProgressBuffer:

@@ -17,8 +17,9 @@ from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.models import Run, RunDay, Schedule
 from distcron_app.scheduler import pruner
 from distcron_app.scheduler.pruner import PAUSE_SECONDS, Pruner, PruningPass
+from tests.clock import ManualClock
 from tests.factories import make_schedule
-from tests.integration.lifecycle.test_pruning import ManualClock, fill
+from tests.integration.lifecycle.history import fill
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 

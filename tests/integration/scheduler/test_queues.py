@@ -33,9 +33,11 @@ from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.heartbeat import Heartbeat
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.workers import Ended
+from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.scheduler.test_dispatch import CONFIG, ManualClock, Member, due, whole_second
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.lifecycle.fixtures import due_schedule, whole_second
+from tests.integration.scheduler.members import CONFIG, Member
+from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
@@ -73,13 +75,13 @@ def claimed(found: Member, capacity: int, reserved: int = 0) -> list[int]:
 class TestPolling:
     def test_a_flood_of_low_priority_keeps_no_high_one_out(self) -> None:
         flood(0)
-        due(seconds_ago=1, priority=10)
-        due(seconds_ago=1, priority=20)
+        due_schedule(ago=1, priority=10)
+        due_schedule(ago=1, priority=20)
         assert sorted(claimed(member(), 2)) == [10, 20]
 
     def test_a_flood_of_high_priority_goes_before_low_ones_and_each_comes_in_the_end(self) -> None:
         flood(5)
-        due(seconds_ago=1)
+        due_schedule(ago=1)
         found = member()
         assert claimed(found, MIN_READ_ROWS) == [5] * MIN_READ_ROWS
         assert sorted(claimed(found, MIN_READ_ROWS)) == [0] + [5] * 20
@@ -90,8 +92,8 @@ class TestPolling:
             claimed(found, 5)
 
     def test_only_the_queues_of_the_node_are_claimed(self) -> None:
-        reports = due(queue="reports")
-        other = due(queue="default")
+        reports = due_schedule(ago=1, queue="reports")
+        other = due_schedule(ago=1, queue="default")
         tick = member(queues=("reports", "night")).tick()
         assert [run.schedule_id for run in tick.claimed.runs] == [reports.pk]
         tick = member().tick()
@@ -129,13 +131,13 @@ class TestPolling:
 class TestReservedSlots:
     def test_reserved_capacity_is_for_high_priority_alone(self) -> None:
         flood(0)
-        due(seconds_ago=1, priority=50)
+        due_schedule(ago=1, priority=50)
         assert claimed(member(), 0, reserved=2) == [50]
 
     def test_capacity_unused_by_high_priority_goes_to_the_others(self) -> None:
         flood(0, count=10)
         for _ in range(3):
-            due(seconds_ago=1, priority=60)
+            due_schedule(ago=1, priority=60)
         assert sorted(claimed(member(), 2, reserved=2)) == [0, 60, 60, 60]
 
     def test_queued_runs_may_use_the_reserved_capacity_too(self) -> None:
@@ -189,7 +191,7 @@ class Loop:
 
     def __init__(self, slots: int, **settings: Any) -> None:
         config = Config(lock_backend="memory", processes=1, threads=slots, **settings)
-        self.clock = ManualClock()
+        self.clock = OffsetClock()
         self.pool = Pool(slots)
         backend = MemoryLockBackend()
         self.scheduler = Scheduler(
@@ -352,7 +354,7 @@ class TestStarting:
     def test_a_waiting_run_is_claimed_in_the_iteration_in_which_its_blocker_ends(self) -> None:
         """In the next one it would be up to a poll late, each time."""
         loop = Loop(2)
-        schedule = due(overlap="queue_one")
+        schedule = due_schedule(ago=1, overlap="queue_one")
         loop.scheduler._claim()
         loop.scheduler._supervisor.start_ready()
         (first,) = loop.in_flight
@@ -431,7 +433,7 @@ class TestRefusals:
 @pytest.fixture
 def unserved() -> Iterator[Schedule]:
     make_node(name="web-1", queues=["default"])
-    yield due(key="close", queue="reports", created_at=whole_second(-3600))
+    yield due_schedule(ago=1, key="close", queue="reports", created_at=whole_second(-3600))
 
 
 class TestDisplay:

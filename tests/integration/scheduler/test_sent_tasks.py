@@ -18,8 +18,8 @@ from distcron_app.scheduler.attempts import build_assignment
 from distcron_app.scheduler.task_tracker import TaskTracker
 from tests.docs import example, schedulerctl_calls
 from tests.integration.import_builders import outcomes, report, run_import
-from tests.integration.scheduler.test_session import RunningJob
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.scheduler.running_job import RunningJob
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 PAGE = "docs/how-to/celery-tasks.md"

@@ -2,60 +2,16 @@
 
 from __future__ import annotations
 
-import io
-import json
-from collections.abc import Mapping
 from typing import Any
 
 import pytest
 from django.db import OperationalError, connection
 
-from distcron_app import lifecycle
 from distcron_app.clock import Clock
-from distcron_app.conf import Config
-from distcron_app.jobs.runner import Outcome
 from distcron_app.models import Run
-from distcron_app.scheduler.console import JsonConsole
-from distcron_app.scheduler.session import NodeSession
-from tests.factories import make_node, make_run, make_schedule
+from tests.integration.scheduler.running_job import RunningJob
 
 pytestmark = pytest.mark.django_db
-
-
-class RunningJob:
-    """A session with one running job, and the executor that records its stop requests."""
-
-    def __init__(self, delivery: str = "at_most_once", **schedule: Any) -> None:
-        node = make_node()
-        self.run = make_run(
-            schedule=make_schedule(**schedule),
-            state="running",
-            attempt=1,
-            node_id=node.pk,
-            delivery=delivery,
-        )
-        self.run_ids = [self.run.pk]
-        self.stop_reasons: list[str] = []
-        self._stream = io.StringIO()
-        self.session = NodeSession(
-            config=Config(), clock=Clock(), log=JsonConsole(self._stream), executor=self
-        )
-        self.session.add(lifecycle.committed_claims([self.run.owner_token], node.pk))
-
-    def cancel(self, causes: Mapping[int, str], *, reason: str) -> None:
-        self.stop_reasons.append(reason)
-
-    kill_runs = cancel
-
-    def finish(self, state: Any, **fields: Any) -> None:
-        self.session.outcomes.add([Outcome(self.run.pk, self.run.fencing_token, state, **fields)])
-        self.session.flush(force=True)
-        self.run.refresh_from_db()
-
-    @property
-    def events(self) -> dict[str, dict[str, Any]]:
-        entries = map(json.loads, self._stream.getvalue().splitlines())
-        return {entry["event"]: entry for entry in entries}
 
 
 def test_a_finished_run_is_logged_with_its_job_and_duration() -> None:

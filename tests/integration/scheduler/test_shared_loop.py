@@ -19,7 +19,7 @@ from distcron_app.scheduler.due.lanes import Lane, loop_job_names
 from distcron_app.scheduler.workers import Died, ProcessPool, Progressed, Stuck, loop_handle
 from distcron_app.scheduler.workers.events import OverLimit
 from tests.factories import make_run, make_schedule
-from tests.integration.scheduler.test_workers import collect, ended, limited, make_pool, outcome_of  # noqa: F401
+from tests.integration.scheduler.pools import collect, ended, limited, outcome_of
 from tests.services import wait_for
 from tests.system.app import loop_jobs
 
@@ -34,7 +34,7 @@ def _jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def start(make_pool: Start, settings: Any) -> Start:  # noqa: F811
+def start(make_pool: Start, settings: Any) -> Start:
     def start_pool(middleware: str = "", **options: Any) -> ProcessPool:
         if middleware:
             paths = [f"{loop_jobs.__name__}.{middleware}_middleware"]

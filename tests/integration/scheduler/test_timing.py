@@ -17,7 +17,8 @@ from distcron_app.scheduler.sweeper import Sweeper
 from distcron_app.timetable import tzdata_version
 from distcron_app.timetable.events import Event
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.scheduler.test_dispatch import CONFIG, Member, due, whole_second
+from tests.integration.lifecycle.fixtures import due_schedule, whole_second
+from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
@@ -34,7 +35,9 @@ def every_day_off(**values: Any) -> Calendar:
 
 class TestStartJitter:
     def test_a_jittered_run_is_queued_until_it_is_due(self, member: Member) -> None:
-        schedule = due(every=3600, spread_seconds=3000, spread_key="tenant-7")
+        schedule = due_schedule(
+            ago=1, interval_seconds=3600, spread_seconds=3000, spread_key="tenant-7"
+        )
         assert member.tick().claimed == lifecycle.Claimed()
         run = Run.objects.get()
         assert (run.state, run.owner_token, run.node_id, run.claimed_at) == (
@@ -49,7 +52,7 @@ class TestStartJitter:
         assert schedule.next_run_at == run.scheduled_at + timedelta(hours=1)
 
     def test_no_node_holds_the_lock_while_a_jittered_run_waits(self, member: Member) -> None:
-        due(every=3600, spread_seconds=3000)
+        due_schedule(ago=1, interval_seconds=3600, spread_seconds=3000)
         member.tick()
         assert member.leases.schedules() == {}
 
@@ -67,7 +70,7 @@ class TestStartJitter:
         assert first.spread(at) == second.spread(at) != other.spread(at)
 
     def test_when_it_is_due_it_is_claimed(self, member: Member) -> None:
-        due(every=3600, spread_seconds=3000)
+        due_schedule(ago=1, interval_seconds=3600, spread_seconds=3000)
         member.tick()
         Run.objects.update(due_at=whole_second(-1), scheduled_at=whole_second(-5))
         (run,) = member.dispatcher.claim_queued(member.row.pk, 5).runs
@@ -82,7 +85,7 @@ class TestStartJitter:
         assert member.dispatcher.queued_wait_seconds == CONFIG.poll_seconds
 
     def test_it_is_skipped_if_another_run_is_active_by_then(self, member: Member) -> None:
-        schedule = due(every=3600, spread_seconds=3000)
+        schedule = due_schedule(ago=1, interval_seconds=3600, spread_seconds=3000)
         member.tick()
         Run.objects.update(due_at=whole_second(-1), scheduled_at=whole_second(-5))
         active = make_run(schedule=schedule, state="running", node=make_node())
@@ -91,7 +94,7 @@ class TestStartJitter:
         assert Run.objects.filter(state="skipped").count() == 1
 
     def test_it_is_skipped_if_its_schedule_was_paused_meanwhile(self, member: Member) -> None:
-        schedule = due(every=3600, spread_seconds=3000)
+        schedule = due_schedule(ago=1, interval_seconds=3600, spread_seconds=3000)
         member.tick()
         Run.objects.update(due_at=whole_second(-1), scheduled_at=whole_second(-5))
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
@@ -108,7 +111,7 @@ class TestStartJitter:
 
 class TestLimit:
     def test_after_its_last_run_the_schedule_is_finished(self, member: Member) -> None:
-        schedule = due(every=1, seconds_ago=5, max_runs=2)
+        schedule = due_schedule(ago=5, interval_seconds=1, max_runs=2)
         for _ in range(2):
             (run,) = member.tick().claimed.runs
             member.finish(run)
@@ -121,7 +124,7 @@ class TestLimit:
         assert member.tick().claimed == lifecycle.Claimed()
 
     def test_an_occurrence_that_was_skipped_does_not_count(self, member: Member) -> None:
-        schedule = due(max_runs=1)
+        schedule = due_schedule(ago=1, max_runs=1)
         make_run(schedule=schedule, state="running", node=make_node())
         assert len(member.tick().claimed.skipped) == 1
         schedule.refresh_from_db()
@@ -135,7 +138,7 @@ class TestLimit:
         assert set(caught.value.message_dict) == {"max_runs"}
 
     def test_an_edit_does_not_wake_a_schedule_that_reached_its_limit(self, member: Member) -> None:
-        schedule = due(max_runs=1)
+        schedule = due_schedule(ago=1, max_runs=1)
         member.tick()
         schedule.refresh_from_db()
         schedule.notes = "changed"
@@ -148,7 +151,7 @@ class TestLimit:
         assert len(schedule.upcoming(10)) == 3
 
     def test_a_higher_limit_lets_a_finished_schedule_continue(self, member: Member) -> None:
-        schedule = due(max_runs=1)
+        schedule = due_schedule(ago=1, max_runs=1)
         member.tick()
         schedule.refresh_from_db()
         assert schedule.state == "exhausted"
@@ -160,7 +163,7 @@ class TestLimit:
 
 class TestCalendars:
     def test_an_excluded_scheduled_time_leaves_a_row_with_its_reason(self, member: Member) -> None:
-        schedule = due(every=3600, calendar=every_day_off())
+        schedule = due_schedule(ago=1, interval_seconds=3600, calendar=every_day_off())
         at = schedule.next_run_at
         (skipped,) = member.tick().claimed.skipped
         assert (skipped.reason, skipped.scheduled_at) == ("calendar", at)
@@ -171,7 +174,7 @@ class TestCalendars:
         assert schedule.next_run_at == at + timedelta(hours=1)
 
     def test_excluded_scheduled_times_of_an_outage_are_one_row(self, member: Member) -> None:
-        due(every=60, seconds_ago=600, calendar=every_day_off())
+        due_schedule(ago=600, interval_seconds=60, calendar=every_day_off())
         (skipped,) = member.tick().claimed.skipped
         assert skipped.details is not None
         assert skipped.details["count"] in (10, 11)
@@ -181,7 +184,7 @@ class TestCalendars:
         closed = Calendar.objects.create(
             name="closed", weekdays=str(newest.isoweekday()), timezone="UTC"
         )
-        due(every=86_400, seconds_ago=49 * 3600, calendar=closed)
+        due_schedule(ago=49 * 3600, interval_seconds=86_400, calendar=closed)
         claimed = member.tick().claimed
         assert (claimed.runs, [row.reason for row in claimed.skipped]) == ((), ["misfire"])
         (skipped,) = member.tick().claimed.skipped
@@ -193,7 +196,7 @@ class TestCalendars:
         CalendarEntry.objects.create(
             calendar=calendar, first=date(2020, 1, 1), last=date(2020, 1, 2)
         )
-        due(calendar=calendar)
+        due_schedule(ago=1, calendar=calendar)
         assert len(member.tick().claimed.runs) == 1
 
     def test_excluded_days_can_be_moved_to_the_next_allowed_one(self) -> None:

@@ -13,7 +13,7 @@ import textwrap
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,7 @@ from django.db import connection, connections
 from django.test import override_settings
 
 from distcron_app.jobs.context import ParentRun
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.runner import Assignment
 from distcron_app.scheduler.workers import (
     Died,
     Ended,
@@ -34,11 +34,11 @@ from distcron_app.scheduler.workers import (
     Recycled,
     Returned,
     UnsafeToFork,
-    WorkerEvent,
     unsafe_to_fork,
 )
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
+from tests.integration.scheduler.pools import assignment, collect, ended, limited, outcome_of
 from tests.jobs import database_session
 from tests.messages import has_terms
 from tests.services import wait_for
@@ -50,51 +50,8 @@ RUNNING_STATEMENTS = {
 
 
 @pytest.fixture
-def make_pool() -> Iterator[Callable[..., ProcessPool]]:
-    pools: list[ProcessPool] = []
-
-    def make(**options: Any) -> ProcessPool:
-        defaults = {"processes": 2, "threads": 2, "output_limit_bytes": 10_000}
-        connections.close_all()  # of the tests before
-        pool = ProcessPool(**{**defaults, **options})
-        pool.start()
-        pools.append(pool)
-        return pool
-
-    yield make
-    for pool in pools:
-        pool.kill()
-
-
-@pytest.fixture
 def pool(make_pool: Callable[..., ProcessPool]) -> ProcessPool:
     return make_pool()
-
-
-def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Assignment:
-    return Assignment(
-        run_id=run_id,
-        schedule_id=1,
-        schedule_key="key",
-        job=job,
-        arguments=arguments,
-        scheduled_at=datetime(2026, 11, 29, 12, tzinfo=UTC),
-        attempt=1,
-        fencing_token=run_id,
-    )
-
-
-def limited(run_id: int, job: str, **fields: Any) -> Assignment:
-    """Return an assignment with limits. Keywords that are not fields become job arguments."""
-    known = set(Assignment._fields)
-    arguments = {name: value for name, value in fields.items() if name not in known}
-    limits = {name: value for name, value in fields.items() if name in known}
-    given = assignment(run_id, job, **arguments)
-    return given._replace(timeout_cause="it took too long", **limits)
-
-
-def outcome_of(pool: ProcessPool, run_id: int) -> Outcome:
-    return ended(collect(pool, lambda seen: run_id in ended(seen)))[run_id].outcome
 
 
 def reported_pids(pool: ProcessPool) -> list[int]:
@@ -102,26 +59,6 @@ def reported_pids(pool: ProcessPool) -> list[int]:
     events = collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
     (progress,) = [item for item in events if isinstance(item, Progressed)]
     return [int(word) for word in progress.message.split()]
-
-
-def collect(
-    pool: ProcessPool, enough: Callable[[list[WorkerEvent]], bool], seconds: float = 60
-) -> list[WorkerEvent]:
-    """Poll until ``enough`` is true of the events so far."""
-    events: list[WorkerEvent] = []
-    deadline = time.monotonic() + seconds
-    while not enough(events):
-        assert time.monotonic() < deadline, f"not enough events: {events}"
-        polled = pool.poll(0.1)
-        for item in polled:
-            if isinstance(item, Returned):
-                pool.submit(item.assignments)
-        events.extend(item for item in polled if not isinstance(item, Returned))
-    return events
-
-
-def ended(events: list[WorkerEvent]) -> dict[int, Ended]:
-    return {item.outcome.run_id: item for item in events if isinstance(item, Ended)}
 
 
 def test_outcomes_come_back_with_result_and_output(pool: ProcessPool) -> None:
@@ -306,7 +243,8 @@ def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
         """
         import os, django
         django.setup()
-        from tests.integration.scheduler.test_workers import ProcessPool, assignment, collect, ended
+        from distcron_app.scheduler.workers import ProcessPool
+        from tests.integration.scheduler.pools import assignment, collect, ended
         pool = ProcessPool(processes=2, threads=1, output_limit_bytes=1000)
         pool.start()
         pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])

@@ -13,9 +13,10 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.transfer import read_crontab
+from tests.factories import make_invoice_schedule
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
-from tests.integration.schedulerctl_builders import ctl, make_schedule
-from tests.unit.jobs.test_builtin_jobs import run
+from tests.integration.schedulerctl import ctl
+from tests.unit.jobs.registered_jobs import run
 
 pytestmark = pytest.mark.django_db
 
@@ -296,7 +297,7 @@ class TestRepeatedImports:
         command = f"cd /app && {MANAGE} # nightly"
         arguments = {"argv": ["/bin/sh", "-c", f"export A='b c'; {command}"]}
         notes = f"From {tmp_path / 'crontab'}, line 2."
-        make_schedule("old", job=SHELL_JOB, arguments=arguments, notes=notes)
+        make_invoice_schedule("old", job=SHELL_JOB, arguments=arguments, notes=notes)
 
         assert outcomes(load(f"A=b c\n@daily {command}")) == [("changed", "old")]
 
@@ -369,7 +370,7 @@ def test_every_line_gives_a_schedule_or_a_problem(commands, has_users):
     ],
 )
 def test_export_comments_out_schedules_that_cron_cannot_express(allow, columns):
-    make_schedule(job=SHELL_JOB, arguments={"argv": ["/bin/echo"]}, **columns)
+    make_invoice_schedule(job=SHELL_JOB, arguments={"argv": ["/bin/echo"]}, **columns)
 
     answer = ctl("export-crontab")
 

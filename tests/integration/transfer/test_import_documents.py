@@ -14,7 +14,7 @@ from distcron_app.management.cli.progress import Progress
 from distcron_app.models import Calendar, ChainLink, Schedule
 from distcron_app.transfer import COLUMNS, to_yaml
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db

@@ -7,8 +7,7 @@ from django.db import connection
 
 from distcron_app.models import Schedule
 from distcron_app.transfer import scheduler_tables
-from tests.integration.import_builders import outcomes, report, run_import
-from tests.integration.schedulerctl_builders import tables_of
+from tests.integration.import_builders import outcomes, report, run_import, tables_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -23,9 +23,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import ApiToken, AuditEntry, Run, RunOutput
 from distcron_app.queries.run_search import PAGE_SIZE
-from tests.factories import make_schedule
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.schedulerctl_builders import ctl
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
@@ -42,7 +41,7 @@ class Program:
     """A client with a token, below ``/cron/api/``."""
 
     def __init__(self, *codenames: str, name: str = "siti") -> None:
-        self.user = user(name, *codenames)
+        self.user = make_user(*(codenames or VIEWS), username=name, is_staff=False)
         self.token, self.text = operations.create_token(
             self.user, "deploy script", actor="ops", via="cli"
         )
@@ -86,8 +85,8 @@ def cli_json(*arguments: str) -> Any:
 
 
 def test_schedules_and_runs_match_the_cli() -> None:
-    own = schedule("close", arguments={})
-    failed = run(own, "failed", error="Boom", reason="error")
+    own = make_schedule("close", arguments={})
+    failed = make_past_run(own, "failed", error="Boom", reason="error")
     program = Program(*VIEWS, "view_auditentry", "view_output")
 
     listed = program.get("schedules")
@@ -101,7 +100,7 @@ def test_schedules_and_runs_match_the_cli() -> None:
 
 
 def test_output_requires_its_permission() -> None:
-    done = run(schedule("close"))
+    done = make_past_run(make_schedule("close"))
     RunOutput.objects.create(run=done, output="25 closed\n")
     program = Program("view_run", "view_output")
     assert program.get(f"runs/{done.pk}/output") == cli_json("output", str(done.pk))
@@ -110,7 +109,7 @@ def test_output_requires_its_permission() -> None:
 
 
 def test_nodes_match_the_cli() -> None:
-    node(release="2.4.1")
+    make_node("web-1", heartbeat_age_seconds=1, release="2.4.1")
     ours, theirs = Program(*VIEWS).get("nodes"), cli_json("nodes")
     for answer in (ours, theirs):
         assert answer["nodes"][0].pop("heartbeat_age_seconds") >= 1
@@ -142,7 +141,7 @@ def _doctor() -> str:
 
 
 def test_the_next_scheduled_times_report_dst_changes() -> None:
-    schedule("early", cron="30 2 * * *", timezone="UTC")
+    make_schedule("early", cron="30 2 * * *", timezone="UTC")
     first = Program("view_schedule").get("schedules/early")["occurrences"][0]
     assert first["scheduled_at"].endswith("T02:30:00Z")
     assert first["local"].endswith("T02:30:00+00:00")
@@ -150,23 +149,23 @@ def test_the_next_scheduled_times_report_dst_changes() -> None:
 
 def test_secrets_stay_masked() -> None:
     own = make_schedule(key="call", job="tests.call_api", arguments={"api_key": "hunter2"})
-    done = run(own)
+    done = make_past_run(own)
     program = Program(*VIEWS, "view_auditentry")
     for path in ("schedules/call", "schedules", "runs", f"runs/{done.pk}"):
         assert "hunter2" not in json.dumps(program.get(path))
 
 
 def test_data_that_the_user_may_not_view_is_omitted() -> None:
-    failed = run(schedule("close"), "failed")
+    failed = make_past_run(make_schedule("close"), "failed")
     RunOutput.objects.create(run=failed, traceback="Traceback of billing")
     assert "runs" not in Program("view_schedule").get("schedules/close")
     assert Program("view_run", name="budi").get(f"runs/{failed.pk}")["traceback"] is None
 
 
 def test_runs_are_read_page_by_page_with_the_filters_of_the_page() -> None:
-    own = schedule("close")
-    wanted = [run(own, "failed").pk for _number in range(PAGE_SIZE + 3)]
-    run(own)
+    own = make_schedule("close")
+    wanted = [make_past_run(own, "failed").pk for _number in range(PAGE_SIZE + 3)]
+    make_past_run(own)
     program = Program("view_run")
     first = program.get("runs?state=failed&schedule=close")
     second = program.get(first["next"])
@@ -176,8 +175,8 @@ def test_runs_are_read_page_by_page_with_the_filters_of_the_page() -> None:
 
 
 def test_runs_can_be_read_from_the_oldest_on() -> None:
-    own = schedule("close")
-    wanted = [run(own).pk for _number in range(PAGE_SIZE + 3)]
+    own = make_schedule("close")
+    wanted = [make_past_run(own).pk for _number in range(PAGE_SIZE + 3)]
     program = Program("view_run")
     first = program.get("runs?sort=oldest")
     second = program.get(first["next"])
@@ -187,8 +186,11 @@ def test_runs_can_be_read_from_the_oldest_on() -> None:
 
 def test_a_search_through_a_long_history_comes_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distcron_app.queries.run_search.MAX_SCANNED_RUNS", 4)
-    own = schedule("close")
-    rare = [run(own, job="shop.rare") if number == 1 else run(own) for number in range(11)][1]
+    own = make_schedule("close")
+    rare = [
+        make_past_run(own, job="shop.rare") if number == 1 else make_past_run(own)
+        for number in range(11)
+    ][1]
     program = Program("view_run")
     answers = [program.get("runs?job=shop.rare")]
     while answers[-1]["next"]:
@@ -198,7 +200,7 @@ def test_a_search_through_a_long_history_comes_in_parts(monkeypatch: pytest.Monk
 
 def test_schedules_are_read_page_by_page() -> None:
     for number in range(PAGE_SIZE + 1):
-        schedule(f"s-{number:02}", name=f"{number:02}")
+        make_schedule(f"s-{number:02}", name=f"{number:02}")
     program = Program("view_schedule")
     first = program.get("schedules?q=s-")
     assert [each["key"] for each in first["schedules"]] == [f"s-{n:02}" for n in range(50)]
@@ -210,7 +212,9 @@ def test_more_rows_cost_no_more_queries(path: str) -> None:
     program = Program(*VIEWS)
     counts = []
     for number in range(1, 9):
-        run(schedule(f"schedule-{number}"), "failed", node=node(f"web-{number}"))
+        make_past_run(
+            make_schedule(f"schedule-{number}"), "failed", node=make_node(f"web-{number}")
+        )
         if number in (2, 8):
             with CaptureQueriesContext(connection) as queries:
                 program.get(path)
@@ -231,8 +235,8 @@ def test_an_invalid_filter_is_refused_with_the_allowed_values() -> None:
 @pytest.mark.django_db(transaction=True)
 def test_the_examples_of_the_document_work(live_server: Any, settings: Any) -> None:
     for key in ("invoice-close", "greet-team"):
-        schedule(key)
-    node()
+        make_schedule(key)
+    make_node("web-1")
     page = (Path(settings.BASE_DIR) / "docs/reference/http-api.md").read_text().replace("\\\n", " ")
     commands = re.findall(r"^curl (.*)$", page, re.MULTILINE)
     assert len(commands) == 7
@@ -253,7 +257,7 @@ def test_the_examples_of_the_document_work(live_server: Any, settings: Any) -> N
 
 
 def test_a_run_is_queued_once_for_each_idempotency_key() -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     program = Program(*ACTS)
     key = {"Idempotency_Key": "deploy-2026-11-30"}
     first = program.post("schedules/close/run", {"reason": "deployed"}, **key)
@@ -265,7 +269,7 @@ def test_a_run_is_queued_once_for_each_idempotency_key() -> None:
 
 
 def test_the_same_key_of_another_user_is_another_order() -> None:
-    schedule("close")
+    make_schedule("close")
     key = {"Idempotency_Key": "deploy-2026-11-30"}
     first = Program(*ACTS).post("schedules/close/run", **key)
     other = Program(*ACTS, name="budi").post("schedules/close/run", status=409, **key)
@@ -273,7 +277,7 @@ def test_the_same_key_of_another_user_is_another_order() -> None:
 
 
 def test_a_busy_schedule_names_the_blocking_run() -> None:
-    active = run(schedule("close"), "running")
+    active = make_past_run(make_schedule("close"), "running")
     program = Program(*ACTS)
     answer = program.post("schedules/close/run", status=409)
     assert answer["blocked_by"] == active.pk
@@ -281,7 +285,7 @@ def test_a_busy_schedule_names_the_blocking_run() -> None:
 
 
 def test_arguments_are_checked_by_the_job() -> None:
-    schedule("report", job="project.demo.slow_report", arguments={})
+    make_schedule("report", job="project.demo.slow_report", arguments={})
     program = Program(*ACTS)
     answer = program.post("schedules/report/run", {"arguments": {"seconds": "soon"}}, 400)
     (problem,) = answer["problems"]
@@ -292,7 +296,7 @@ def test_arguments_are_checked_by_the_job() -> None:
 
 
 def test_a_schedule_is_paused_until_a_time_and_resumed() -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     program = Program(*ACTS)
     until = (database_now() + timedelta(hours=2)).replace(microsecond=0)
     body = {"reason": "vendor outage", "until": until.isoformat()}
@@ -308,7 +312,7 @@ def test_a_schedule_is_paused_until_a_time_and_resumed() -> None:
 
 
 def test_running_missed_times_requires_the_backfill_permission() -> None:
-    schedule("close", state="paused")
+    make_schedule("close", state="paused")
     answer = Program(*ACTS).post("schedules/close/resume", {"missed": "latest"}, 400)
     assert "latest" not in answer["problems"][0]["allowed"]
     program = Program(*ACTS, "backfill_schedule", name="budi")
@@ -316,7 +320,7 @@ def test_running_missed_times_requires_the_backfill_permission() -> None:
 
 
 def test_a_run_is_cancelled_with_a_reason() -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     program = Program(*ACTS)
     queued = program.post("schedules/close/run")["run"]["id"]
     missing = program.post(f"runs/{queued}/cancel", status=400)
@@ -341,7 +345,7 @@ def test_a_run_is_cancelled_with_a_reason() -> None:
 def test_a_wrong_body_is_refused(
     body: str, code: str, problems: list[tuple[str, str]], term: str
 ) -> None:
-    schedule("close")
+    make_schedule("close")
     response = Program(*ACTS).post("schedules/close/run", body, 400)
     assert response["code"] == code
     assert [(each["field"], each["code"]) for each in response.get("problems", [])] == problems
@@ -350,7 +354,7 @@ def test_a_wrong_body_is_refused(
 
 
 def test_an_idempotency_key_that_is_too_short_is_refused() -> None:
-    schedule("close")
+    make_schedule("close")
     answer = Program(*ACTS).post("schedules/close/run", status=400, Idempotency_Key="1")
     assert "8 to 64" in answer["error"]
 
@@ -370,7 +374,7 @@ def test_an_idempotency_key_that_is_too_short_is_refused() -> None:
     ],
 )
 def test_each_endpoint_needs_its_permission(path: str, permission: str) -> None:
-    schedule("close")
+    make_schedule("close")
     answer = Program("view_calendar").get(path, 403)
     assert answer["permission"] == f"distcron.{permission}"
     Program(permission, name="budi").get(path)
@@ -386,7 +390,7 @@ def test_each_endpoint_needs_its_permission(path: str, permission: str) -> None:
     ],
 )
 def test_each_action_needs_its_permission(path: str, permission: str) -> None:
-    schedule("close")
+    make_schedule("close")
     answer = Program(*VIEWS).post(path, {"reason": "why"}, 403)
     assert answer["permission"] == f"distcron.{permission}"
 
@@ -399,7 +403,7 @@ def test_a_job_may_ask_for_one_more_permission() -> None:
 
 def test_a_session_is_not_a_token() -> None:
     client = Client()
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     answer = client.get("/cron/api/schedules")
     assert answer.status_code == 401
     assert answer["WWW-Authenticate"].startswith("Bearer")

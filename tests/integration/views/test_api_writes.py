@@ -14,8 +14,7 @@ from django.urls import include, path
 
 from distcron_app import operations
 from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
-from tests import factories  # noqa: F401 - registers tests.call_api
-from tests.integration.pages_rows import run, schedule, user
+from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
@@ -98,7 +97,7 @@ def test_create_update_and_delete_act_once_per_key(api):
     ],
 )
 def test_a_round_trip_changes_only_the_edited_value(api, fields):
-    schedule("call", **RESTRICTED, **fields)
+    make_schedule("call", **RESTRICTED, **fields)
     read = api("GET schedules/call")
     read["settings"]["arguments"]["batch"] = 7
     saved = api("PUT schedules/call", read["settings"], headers={"If-Match": read["etag"]})
@@ -108,7 +107,7 @@ def test_a_round_trip_changes_only_the_edited_value(api, fields):
 
 
 def test_put_requires_if_match_and_resets_omitted_fields(api):
-    schedule("new", notes="old")
+    make_schedule("new", notes="old")
     api("PUT schedules/new", NEW, 428)
     assert api("PUT schedules/new", NEW, headers={"If-Match": "*"})["settings"]["notes"] == ""
 
@@ -135,7 +134,7 @@ def test_one_concurrent_request_wins(api):
 
 
 def test_a_schedule_in_code_is_protected(api):
-    schedule(defined_in="billing/jobs.py")
+    make_schedule("close", defined_in="billing/jobs.py")
     assert api("PATCH schedules/close", {"cron": "@daily"}, 409)["code"] == "defined_in_code"
     assert api("DELETE schedules/close?reason=old", status=409)["code"] == "defined_in_code"
 
@@ -165,7 +164,7 @@ def test_a_schedule_in_code_is_protected(api):
     ],
 )
 def test_invalid_input_names_the_field_and_changes_nothing(api, line, body, expected):
-    version = schedule().version
+    version = make_schedule("close").version
     response = api(line, body, 400, KEY)
     assert (response["code"], problems(response)) == ("invalid_input", expected)
     assert len(json.dumps(response)) < 5000
@@ -175,7 +174,7 @@ def test_invalid_input_names_the_field_and_changes_nothing(api, line, body, expe
 
 
 def test_a_key_ignores_the_formatting_of_the_body(api):
-    schedule()
+    make_schedule("close")
     first = api("POST schedules/close/run", '{"reason":"a","behind":true}', headers=KEY)
     assert api("POST schedules/close/run", {"behind": True, "reason": "a"}, headers=KEY) == first
     Run.objects.all().delete()
@@ -185,19 +184,21 @@ def test_a_key_ignores_the_formatting_of_the_body(api):
 
 def test_a_key_of_the_first_release_replays(api, admin_user):
     key = uuid.uuid5(uuid.NAMESPACE_OID, f"{admin_user.pk}:deploy-1234").hex
-    queued = operations.run_now(schedule(), actor="admin", via="api", idempotency_key=key)
+    queued = operations.run_now(
+        make_schedule("close"), actor="admin", via="api", idempotency_key=key
+    )
     assert api("POST schedules/close/run", headers=KEY)["run"]["id"] == queued.pk
 
 
 def test_retry(api):
-    line = f"POST runs/{run(schedule(), 'failed').pk}/retry"
+    line = f"POST runs/{make_past_run(make_schedule('close'), 'failed').pk}/retry"
     for _attempt in range(2):
         assert api(line, headers=KEY)["run"]["state"] == "queued"
     assert api(line, status=409)["code"] == "conflict"
 
 
 def test_backfill(api):
-    schedule()
+    make_schedule("close")
     line = "POST schedules/close/backfill"
     assert api(line, PERIOD | {"dry_run": True})["plan"]["runs"] == 3
     api(line, PERIOD | {"expected": 2}, 409)
@@ -210,14 +211,14 @@ def test_backfill(api):
 @pytest.mark.parametrize("name", ["runs", "schedules"])
 def test_page_size(api, name):
     for key in "abc":
-        run(schedule(key))
+        make_past_run(make_schedule(key))
     first = api(f"GET {name}?limit=2")
     second = api("GET " + first["next"].partition("/api/")[2])
     assert (len(first[name]), len(second[name]), second["next"]) == (2, 1, None)
 
 
 def test_a_read_only_token_cannot_write():
-    api = client_for(user())
+    api = client_for(make_user(*VIEWS, username="siti", is_staff=False))
     for line, permission in {
         "POST schedules": "add_schedule",
         "PUT schedules/close": "change_schedule",
@@ -232,8 +233,10 @@ def test_a_read_only_token_cannot_write():
 
 def test_a_restricted_job_needs_its_permission(api):
     verbs = ("view", "add", "change", "run", "backfill")
-    editor = client_for(user("editor", *(f"{verb}_schedule" for verb in verbs)))
-    failed = run(schedule("call", **RESTRICTED), "failed")
+    editor = client_for(
+        make_user(*(f"{verb}_schedule" for verb in verbs), username="editor", is_staff=False)
+    )
+    failed = make_past_run(make_schedule("call", **RESTRICTED), "failed")
     for line, body in [
         ("POST schedules", NEW | RESTRICTED),
         ("POST schedules", NEW | {"starts": [{"event": "succeeded", "key": "call"}]}),
@@ -247,8 +250,8 @@ def test_a_restricted_job_needs_its_permission(api):
 
 
 def test_adding_does_not_allow_running_or_viewing():
-    schedule()
-    api = client_for(user("author", "add_schedule"))
+    make_schedule("close")
+    api = client_for(make_user("add_schedule", username="author", is_staff=False))
     chained = NEW | {"starts": [{"event": "succeeded", "key": "close"}]}
     assert api("POST schedules", chained, 403)["permission"] == "distcron.run_schedule"
     assert set(api("POST schedules", NEW, 201)) == {"version", "verb", "key", "etag"}

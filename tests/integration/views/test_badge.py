@@ -12,7 +12,7 @@ from django.test import Client
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
-from tests.integration.pages_rows import run, schedule, user
+from tests.factories import make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
@@ -20,7 +20,9 @@ pytestmark = pytest.mark.django_db
 def url_of(own: Schedule, name: str = "badge") -> str:
     """Return the badge or feed URL shown on the schedule page."""
     client = Client()
-    client.force_login(user("ratna", "view_schedule", "change_schedule"))
+    client.force_login(
+        make_user("view_schedule", "change_schedule", username="ratna", is_staff=False)
+    )
     found = re.search(
         rf'<pre class="dc-pre">(http\S+/{name}/\S+)</pre>', client.get(own.get_absolute_url()).text
     )
@@ -54,24 +56,24 @@ def words(client: Client, address: str) -> list[str]:
 def test_it_says_the_one_thing_that_matters(
     client: Client, values: dict[str, Any], states: list[str], said: str
 ) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     if values:
         Schedule.objects.filter(pk=own.pk).update(**values)
     for state in states:
-        run(own, state)
+        make_past_run(own, state)
     assert words(client, url_of(own)) == ["Close", said]
 
 
 def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
-    own = schedule("close")
-    run(own)
+    own = make_schedule("close")
+    make_past_run(own)
     late = database_now() - timedelta(hours=1)
     Schedule.objects.filter(pk=own.pk).update(next_run_at=late)
     assert words(client, url_of(own)) == ["Close", "overdue"]
 
 
 def test_uses_only_the_requested_language(client: Client) -> None:
-    address = url_of(schedule("close", state="paused"))
+    address = url_of(make_schedule("close", state="paused"))
     assert words(client, f"{address}&lang=id") == ["Close", "dijeda"]
     client.cookies["django_language"] = "id"
     assert words(client, address) == ["Close", "paused"]
@@ -82,12 +84,12 @@ def test_uses_only_the_requested_language(client: Client) -> None:
 
 def test_a_name_is_text_and_not_a_part_of_the_picture(client: Client) -> None:
     name = "</text><script>alert(1)</script>"
-    assert words(client, url_of(schedule("close", name=name)))[0] == name
+    assert words(client, url_of(make_schedule("close", name=name)))[0] == name
 
 
 def test_a_url_opens_only_its_own_badge(client: Client) -> None:
-    address = url_of(schedule("close"))
-    schedule("other")
+    address = url_of(make_schedule("close"))
+    make_schedule("other")
     assert client.get(address.replace("close.svg", "other.svg")).status_code == 404
     assert client.get(address[:-1]).status_code == 404
     assert client.get(address.partition("?")[0]).status_code == 404
@@ -95,7 +97,7 @@ def test_a_url_opens_only_its_own_badge(client: Client) -> None:
 
 
 def test_a_url_stays_valid_while_the_key_is_changed(client: Client, settings: Any) -> None:
-    address = url_of(schedule("close"))
+    address = url_of(make_schedule("close"))
     settings.SECRET_KEY, settings.SECRET_KEY_FALLBACKS = "newer", [settings.SECRET_KEY]
     assert words(client, address) == ["Close", "never ran"]
     settings.SECRET_KEY_FALLBACKS = []
@@ -103,15 +105,15 @@ def test_a_url_stays_valid_while_the_key_is_changed(client: Client, settings: An
 
 
 def test_showing_the_url_requires_the_change_permission(client: Client) -> None:
-    own = schedule("close")
-    client.force_login(user("siti", "view_schedule"))
+    own = make_schedule("close")
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     page = client.get(own.get_absolute_url()).text
     assert "/badge/" not in page
     assert "/feed/" not in page
 
 
 def test_a_calendar_has_the_next_runs(client: Client) -> None:
-    own = schedule("close", name="Close; then, mail " + "é" * 60)
+    own = make_schedule("close", name="Close; then, mail " + "é" * 60)
     answer = client.get(url_of(own, "feed"))
     assert answer["Content-Type"] == "text/calendar; charset=utf-8"
     assert max(len(line) for line in answer.content.split(b"\r\n")) <= 75
@@ -123,11 +125,11 @@ def test_a_calendar_has_the_next_runs(client: Client) -> None:
 
 
 def test_a_badge_url_does_not_open_the_calendar(client: Client) -> None:
-    address = url_of(schedule("close"))
+    address = url_of(make_schedule("close"))
     assert client.get(address.replace("/badge/close.svg", "/feed/close.ics")).status_code == 404
 
 
 @pytest.mark.parametrize(("language", "state"), [("en-us", "paused"), ("id-ID", "dijeda")])
 def test_badge_accepts_a_regional_language_code(client, language, state):
-    address = url_of(schedule("close", state="paused"))
+    address = url_of(make_schedule("close", state="paused"))
     assert words(client, f"{address}&lang={language}") == ["Close", state]

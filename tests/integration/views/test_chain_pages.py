@@ -18,7 +18,7 @@ from distcron_app.queries import forecast as outlook
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.timetable.text import describe, timetable_warnings
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.schedulerctl_builders import ctl
+from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]

@@ -20,7 +20,7 @@ from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import FailureSilence, Node, Run, RunTotal, Schedule, ScheduleCounts
 from distcron_app.queries.run_counts import OUTCOMES
 from distcron_app.views.cache import clear_caches
-from tests.integration.pages_rows import node, run, schedule
+from tests.factories import make_node, make_past_run, make_schedule
 from tests.prometheus import PROMTOOL, Samples, promtool, samples_of
 from tests.services import free_port
 
@@ -77,10 +77,10 @@ def read_later(client: Client) -> Samples:
 
 def fill() -> Schedule:
     """Insert data for every metric, with a name that needs escaping."""
-    node('web "1"\\')
-    own = schedule("close")
-    run(own, "failed")
-    run(schedule("export"))
+    make_node('web "1"\\')
+    own = make_schedule("close")
+    make_past_run(own, "failed")
+    make_past_run(make_schedule("export"))
     get_backend().acquire({"name:export": new_owner_token()}, 60_000)
     count(("succeeded", database_now()), ("failed", database_now()), lags=(0.2, 3, 700_000))
     return own
@@ -149,7 +149,7 @@ def test_counters_are_refreshed_while_other_metrics_are_cached(client: Client) -
     """Otherwise it would decrease if another process served the next request."""
     first = read(client)
     count(lags=(3,))
-    schedule()
+    make_schedule("close")
     again = samples_of(client.get("/metrics", headers={"Authorization": f"Bearer {TOKEN}"}).text)
     assert again["distcron_start_lag_seconds_count"] == 1
     state = 'distcron_schedules{state="active"}'
@@ -160,17 +160,17 @@ def end(of: Schedule, state: str = "succeeded") -> Run:
     """Insert a run that ends now, and let its node count it."""
     now = database_now()
     count((state, now))
-    return run(of, state, finished_at=now)
+    return make_past_run(of, state, finished_at=now)
 
 
 def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) -> None:
-    own = schedule("close")
-    run(own)
+    own = make_schedule("close")
+    make_past_run(own)
     count(("succeeded", database_now()))
     assert read(client)[ended("close", "succeeded")] == 0
     for state in ("failed", "failed", "skipped"):
         end(own, state)
-    run(own, "running")
+    make_past_run(own, "running")
     for _again in range(3):
         found = read_later(client)
         assert [found[ended("close", each)] for each in OUTCOMES] == [0, 2, 0, 0, 1]
@@ -179,11 +179,11 @@ def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) 
 
 @pytest.mark.parametrize("before", ["running", "lost", None])
 def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: str | None) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
-    pending = run(own, before) if before else None
+    pending = make_past_run(own, before) if before else None
     read_later(client)
-    Run.objects.filter(pk=(pending or run(own)).pk).update(
+    Run.objects.filter(pk=(pending or make_past_run(own)).pk).update(
         state="succeeded", finished_at=database_now() - 5 * MINUTE, late=before == "lost"
     )
     for _again in range(2):
@@ -191,7 +191,7 @@ def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: 
 
 
 def test_counting_continues_after_the_clock_was_set_back(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
     ScheduleCounts.objects.update(until=database_now() + DAY)
     read(client)
@@ -200,7 +200,7 @@ def test_counting_continues_after_the_clock_was_set_back(client: Client) -> None
 
 
 def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
     gone, again = end(own, "failed"), end(own, "failed")
     assert read_later(client)[ended("close", "failed")] == 2
@@ -211,7 +211,7 @@ def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client)
 
 def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings: Any) -> None:
     settings.DISTCRON |= {"METRICS_SCHEDULES": 1}
-    first, second = schedule("a"), schedule("b", priority=-1)
+    first, second = make_schedule("a"), make_schedule("b", priority=-1)
     read(client)
     for own in (first, second, second):
         end(own)
@@ -233,7 +233,7 @@ def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings:
 
 
 def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
     took = sum(end(own, state).duration_seconds or 0 for state in ("succeeded", "failed"))
     end(own, "skipped")
@@ -244,12 +244,12 @@ def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> Non
 
 
 def test_how_long_runs_took_is_counted_up_to_each_bound(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
     for seconds in (0.05, 0.05, 4, 20_000):
         ended_at = database_now()
-        run(own, started_at=ended_at - timedelta(seconds=seconds), finished_at=ended_at)
-    run(own, "skipped", started_at=None, finished_at=database_now())
+        make_past_run(own, started_at=ended_at - timedelta(seconds=seconds), finished_at=ended_at)
+    make_past_run(own, "skipped", started_at=None, finished_at=database_now())
     name = "distcron_run_duration_seconds"
     for _again in range(2):
         found = read_later(client)
@@ -259,14 +259,14 @@ def test_how_long_runs_took_is_counted_up_to_each_bound(client: Client) -> None:
 
 
 def test_lost_leases_are_reported_by_node(client: Client) -> None:
-    Node.objects.filter(pk=node("web-1").pk).update(leases_lost=2)
-    Node.objects.filter(pk=node("web-2").pk).update(leases_lost=5, state="left")
+    Node.objects.filter(pk=make_node("web-1").pk).update(leases_lost=2)
+    Node.objects.filter(pk=make_node("web-2").pk).update(leases_lost=5, state="left")
     found = {name: value for name, value in read(client).items() if "lease_lost" in name}
     assert found == {'distcron_lease_lost_total{node="web-1"}': 2}
 
 
 def test_a_schedule_that_is_paused_keeps_its_series(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     read(client)
     end(own, "lost")
     Schedule.objects.filter(pk=own.pk).update(state="paused")
@@ -274,13 +274,13 @@ def test_a_schedule_that_is_paused_keeps_its_series(client: Client) -> None:
 
 
 def test_a_schedule_reports_its_last_success_and_its_failures_since(client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     ended = datetime(2026, 11, 30, 2, 0, 12, tzinfo=UTC)
-    run(own, finished_at=ended - DAY)
-    run(own, finished_at=ended)
+    make_past_run(own, finished_at=ended - DAY)
+    make_past_run(own, finished_at=ended)
     for _number in range(3):
-        run(own, "failed")
-    run(own, "skipped")
+        make_past_run(own, "failed")
+    make_past_run(own, "skipped")
     found = read(client)
     name = "distcron_schedule_last_success_timestamp_seconds"
     assert found[f'{name}{{schedule="close"}}'] == ended.timestamp()
@@ -288,8 +288,8 @@ def test_a_schedule_reports_its_last_success_and_its_failures_since(client: Clie
 
 
 def test_a_silenced_failure_is_not_counted(client: Client) -> None:
-    own = schedule("close")
-    run(own, "failed", fingerprint="ValueError in close")
+    own = make_schedule("close")
+    make_past_run(own, "failed", fingerprint="ValueError in close")
     FailureSilence.objects.create(
         schedule=own,
         fingerprint="ValueError in close",
@@ -303,19 +303,19 @@ def test_a_silenced_failure_is_not_counted(client: Client) -> None:
 def test_a_schedule_is_silent_from_the_second_scheduled_time_without_a_success(
     client: Client,
 ) -> None:
-    own = schedule("close", cron="0 9 * * mon-fri", timezone="UTC")
+    own = make_schedule("close", cron="0 9 * * mon-fri", timezone="UTC")
     long_ago = datetime(2026, 1, 1, tzinfo=UTC)
     Schedule.objects.filter(pk=own.pk).update(
         created_at=long_ago, planned_from=long_ago, state_at=None, next_run_at=own.next_run_at
     )
     # A Friday: no runs are expected at the weekend.
-    run(own, finished_at=datetime(2026, 11, 27, 9, 0, 5, tzinfo=UTC))
+    make_past_run(own, finished_at=datetime(2026, 11, 27, 9, 0, 5, tzinfo=UTC))
     name = 'distcron_schedule_silent_timestamp_seconds{schedule="close"}'
     assert read(client)[name] == datetime(2026, 12, 1, 9, tzinfo=UTC).timestamp()
 
 
 def test_a_schedule_without_scheduled_times_is_never_silent(client: Client) -> None:
-    schedule("by-hand", kind="manual", cron="")
+    make_schedule("by-hand", kind="manual", cron="")
     assert not [name for name in read(client) if "silent" in name]
 
 
@@ -323,12 +323,12 @@ def test_schedules_beyond_the_limit_share_a_series_with_the_worst(
     client: Client, settings: Any
 ) -> None:
     settings.DISTCRON |= {"METRICS_SCHEDULES": 1}
-    first, second, third = (schedule(key, priority=-n) for n, key in enumerate("abc"))
+    first, second, third = (make_schedule(key, priority=-n) for n, key in enumerate("abc"))
     newest = datetime(2026, 11, 30, tzinfo=UTC)
-    run(first, finished_at=newest)
-    run(second, finished_at=newest)
-    run(third, finished_at=newest - DAY)
-    run(third, "failed")
+    make_past_run(first, finished_at=newest)
+    make_past_run(second, finished_at=newest)
+    make_past_run(third, finished_at=newest - DAY)
+    make_past_run(third, "failed")
     name = "distcron_schedule_last_success_timestamp_seconds"
     found = read(client)
     assert {key: value for key, value in found.items() if key.startswith(name)} == {
@@ -341,10 +341,10 @@ def test_schedules_beyond_the_limit_share_a_series_with_the_worst(
 
 def test_more_rows_cost_no_more_queries(client: Client, django_assert_max_num_queries: Any) -> None:
     for number in range(12):
-        own = schedule(f"schedule-{number}")
+        own = make_schedule(f"schedule-{number}")
         for _run in range(3):
-            run(own, "failed")
-        node(f"web-{number}")
+            make_past_run(own, "failed")
+        make_node(f"web-{number}")
     with django_assert_max_num_queries(29):
         read(client)
 
@@ -352,7 +352,7 @@ def test_more_rows_cost_no_more_queries(client: Client, django_assert_max_num_qu
 def test_overdue_schedules_are_counted(client: Client) -> None:
     now = database_now()
     for key, late in (("now", 1), ("late", 3600)):
-        own = schedule(key)
+        own = make_schedule(key)
         Schedule.objects.filter(pk=own.pk).update(next_run_at=now - timedelta(seconds=late))
     found = read(client)
     assert (found["distcron_schedules_due"], found["distcron_schedules_overdue"]) == (2, 1)
@@ -362,7 +362,7 @@ def test_other_metrics_are_reported_without_redis(client: Client, settings: Any)
     own = {**settings.CACHES["distcron"], "LOCATION": f"redis://127.0.0.1:{free_port()}/0"}
     settings.CACHES = {**settings.CACHES, "distcron": own}
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "METRICS_TOKEN": TOKEN}
-    schedule()
+    make_schedule("close")
     found = read(client)
     assert found['distcron_lock_level_up{level="standard"}'] == 0
     assert found['distcron_redis_check_ok{check="answers",redis="distcron"}'] == 0

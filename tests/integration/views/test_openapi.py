@@ -14,7 +14,7 @@ from distcron_app.jobs import registry
 from distcron_app.models import AuditEntry, Run
 from distcron_app.views.api.responses import STATUS_BY_CODE
 from tests.docs import ROOT, code_blocks
-from tests.integration.pages_rows import node, run, schedule
+from tests.factories import make_node, make_past_run, make_schedule
 
 pytestmark = pytest.mark.interface
 
@@ -65,9 +65,9 @@ def test_the_reference_has_every_error_code():
 
 def test_every_operation_succeeds_with_its_example(client, token):
     """Generated requests rarely reach the successful responses."""
-    node()
-    ids = {"key": "invoice-close", "run_id": run(schedule(), "failed").pk}
-    schedule("invoice-close")
+    make_node("web-1")
+    ids = {"key": "invoice-close", "run_id": make_past_run(make_schedule("close"), "failed").pk}
+    make_schedule("invoice-close")
     document = client.get("/cron/api/openapi.json").json()
     calls = [(path, *pair) for path, item in document["paths"].items() for pair in item.items()]
     for path, method, operation in sorted(calls, key=lambda call: call[1] == "delete"):
@@ -110,12 +110,12 @@ def test_the_how_to_page(live_server, token):
     ],
 )
 def test_schemathesis(live_server, token, tmp_path, options):
-    node()
-    failed = run(schedule("invoice-close"), "failed")
+    make_node("web-1")
+    failed = make_past_run(make_schedule("invoice-close"), "failed")
     period = operations.BackfillRequest(
         first_at=datetime(2025, 6, 1, tzinfo=UTC), last_at=datetime(2025, 6, 3, tzinfo=UTC)
     )
-    backfill = operations.backfill(schedule("obsolete"), period, actor="ops", via="cli")
+    backfill = operations.backfill(make_schedule("obsolete"), period, actor="ops", via="cli")
     (tmp_path / "schemathesis.toml").write_text(f"""
         headers = {{ Authorization = "Bearer {token}", If-Match = "*" }}
 

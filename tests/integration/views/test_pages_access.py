@@ -19,7 +19,7 @@ from django.urls import clear_script_prefix, reverse, set_script_prefix
 from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import AuditEntry, Node, Run, RunOutput, Schedule
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -64,9 +64,9 @@ PAGES = [
 def rows(settings: Any) -> dict[str, Any]:
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     get_backend().acquire({"name:export": new_owner_token()}, 60_000)
-    member = node()
-    own = schedule()
-    finished = run(own)
+    member = make_node("web-1")
+    own = make_schedule("close")
+    finished = make_past_run(own)
     RunOutput.objects.create(run=finished, output="25 closed\n", traceback="Traceback of billing")
     return {"schedule": own, "run": finished, "lock": "name:export", "node": member}
 
@@ -81,7 +81,7 @@ def address(name: str, of: str | None, rows: dict[str, Any]) -> str:
 def test_page_opens_with_its_own_permission_alone(
     client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
 ) -> None:
-    client.force_login(user("siti", permission))
+    client.force_login(make_user(permission, username="siti", is_staff=False))
     assert client.get(address(name, of, rows)).status_code == 200
 
 
@@ -91,7 +91,7 @@ def test_page_without_its_permission_names_it(
 ) -> None:
     others = {"view_dashboard", "view_schedule", "view_run", "view_node", "view_output"}
     others |= {"run_schedule", "pause_schedule", "view_lock", "force_release_lock", "cancel_run"}
-    client.force_login(user("siti", *(others - {permission})))
+    client.force_login(make_user(*(others - {permission}), username="siti", is_staff=False))
     answer = client.get(address(name, of, rows))
     assert answer.status_code == 403
     assert f"distcron.{permission}" in answer.text
@@ -115,7 +115,7 @@ def test_every_response_has_the_strict_headers(
     of: str | None,
     permission: str,
 ) -> None:
-    client.force_login(user("siti", "view_output"))
+    client.force_login(make_user("view_output", username="siti", is_staff=False))
     for answer in (admin_client.get(address(name, of, rows)), client.get(address(name, of, rows))):
         assert answer["Content-Security-Policy"] == POLICY
         assert answer["X-Content-Type-Options"] == "nosniff"
@@ -158,9 +158,9 @@ def test_pages_of_the_site_carry_the_strict_policy(client: Client, name: str) ->
 def test_output_and_traceback_need_their_own_permission(
     client: Client, rows: dict[str, Any]
 ) -> None:
-    failed = run(rows["schedule"], "failed", reason="error", error="Boom")
+    failed = make_past_run(rows["schedule"], "failed", reason="error", error="Boom")
     RunOutput.objects.create(run=failed, output="25 closed\n", traceback="Traceback of billing")
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     html = client.get(failed.get_absolute_url()).text
     assert "25 closed" not in html
     assert "Traceback of billing" not in html
@@ -168,14 +168,14 @@ def test_output_and_traceback_need_their_own_permission(
 
 
 def test_output_is_shown_with_its_permission(client: Client, rows: dict[str, Any]) -> None:
-    client.force_login(user("siti", *VIEWS, "view_output"))
+    client.force_login(make_user(*VIEWS, "view_output", username="siti", is_staff=False))
     assert "25 closed" in client.get(rows["run"].get_absolute_url()).text
 
 
 def test_download_of_the_output_is_plain_text_to_be_saved(
     client: Client, rows: dict[str, Any]
 ) -> None:
-    client.force_login(user("siti", "view_run", "view_output"))
+    client.force_login(make_user("view_run", "view_output", username="siti", is_staff=False))
     answer = client.get(reverse("distcron:run_output", args=[rows["run"].pk]))
     assert answer.content == b"25 closed\n"
     assert answer["Content-Type"] == "text/plain; charset=utf-8"
@@ -184,12 +184,12 @@ def test_download_of_the_output_is_plain_text_to_be_saved(
 
 @pytest.mark.parametrize("held", ["view_run", "view_output"])
 def test_download_needs_both_permissions(client: Client, rows: dict[str, Any], held: str) -> None:
-    client.force_login(user("siti", held))
+    client.force_login(make_user(held, username="siti", is_staff=False))
     assert client.get(reverse("distcron:run_output", args=[rows["run"].pk])).status_code == 403
 
 
 def test_links_lead_only_to_permitted_pages(client: Client, rows: dict[str, Any]) -> None:
-    client.force_login(user("siti", "view_schedule"))
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     html = client.get(rows["schedule"].get_absolute_url()).text
     for name in ("overview", "runs", "nodes", "locks"):
         assert f'<a href="{reverse(f"distcron:{name}")}"' not in html
@@ -335,7 +335,7 @@ def test_the_admin_has_the_pages_without_a_line_in_the_urls(
 
 def test_dashboard_under_the_admin_requires_staff(client: Client, settings: Any) -> None:
     settings.ROOT_URLCONF = "tests.admin_urls"
-    client.force_login(user("view_run"))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     answer = client.get("/admin/distcron/dashboard/runs/")
     assert answer["Location"] == "/admin/login/?next=/admin/distcron/dashboard/runs/"
 
@@ -366,13 +366,13 @@ def test_the_environment_is_named_on_each_page(admin_client: Client, settings: A
 
 @pytest.mark.parametrize("path", ["/cron/", "/cron/queue/"])
 def test_no_link_leads_to_a_page_that_the_user_may_not_open(client: Client, path: str) -> None:
-    own = schedule(next_run_at=database_now() - timedelta(hours=1), queue="reports")
-    schedule("idle", state="paused")
-    schedule("soon", next_run_at=database_now() + timedelta(minutes=1))
-    run(own, "failed", node=node(), scheduled_at=database_now())
-    run(own, "running", node=node())
-    run(own, "queued")
-    client.force_login(user("siti", "view_dashboard"))
+    own = make_schedule("close", next_run_at=database_now() - timedelta(hours=1), queue="reports")
+    make_schedule("idle", state="paused")
+    make_schedule("soon", next_run_at=database_now() + timedelta(minutes=1))
+    make_past_run(own, "failed", node=make_node("web-1"), scheduled_at=database_now())
+    make_past_run(own, "running", node=make_node("web-1"))
+    make_past_run(own, "queued")
+    client.force_login(make_user("view_dashboard", username="siti", is_staff=False))
     text = client.get(path).content.decode()
     links = {link.partition("#")[0] for link in re.findall(r'<a[^>]* href="(/cron/[^"]*)"', text)}
     assert links

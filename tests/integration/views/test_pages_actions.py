@@ -14,7 +14,7 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.registry import get
 from distcron_app.models import AuditEntry, Run, Schedule
-from tests.integration.pages_rows import VIEWS, run, schedule, user
+from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -28,7 +28,7 @@ def post(client: Client, name: str, of: Schedule, **given: str) -> Any:
 
 
 def test_run_now_queues_a_run_and_shows_it(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     answer = post(admin_client, "run_now", own, reason="month end")
     queued = Run.objects.get()
     assert (queued.state, queued.trigger, queued.triggered_by) == ("queued", "manual", "admin")
@@ -38,7 +38,7 @@ def test_run_now_queues_a_run_and_shows_it(admin_client: Client) -> None:
 
 
 def test_an_unpaused_schedule_has_nothing_to_resume(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     page = admin_client.get(reverse("distcron:resume", args=[own.pk])).text
     assert "nothing to resume" in page
     assert "idempotency_key" not in page
@@ -54,7 +54,7 @@ def test_without_maintenance_there_is_none_to_end(admin_client: Client) -> None:
 
 
 def test_time_uses_a_picker_and_keeps_values_that_it_cannot_show(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     empty = admin_client.get(reverse("distcron:run_now", args=[own.pk])).text
     assert '<input type="datetime-local" name="nominal_at"' in empty
     refused = post(admin_client, "run_now", own, nominal_at="soon").text
@@ -62,14 +62,14 @@ def test_time_uses_a_picker_and_keeps_values_that_it_cannot_show(admin_client: C
 
 
 def test_form_sent_twice_queues_one_run(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     first, second = (post(admin_client, "run_now", own) for _ in range(2))
     assert Run.objects.count() == 1
     assert first["Location"] == second["Location"]
 
 
 def test_each_confirmation_has_its_own_key(admin_client: Client) -> None:
-    path = reverse("distcron:run_now", args=[schedule().pk])
+    path = reverse("distcron:run_now", args=[make_schedule("close").pk])
     pattern = r'name="idempotency_key" value="([0-9a-f]{32})"'
     first, second = (re.search(pattern, admin_client.get(path).text) for _ in range(2))
     assert first and second
@@ -77,8 +77,8 @@ def test_each_confirmation_has_its_own_key(admin_client: Client) -> None:
 
 
 def test_run_now_of_a_busy_schedule_links_the_blocking_run(admin_client: Client) -> None:
-    own = schedule()
-    active = run(own, "running")
+    own = make_schedule("close")
+    active = make_past_run(own, "running")
     answer = post(admin_client, "run_now", own)
     assert answer.status_code == 409
     assert f'href="{active.get_absolute_url()}"' in answer.text
@@ -86,7 +86,7 @@ def test_run_now_of_a_busy_schedule_links_the_blocking_run(admin_client: Client)
 
 
 def test_run_now_of_an_unknown_job_says_so(admin_client: Client) -> None:
-    answer = post(admin_client, "run_now", schedule(job="shop.export"))
+    answer = post(admin_client, "run_now", make_schedule("close", job="shop.export"))
     assert answer.status_code == 409
     assert "Job &#x27;shop.export&#x27;: not registered." in answer.text
 
@@ -100,15 +100,15 @@ def test_run_now_needs_the_permission_of_the_job_too(
 
     guarded = dataclasses.replace(get("project.demo.heartbeat"), permission="billing.close_books")
     monkeypatch.setitem(registry._jobs, guarded.name, guarded)
-    client.force_login(user("siti", "run_schedule"))
-    answer = post(client, "run_now", schedule())
+    client.force_login(make_user("run_schedule", username="siti", is_staff=False))
+    answer = post(client, "run_now", make_schedule("close"))
     assert answer.status_code == 403
     assert "billing.close_books" in answer.text
     assert not Run.objects.exists()
 
 
 def test_pause_shows_actor_and_reason(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     post(admin_client, "pause", own, reason="vendor outage")
     own.refresh_from_db()
     assert (own.state, own.state_reason, own.state_by) == ("paused", "vendor outage", "admin")
@@ -119,7 +119,7 @@ def test_pause_shows_actor_and_reason(admin_client: Client) -> None:
 
 
 def test_pause_needs_a_reason(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     answer = post(admin_client, "pause", own, reason=" ")
     own.refresh_from_db()
     assert (answer.status_code, own.state) == (400, "active")
@@ -127,7 +127,7 @@ def test_pause_needs_a_reason(admin_client: Client) -> None:
 
 
 def test_resume_continues_from_now(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     post(admin_client, "pause", own, reason="vendor outage")
     post(admin_client, "resume", own)
     own.refresh_from_db()
@@ -137,7 +137,7 @@ def test_resume_continues_from_now(admin_client: Client) -> None:
 
 def paused_for_three_days() -> Schedule:
     """Return a schedule that missed three runs while it was paused."""
-    own = schedule()
+    own = make_schedule("close")
     operations.pause([own], reason="vendor outage", actor="siti", via="cli")
     since = database_now() - timedelta(days=3)
     Schedule.objects.filter(pk=own.pk).update(planned_from=since)
@@ -169,7 +169,7 @@ def test_a_resume_says_before_how_much_was_missed(admin_client: Client) -> None:
 
 def test_running_missed_times_on_resume_requires_the_backfill_permission(client: Client) -> None:
     own = paused_for_three_days()
-    client.force_login(user("budi", *VIEWS, "pause_schedule"))
+    client.force_login(make_user(*VIEWS, "pause_schedule", username="budi", is_staff=False))
     page = client.get(f"/cron/schedules/{own.pk}/resume/").text
     assert ('value="misfire"' in page, 'value="all"' in page) == (True, False)
     answer = post(client, "resume", own, missed="all")
@@ -190,8 +190,8 @@ def test_a_resume_that_would_run_too_much_changes_nothing_and_says_so(
 
 @pytest.mark.parametrize("name", ["run_now", "pause", "resume"])
 def test_post_without_the_permission_changes_nothing(client: Client, name: str) -> None:
-    own = schedule()
-    client.force_login(user("siti", *VIEWS))
+    own = make_schedule("close")
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert post(client, name, own, reason="because").status_code == 403
     own.refresh_from_db()
     assert own.state == "active"
@@ -200,15 +200,15 @@ def test_post_without_the_permission_changes_nothing(client: Client, name: str) 
 
 
 def test_post_without_the_token_of_the_form_is_refused() -> None:
-    own = schedule()
+    own = make_schedule("close")
     client = Client(enforce_csrf_checks=True)
-    client.force_login(user("siti", "run_schedule"))
+    client.force_login(make_user("run_schedule", username="siti", is_staff=False))
     assert post(client, "run_now", own).status_code == 403
     assert not Run.objects.exists()
 
 
 def test_secret_arguments_are_masked_before_a_run(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     Schedule.objects.filter(pk=own.pk).update(arguments={"api_key": "s3cr3t-value"})
     html = admin_client.get(reverse("distcron:run_now", args=[own.pk])).text
     assert "s3cr3t-value" not in html

@@ -10,12 +10,11 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from distcron_app.queries.time_explanations import explain_time
-from tests.factories import make_user
-from tests.integration.pages_rows import VIEWS, run, schedule, user
+from tests.factories import VIEWS, make_past_run, make_user
+from tests.integration.views.backfills import begin, own
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -31,19 +30,8 @@ ASKED = {
 }
 
 
-def own(**given: Any) -> Schedule:
-    return schedule(**{"timezone": "Asia/Jakarta"} | given)
-
-
 def path(of: Schedule, name: str = "backfill_schedule") -> str:
     return reverse(f"distcron:{name}", args=[of.pk])
-
-
-def begin(of: Schedule) -> Backfill:
-    asked = operations.BackfillRequest(
-        first_at=datetime(2026, 5, 31, tzinfo=UTC), last_at=datetime(2026, 6, 3, tzinfo=UTC)
-    )
-    return operations.backfill(of, asked, actor="siti", via="cli", reason="after the outage")
 
 
 def test_the_first_step_counts_and_queues_nothing(admin_client: Client) -> None:
@@ -131,7 +119,7 @@ def test_empty_backfill_offers_no_button(admin_client: Client) -> None:
 def test_post_without_the_permission_changes_nothing(client: Client, name: str) -> None:
     of = own()
     found = begin(of)
-    client.force_login(user("siti", *VIEWS, "run_schedule"))
+    client.force_login(make_user(*VIEWS, "run_schedule", username="siti", is_staff=False))
     address = (
         path(of) if name == "backfill_schedule" else reverse(f"distcron:{name}", args=[found.pk])
     )
@@ -151,7 +139,7 @@ def test_the_permission_of_the_job_is_needed_as_well(client: Client) -> None:
 
 def test_the_token_of_the_form_is_needed() -> None:
     client = Client(enforce_csrf_checks=True)
-    client.force_login(user("siti", "backfill_schedule"))
+    client.force_login(make_user("backfill_schedule", username="siti", is_staff=False))
     assert client.post(path(own()), ASKED | {"expected": "3"}).status_code == 403
     assert not Run.objects.exists()
 
@@ -161,7 +149,7 @@ def test_the_empty_list_shows_how_to_start_a_backfill(admin_client: Client, clie
     html = admin_client.get(path(of, "backfills")).text
     assert "No backfills yet." in html
     assert path(of) in html
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "distcron.backfill_schedule" in client.get(path(of, "backfills")).text
 
 
@@ -191,7 +179,7 @@ def test_its_page_stays_when_the_schedule_is_gone(admin_client: Client) -> None:
 
 def test_runs_are_filtered_by_backfill(admin_client: Client) -> None:
     of = own()
-    found, other = begin(of), run(of)
+    found, other = begin(of), make_past_run(of)
     html = admin_client.get(reverse("distcron:runs") + f"?backfill={found.pk}").text
     assert f"#{found.runs.first().pk} " in html
     assert other.get_absolute_url() not in html
@@ -309,7 +297,7 @@ def test_explain_says_which_backfill_ran_a_scheduled_time() -> None:
 def test_explain_puts_a_run_on_request_before_a_skipped_occurrence() -> None:
     of = own()
     at = datetime(2026, 6, 1, 19, tzinfo=UTC)
-    run(of, "skipped", reason="misfire", scheduled_at=at)
+    make_past_run(of, "skipped", reason="misfire", scheduled_at=at)
     found = begin(of)
     answer = explain_time(of, at, now=database_now())
     assert answer.code == "queued"

@@ -18,7 +18,7 @@ from distcron_app.queries import forecast, timeline
 from distcron_app.queries.run_search import RunSearch, run_page, runs_matching
 from distcron_app.queries.timeline import TimeRange
 from distcron_app.views import cache
-from tests.integration.pages_rows import node, run, schedule, user
+from tests.factories import make_node, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
 
@@ -33,7 +33,7 @@ def ran(of: Schedule, start: str, end: str | None, state: str = "succeeded", **g
     """Insert a run that was due when it started, on a day in 2026."""
     began = at(f"2026-03-05 {start}")
     ended = at(f"2026-03-05 {end}") if end else None
-    return run(of, state, due_at=began, started_at=began, finished_at=ended, **given)
+    return make_past_run(of, state, due_at=began, started_at=began, finished_at=ended, **given)
 
 
 NOON = TimeRange(
@@ -45,13 +45,14 @@ NOON = TimeRange(
 
 
 def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     wanted = [
-        run(own, due_at=at("2026-03-05 23:59") - minutes * MINUTE).pk for minutes in range(70)
+        make_past_run(own, due_at=at("2026-03-05 23:59") - minutes * MINUTE).pk
+        for minutes in range(70)
     ]
-    run(own, due_at=at("2026-03-04 23:59:59"))
-    run(own, due_at=at("2026-03-06 00:00"))
-    late = run(own, due_at=at("2026-03-05 00:00")).pk  # written last, due first
+    make_past_run(own, due_at=at("2026-03-04 23:59:59"))
+    make_past_run(own, due_at=at("2026-03-06 00:00"))
+    late = make_past_run(own, due_at=at("2026-03-05 00:00")).pk  # written last, due first
     path = "/cron/runs/?since=2026-03-05T00:00Z&until=2026-03-05T23:59:59.999999Z"
     found = []
     while path:
@@ -63,9 +64,9 @@ def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> 
 
 
 def test_a_page_back_is_the_page_before() -> None:
-    own = schedule()
+    own = make_schedule("close")
     for minutes in range(120):
-        run(own, due_at=at("2026-03-05 12:00") - minutes * MINUTE)
+        make_past_run(own, due_at=at("2026-03-05 12:00") - minutes * MINUTE)
     runs = runs_matching(since=at("2026-03-05 00:00"))
     first = run_page(runs)
     second = run_page(runs, before=first.older)
@@ -87,7 +88,7 @@ def test_an_old_day_is_found_by_an_index() -> None:
 
 
 def test_timeline_shows_only_runs_in_the_range() -> None:
-    own, holder = schedule(), node("web-1")
+    own, holder = make_schedule("close"), make_node("web-1")
     ran(own, "10:00", "11:00", node=holder)
     wanted = [
         ran(own, "08:00", "11:01", node=holder),
@@ -95,7 +96,7 @@ def test_timeline_shows_only_runs_in_the_range() -> None:
         ran(own, "11:59", "12:30", node=holder),
     ]
     ran(own, "12:00", "12:01", node=holder)
-    run(own, "skipped", due_at=at("2026-03-05 11:10"))
+    make_past_run(own, "skipped", due_at=at("2026-03-05 11:10"))
     (row,) = timeline.node_timeline(NOON).rows
     assert [bar.run_id for bar in row.bars] == [each.pk for each in wanted]
     by_schedule = timeline.schedule_timeline(NOON).rows
@@ -105,8 +106,8 @@ def test_timeline_shows_only_runs_in_the_range() -> None:
 def test_runs_at_the_same_time_lie_above_each_other_and_only_those_of_one_schedule_overlap() -> (
     None
 ):
-    holder = node("web-1")
-    slow, other = schedule("slow"), schedule("other")
+    holder = make_node("web-1")
+    slow, other = make_schedule("slow"), make_schedule("other")
     ran(slow, "11:00:01", "11:20", node=holder)
     ran(other, "11:05", "11:06", node=holder)
     ran(slow, "11:10", "11:15", node=holder)
@@ -121,9 +122,9 @@ def test_runs_at_the_same_time_lie_above_each_other_and_only_those_of_one_schedu
 
 
 def test_nodes_of_one_name_share_a_row_and_an_idle_one_has_an_empty_one() -> None:
-    own = schedule()
-    before, after = node("web-1", state="left"), node("web-1")
-    node("web-2")
+    own = make_schedule("close")
+    before, after = make_node("web-1", state="left"), make_node("web-1")
+    make_node("web-2")
     ran(own, "11:00:01", "11:01", node=before)
     ran(own, "11:30", "11:31", node=after)
     rows = timeline.node_timeline(NOON).rows
@@ -133,7 +134,7 @@ def test_nodes_of_one_name_share_a_row_and_an_idle_one_has_an_empty_one() -> Non
 @pytest.mark.parametrize("by", ["node", "schedule"])
 def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timeline, "MAX_BARS", 3)
-    own, holder = schedule(), node("web-1")
+    own, holder = make_schedule("close"), make_node("web-1")
     for second in range(4):
         ran(own, "11:10", f"11:10:0{second}", "failed" if second == 2 else "succeeded", node=holder)
     RunTotal.objects.create(
@@ -147,8 +148,8 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
 
 
 def test_table_matches_the_chart(admin_client: Client) -> None:
-    holder = node("web-1")
-    own = schedule("alpha", name="<b>Alpha</b>")
+    holder = make_node("web-1")
+    own = make_schedule("alpha", name="<b>Alpha</b>")
     ran(own, "11:05", "11:06", "failed", node=holder)
     ran(own, "11:05:30", "11:40", "lost", node=holder)
     html = admin_client.get("/cron/timeline/?until=2026-03-05T12:00Z").text
@@ -176,7 +177,9 @@ def test_unusable_choice_is_refused_in_words(admin_client: Client, query: str) -
 def test_bad_day_leads_to_its_runs(admin_client: Client) -> None:
     today = database_now().replace(hour=0, minute=0, second=0, microsecond=0)
     bad = today - timedelta(days=9)
-    RunTotal.objects.create(node=node(), period="day", start=bad, succeeded=90, failed=10)
+    RunTotal.objects.create(
+        node=make_node("web-1"), period="day", start=bad, succeeded=90, failed=10
+    )
     html = admin_client.get("/cron/calendar/").text
     assert "100 runs, 10 failed" in html
     path = f"/cron/runs/?since={bad:%Y-%m-%d}T00:00:00Z&amp;until={bad:%Y-%m-%d}T23:59:59.999999Z"
@@ -184,10 +187,10 @@ def test_bad_day_leads_to_its_runs(admin_client: Client) -> None:
 
 
 def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> None:
-    own = schedule("alpha")
-    run(own, "failed")
-    run(own, "skipped")
-    run(schedule("beta"), "failed")
+    own = make_schedule("alpha")
+    make_past_run(own, "failed")
+    make_past_run(own, "skipped")
+    make_past_run(make_schedule("beta"), "failed")
     html = admin_client.get("/cron/calendar/?schedule=alpha").text
     assert "1 run, 1 failed" in html
     assert "/cron/runs/?schedule=alpha&amp;since=" in html
@@ -199,9 +202,11 @@ def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> N
 
 def test_bursts_list_simultaneous_schedules_except_very_frequent_ones() -> None:
     now = at("2090-03-05 09:17")
-    rare = [schedule(f"r-{number}", cron="0 12 * * *", timezone="UTC").pk for number in range(3)]
-    often = schedule("often", cron="*/5 * * * *", timezone="UTC").pk
-    schedule("alone", cron="30 12 * * *", timezone="UTC")
+    rare = [
+        make_schedule(f"r-{number}", cron="0 12 * * *", timezone="UTC").pk for number in range(3)
+    ]
+    often = make_schedule("often", cron="*/5 * * * *", timezone="UTC").pk
+    make_schedule("alone", cron="30 12 * * *", timezone="UTC")
     found = forecast.build_forecast(now)
     (crowd,) = found.peaks(5)
     assert (crowd.at, crowd.schedules) == (at("2090-03-05 12:00"), rare)
@@ -222,9 +227,9 @@ def test_dst_changes_of_the_zones_in_use_are_reported() -> None:
 
 
 def test_forecast_marks_more_starts_than_slots(admin_client: Client) -> None:
-    node(slots=1)
+    make_node("web-1", slots=1)
     for number in range(3):
-        schedule(f"s-{number}")
+        make_schedule(f"s-{number}")
     html = admin_client.get("/cron/forecast/").text
     assert "3 start together" in html
     assert "be delayed." in html
@@ -232,23 +237,26 @@ def test_forecast_marks_more_starts_than_slots(admin_client: Client) -> None:
 
 
 def test_forecast_says_how_long_the_last_waits_for_a_slot(admin_client: Client) -> None:
-    node(slots=2)
+    make_node("web-1", slots=2)
     due = database_now() - timedelta(hours=1)
     for number in range(15):
         # A schedule without runs counts like the others.
-        own = schedule(f"s-{number}")
+        own = make_schedule(f"s-{number}")
         if number:
-            run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=12))
+            make_past_run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=12))
     html = admin_client.get("/cron/forecast/").text
     assert "delayed" in html and "about 1 min 24 s" in html
 
 
 def test_forecast_shows_the_typical_duration_of_upcoming_runs(admin_client: Client) -> None:
-    together, often = [schedule("a"), schedule("b")], schedule("often", cron="* * * * *")
+    together, often = (
+        [make_schedule("a"), make_schedule("b")],
+        make_schedule("often", cron="* * * * *"),
+    )
     due = database_now() - timedelta(hours=1)
     for own, seconds in ((together[0], 12), (often, 3)):
         ended = due + timedelta(seconds=seconds)
-        run(own, due_at=due, started_at=due, finished_at=ended)
+        make_past_run(own, due_at=due, started_at=due, finished_at=ended)
     html = admin_client.get("/cron/forecast/").text
     assert "<bdi>A</bdi></a> (~12.0 s), " in html
     assert "<bdi>B</bdi></a></span>" in html
@@ -256,15 +264,17 @@ def test_forecast_shows_the_typical_duration_of_upcoming_runs(admin_client: Clie
 
 
 def test_jitter_is_added_to_a_burst_once_and_audited(client: Client) -> None:
-    together = [schedule(name) for name in "abc"]
+    together = [make_schedule(name) for name in "abc"]
     Schedule.objects.filter(pk=together[2].pk).update(defined_in="billing.jobs:5")
     next_at = Schedule.objects.get(pk=together[0].pk).next_run_at
     assert next_at is not None
     path = f"/cron/forecast/{int(next_at.timestamp())}/spread/"
-    client.force_login(user("siti", "view_schedule"))
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     assert client.get(path).status_code == 403
     assert path not in client.get("/cron/forecast/").text
-    client.force_login(user("budi", "view_schedule", "change_schedule"))
+    client.force_login(
+        make_user("view_schedule", "change_schedule", username="budi", is_staff=False)
+    )
     assert path in client.get("/cron/forecast/").text
     assert "2 schedules will keep" in client.get(path).text
     typed = {"seconds": "90", "reason": "Too much at two", "idempotency_key": "k" * 32}
@@ -291,12 +301,16 @@ def attention_actions(client: Client) -> set[str]:
 
 
 def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Client) -> None:
-    node()
-    failing, mended, paused = schedule("failing"), schedule("mended"), schedule("paused")
+    make_node("web-1")
+    failing, mended, paused = (
+        make_schedule("failing"),
+        make_schedule("mended"),
+        make_schedule("paused"),
+    )
     Schedule.objects.filter(pk=paused.pk).update(state="paused", next_run_at=None)
-    failed, lost = run(failing, "failed"), run(mended, "lost")
-    run(mended, "failed")
-    run(mended)
+    failed, lost = make_past_run(failing, "failed"), make_past_run(mended, "lost")
+    make_past_run(mended, "failed")
+    make_past_run(mended)
     again = {f"/cron/runs/{each.pk}/again/" for each in (failed, lost)}
     pauses = {f"/cron/schedules/{failing.pk}/pause/", f"/cron/schedules/{paused.pk}/resume/"}
     for name, permissions, expected in (
@@ -305,19 +319,19 @@ def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Cl
         ("ratna", ["pause_schedule"], pauses),
         ("agus", ["view_schedule"], set()),
     ):
-        client.force_login(user(name, "view_dashboard", *permissions))
+        client.force_login(make_user("view_dashboard", *permissions, username=name, is_staff=False))
         assert attention_actions(client) == expected
 
 
 def test_overview_shows_upcoming_runs_and_start_delay(admin_client: Client) -> None:
     now = database_now()
-    soon, later = schedule("soon"), schedule("later")
+    soon, later = make_schedule("soon"), make_schedule("later")
     Schedule.objects.filter(pk=soon.pk).update(next_run_at=now + timedelta(minutes=30))
     Schedule.objects.filter(pk=later.pk).update(next_run_at=now + timedelta(hours=2))
     assert "<b>–</b> start delay" in admin_client.get("/cron/").text
     cache.clear_caches()
     counted = totals.NodeTotals(Clock())
-    counted.begin(node().pk)
+    counted.begin(make_node("web-1").pk)
     counted.started(timedelta(milliseconds=300), now, count=100)
     counted.write(force=True)
     html = admin_client.get("/cron/").text
@@ -327,13 +341,13 @@ def test_overview_shows_upcoming_runs_and_start_delay(admin_client: Client) -> N
 
 
 def test_failures_in_a_row_are_one_line_with_their_count(admin_client: Client) -> None:
-    node()
-    own, mended = schedule("alpha"), schedule("beta")
-    run(own)
+    make_node("web-1")
+    own, mended = make_schedule("alpha"), make_schedule("beta")
+    make_past_run(own)
     for number in range(5):
-        run(own, "failed", error=f"Boom {number}")
-    run(mended, "failed", error="Once")
-    run(mended)
+        make_past_run(own, "failed", error=f"Boom {number}")
+    make_past_run(mended, "failed", error="Once")
+    make_past_run(mended)
     html = admin_client.get("/cron/").text
     attention = html.split('id="attention"')[1].split("Running now")[0]
     assert "5 consecutive failures" in attention
@@ -345,11 +359,11 @@ def test_failures_in_a_row_are_one_line_with_their_count(admin_client: Client) -
 
 
 def test_many_overdue_schedules_are_one_line(admin_client: Client) -> None:
-    node()
+    make_node("web-1")
     for name in "abcd":
-        schedule(name)
+        make_schedule(name)
     Schedule.objects.update(next_run_at=database_now() - HOUR)
-    schedule("broken", name="Broken one")
+    make_schedule("broken", name="Broken one")
     Schedule.objects.filter(key="broken").update(state="invalid", next_run_at=None)
     html = admin_client.get("/cron/").text
     attention = html.split('id="attention"')[1].split("Running now")[0]
@@ -359,28 +373,30 @@ def test_many_overdue_schedules_are_one_line(admin_client: Client) -> None:
 
 
 def test_paused_and_recovered_schedules_are_healthy(admin_client: Client) -> None:
-    node()
-    own = schedule()
-    run(own, "failed")
-    run(own)
-    Schedule.objects.filter(pk=schedule("paused").pk).update(state="paused", next_run_at=None)
+    make_node("web-1")
+    own = make_schedule("close")
+    make_past_run(own, "failed")
+    make_past_run(own)
+    Schedule.objects.filter(pk=make_schedule("paused").pk).update(state="paused", next_run_at=None)
     assert "Healthy" in admin_client.get("/cron/").text
 
 
 def test_schedules_due_together_share_one_upcoming_line(admin_client: Client) -> None:
     for name in "abcd":
-        schedule(name, cron="0 2 * * *")
-    schedule("later", cron="0 3 * * *", timezone="UTC")
+        make_schedule(name, cron="0 2 * * *")
+    make_schedule("later", cron="0 3 * * *", timezone="UTC")
     coming = admin_client.get("/cron/").text.split("All schedules")[1]
     assert "and 3 more" in coming
     assert "Later" in coming
 
 
 def test_running_job_is_measured_by_its_schedule(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     for _number in range(3):
-        run(own)
-    run(own, "running", node=node(), started_at=database_now() - timedelta(minutes=5))
+        make_past_run(own)
+    make_past_run(
+        own, "running", node=make_node("web-1"), started_at=database_now() - timedelta(minutes=5)
+    )
     html = admin_client.get("/cron/").text
     assert re.search(r'class="dc-caution">[^<]*longer[^<]* 11\.9 s', html)
 
@@ -395,8 +411,8 @@ def test_overview_without_locks_says_so_and_shows_the_rest(
             "LOCATION": "redis://127.0.0.1:1/0",
         }
     }
-    node()
-    schedule("alpha")
+    make_node("web-1")
+    make_schedule("alpha")
     html = admin_client.get("/cron/").text
     assert "locks “standard” unavailable" in html
     assert "Alpha" in html

@@ -14,7 +14,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.views.cache import clear_caches
-from tests.integration.pages_rows import node, run, schedule
+from tests.factories import make_node, make_past_run, make_schedule
 from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -40,19 +40,19 @@ def test_banner_on_every_page_while_no_scheduler_runs(admin_client: Client, name
 
 
 def test_banner_while_all_nodes_are_silent(admin_client: Client) -> None:
-    node(lease_seconds=-1)
+    make_node("web-1", lease_seconds=-1)
     assert NO_SCHEDULER in admin_client.get("/cron/").text
 
 
 def test_no_banner_while_one_of_two_nodes_is_alive(admin_client: Client) -> None:
-    node("web-1", lease_seconds=-1)
-    node("web-2")
+    make_node("web-1", lease_seconds=-1)
+    make_node("web-2")
     assert NO_SCHEDULER not in admin_client.get("/cron/").text
 
 
 @pytest.mark.parametrize("name", ALL_PAGES)
 def test_alert_of_an_alive_node_is_on_every_page(admin_client: Client, name: str) -> None:
-    node("web-7", alert="locks unavailable, the database decides alone")
+    make_node("web-7", alert="locks unavailable, the database decides alone")
     html = admin_client.get(reverse(f"distcron:{name}")).text
     assert "Node web-7 reports:" in html
     assert "locks unavailable, the database decides alone" in html
@@ -60,10 +60,10 @@ def test_alert_of_an_alive_node_is_on_every_page(admin_client: Client, name: str
 
 def test_nodes_that_report_the_same_share_a_banner(admin_client: Client) -> None:
     for number in range(1, 4):
-        node(f"web-{number}", alert="locks unavailable")
+        make_node(f"web-{number}", alert="locks unavailable")
     html = admin_client.get("/cron/").text
     assert "Nodes web-1, web-2, web-3 report:" in html
-    node("web-4", alert="locks unavailable")
+    make_node("web-4", alert="locks unavailable")
     html = admin_client.get("/cron/").text
     assert "4 nodes report:" in html
     assert html.count("locks unavailable") == 1
@@ -74,20 +74,20 @@ def test_overview_lists_problems_that_need_attention(admin_client: Client) -> No
         html = admin_client.get("/cron/").text
         return re.findall(r'dc-health__bad"><a[^>]*>([^<]*)</a>', html)
 
-    node("web-1")
-    run(schedule("mail"), "succeeded")
+    make_node("web-1")
+    make_past_run(make_schedule("mail"), "succeeded")
     assert displayed() == []
     for _ in range(2):
-        run(schedule(f"fails-{Run.objects.count()}"), "failed", reason="error")
-    Schedule.objects.filter(pk=schedule("broken").pk).mark_invalid("x")
-    node("web-2", lease_seconds=-1)
+        make_past_run(make_schedule(f"fails-{Run.objects.count()}"), "failed", reason="error")
+    Schedule.objects.filter(pk=make_schedule("broken").pk).mark_invalid("x")
+    make_node("web-2", lease_seconds=-1)
     clear_caches()
     assert displayed() == ["2 schedules are failing", "1 schedule is invalid", "1 of 2 nodes alive"]
 
 
 def test_slots_of_a_draining_node_are_not_free(admin_client: Client) -> None:
-    node("web-1", running=3)
-    node("web-2", running=1, state="draining")
+    make_node("web-1", slots=16, running=3)
+    make_node("web-2", slots=16, running=1, state="draining")
     html = admin_client.get("/cron/queue/").text
     assert "<b>13</b> slots free" in html
     assert "<b>4</b> of 17 slots busy" in html
@@ -96,7 +96,9 @@ def test_slots_of_a_draining_node_are_not_free(admin_client: Client) -> None:
 def test_attempt_after_a_crash_is_not_late_for_it(admin_client: Client) -> None:
     due = database_now() - timedelta(hours=1)
     began, again = due + timedelta(seconds=2), due + timedelta(seconds=42)
-    own = run(schedule(), due_at=due, first_started_at=began, started_at=again, recoveries=1)
+    own = make_past_run(
+        make_schedule("close"), due_at=due, first_started_at=began, started_at=again, recoveries=1
+    )
     assert own.lag_seconds == 2
     # A planned retry has a new due time.
     own.due_at = due + timedelta(seconds=40)
@@ -112,23 +114,31 @@ def test_empty_project_shows_the_next_steps(admin_client: Client) -> None:
 
 @pytest.mark.parametrize("state", Run.State.values)
 def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: str) -> None:
-    holder = node()
-    own = run(schedule(), state, node=holder if state in ("claimed", "running", "lost") else None)
+    holder = make_node("web-1")
+    own = make_past_run(
+        make_schedule("close"),
+        state,
+        node=holder if state in ("claimed", "running", "lost") else None,
+    )
     assert f"dc-state--{state}" in shown(admin_client, own)
     assert f"dc-state--{state}" in admin_client.get("/cron/runs/").text
 
 
 @pytest.mark.parametrize("reason", [reason for reason in Run.Reason.values if reason])
 def test_every_reason_has_an_explanation(admin_client: Client, reason: str) -> None:
-    own = run(schedule(), "skipped" if reason in ("misfire", "coalesced") else "failed")
+    own = make_past_run(
+        make_schedule("close"), "skipped" if reason in ("misfire", "coalesced") else "failed"
+    )
     Run.objects.filter(pk=own.pk).update(reason=reason)
     assert str(Run.Reason(reason).label) in admin_client.get("/cron/runs/").text
     assert shown(admin_client, own)
 
 
 def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
-    own = schedule()
-    html = shown(admin_client, run(own, "lost", reason="node_died", node=node("web-4")))
+    own = make_schedule("close")
+    html = shown(
+        admin_client, make_past_run(own, "lost", reason="node_died", node=make_node("web-4"))
+    )
     assert "web-4 stopped" in html
     assert "unknown whether" in html
     assert "not restarted" in html
@@ -138,14 +148,16 @@ def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
 
 
 def test_lost_run_that_was_repeated_once_says_so(admin_client: Client) -> None:
-    lost = run(schedule(), "lost", reason="node_died", delivery="at_least_once", recoveries=1)
+    lost = make_past_run(
+        make_schedule("close"), "lost", reason="node_died", delivery="at_least_once", recoveries=1
+    )
     assert "already been recovered" in shown(admin_client, lost)
 
 
 def test_run_skipped_for_overlap_links_the_blocking_run(admin_client: Client) -> None:
-    own = schedule()
-    active = run(own, "running", node=node())
-    skipped = run(own, "skipped", reason="overlap", details={"blocked_by": active.pk})
+    own = make_schedule("close")
+    active = make_past_run(own, "running", node=make_node("web-1"))
+    skipped = make_past_run(own, "skipped", reason="overlap", details={"blocked_by": active.pk})
     html = shown(admin_client, skipped)
     assert "Skipped: the previous run" in html
     assert f'<a href="{active.get_absolute_url()}">Blocked by run #{active.pk}</a>' in html
@@ -157,7 +169,12 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
         "last_at": "2026-11-29T07:55:00+00:00",
         "count": 12,
     }
-    own = run(schedule(timezone="Asia/Jakarta"), "skipped", reason="coalesced", details=details)
+    own = make_past_run(
+        make_schedule("close", timezone="Asia/Jakarta"),
+        "skipped",
+        reason="coalesced",
+        details=details,
+    )
     html = shown(admin_client, own)
     assert "12 scheduled times" in html
     assert 'datetime="2026-11-29T07:00:00.000Z" title="2026-11-29 07:00:00 UTC">' in html
@@ -167,26 +184,31 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
 
 @pytest.mark.parametrize("details", [None, [], "x", {"count": "many"}, {"first_at": "soon"}])
 def test_run_with_odd_details_still_has_a_page(admin_client: Client, details: Any) -> None:
-    assert shown(admin_client, run(schedule(), "skipped", reason="misfire", details=details))
+    assert shown(
+        admin_client,
+        make_past_run(make_schedule("close"), "skipped", reason="misfire", details=details),
+    )
 
 
 def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) -> None:
-    own = run(schedule(), "running", node=node("web-9", lease_seconds=-1))
+    own = make_past_run(
+        make_schedule("close"), "running", node=make_node("web-9", lease_seconds=-1)
+    )
     assert "web-9 is not responding" in shown(admin_client, own)
 
 
 def test_late_report_is_marked(admin_client: Client) -> None:
-    html = shown(admin_client, run(schedule(), "succeeded", late=True))
+    html = shown(admin_client, make_past_run(make_schedule("close"), "succeeded", late=True))
     assert "reported late" in html
     assert "was marked lost" in html
 
 
 def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client) -> None:
-    own = run(schedule(), "succeeded", attempt=2, fencing_token=8)
+    own = make_past_run(make_schedule("close"), "succeeded", attempt=2, fencing_token=8)
     Attempt.objects.create(
         run=own,
         number=1,
-        node=node("web-3"),
+        node=make_node("web-3"),
         fencing_token=7,
         reason="node_died",
         ended_at=database_now(),
@@ -199,14 +221,16 @@ def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client
 
 
 def test_the_name_of_a_job_is_broken_between_its_parts(admin_client: Client) -> None:
-    html = shown(admin_client, run(schedule(job="shop.close_day"), "succeeded"))
+    html = shown(
+        admin_client, make_past_run(make_schedule("close", job="shop.close_day"), "succeeded")
+    )
     assert "shop.<wbr>close_<wbr>day</span></code>" in html
 
 
 def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
     due = datetime(2026, 11, 29, 6, 0, tzinfo=UTC)
-    own = run(
-        schedule(timezone="America/New_York"),
+    own = make_past_run(
+        make_schedule("close", timezone="America/New_York"),
         due_at=due,
         claimed_at=due + timedelta(milliseconds=61),
         started_at=due + timedelta(milliseconds=104),
@@ -221,7 +245,9 @@ def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
 
 
 def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> None:
-    failed = run(schedule(), "failed", reason="error", error="MailError: busy")
+    failed = make_past_run(
+        make_schedule("close"), "failed", reason="error", error="MailError: busy"
+    )
     RunOutput.objects.create(
         run=failed,
         traceback=(
@@ -240,7 +266,9 @@ def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> No
 
 
 def test_secret_arguments_are_masked(admin_client: Client) -> None:
-    own = run(schedule(), arguments={"batch": 5, "auth": {"apiToken": "s3cr3t-value"}})
+    own = make_past_run(
+        make_schedule("close"), arguments={"batch": 5, "auth": {"apiToken": "s3cr3t-value"}}
+    )
     html = shown(admin_client, own)
     assert "s3cr3t-value" not in html
     # PostgreSQL reorders the keys of a JSON object.
@@ -249,8 +277,8 @@ def test_secret_arguments_are_masked(admin_client: Client) -> None:
 
 
 def test_runs_of_a_deleted_schedule_are_still_shown(admin_client: Client) -> None:
-    own = schedule(name="Old export")
-    kept = run(own, node=node())
+    own = make_schedule("close", name="Old export")
+    kept = make_past_run(own, node=make_node("web-1"))
     deleted_id = own.pk
     own.delete()
     assert "Old export" in admin_client.get("/cron/runs/").text
@@ -260,8 +288,8 @@ def test_runs_of_a_deleted_schedule_are_still_shown(admin_client: Client) -> Non
 
 
 def test_run_of_a_forgotten_node_shows_its_id(admin_client: Client) -> None:
-    holder = node()
-    own = run(schedule(), node=holder)
+    holder = make_node("web-1")
+    own = make_past_run(make_schedule("close"), node=holder)
     short_id = str(holder.pk)[:8]
     holder_id = holder.pk
     holder.delete()
@@ -271,7 +299,7 @@ def test_run_of_a_forgotten_node_shows_its_id(admin_client: Client) -> None:
 
 
 def test_invalid_schedule_shows_its_error(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     Schedule.objects.filter(pk=own.pk).mark_invalid("Job 'shop.export': not registered.")
     own.refresh_from_db()
     assert "Job &#x27;shop.export&#x27;: not registered." in shown(admin_client, own)
@@ -279,7 +307,9 @@ def test_invalid_schedule_shows_its_error(admin_client: Client) -> None:
 
 
 def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: Client) -> None:
-    html = shown(admin_client, schedule(cron="30 2 * * *", timezone="America/New_York"))
+    html = shown(
+        admin_client, make_schedule("close", cron="30 2 * * *", timezone="America/New_York")
+    )
     assert "At 02:30 every day" in html
     instants = html.split("dc-list--times")[1].split("</ol>")[0]
     assert instants.count("<time ") == 3
@@ -287,7 +317,7 @@ def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: 
 
 
 def test_schedule_with_a_broken_rule_still_has_a_page(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     Schedule.objects.filter(pk=own.pk).update(
         cron="99 * * * *", timezone="Mars/Base", next_run_at=database_now()
     )
@@ -297,20 +327,22 @@ def test_schedule_with_a_broken_rule_still_has_a_page(admin_client: Client) -> N
 
 
 def test_history_of_a_schedule_has_the_skipped_occurrences(admin_client: Client) -> None:
-    own = schedule()
-    run(own, "skipped", reason="overlap", details={"blocked_by": 1})
+    own = make_schedule("close")
+    make_past_run(own, "skipped", reason="overlap", details={"blocked_by": 1})
     assert "was still active" in shown(admin_client, own)
 
 
 def test_overview_lists_items_that_need_attention(admin_client: Client) -> None:
-    node()
-    own = schedule("alpha")
-    run(own, "failed", reason="error", error="Boom of today")
-    run(own, "failed", error="Boom of last week", finished_at=database_now() - timedelta(days=7))
-    run(own, "lost", reason="node_died")
-    late = schedule("beta", name="Late one")
+    make_node("web-1")
+    own = make_schedule("alpha")
+    make_past_run(own, "failed", reason="error", error="Boom of today")
+    make_past_run(
+        own, "failed", error="Boom of last week", finished_at=database_now() - timedelta(days=7)
+    )
+    make_past_run(own, "lost", reason="node_died")
+    late = make_schedule("beta", name="Late one")
     Schedule.objects.filter(pk=late.pk).update(next_run_at=database_now() - timedelta(minutes=9))
-    paused = schedule("gamma", name="Paused one")
+    paused = make_schedule("gamma", name="Paused one")
     Schedule.objects.filter(pk=paused.pk).update(state="paused", state_reason="vendor outage")
     html = admin_client.get("/cron/").text
     attention = html.split('id="attention"')[1].split("Running now")[0]
@@ -326,13 +358,17 @@ def test_overview_names_the_run_that_has_succeeded_since(admin_client: Client) -
         html = admin_client.get("/cron/").text.split('id="attention"')[1].split("Running now")[0]
         return " ".join(re.sub("<[^>]+>", " ", html).split())
 
-    node()
-    own, other, gone = schedule("sync"), schedule("mail"), schedule("gone")
-    lost, failed, last = run(own, "lost"), run(other, "failed"), run(gone, "failed")
-    again = [run(each, "succeeded").pk for each in (own, other)]
+    make_node("web-1")
+    own, other, gone = make_schedule("sync"), make_schedule("mail"), make_schedule("gone")
+    lost, failed, last = (
+        make_past_run(own, "lost"),
+        make_past_run(other, "failed"),
+        make_past_run(gone, "failed"),
+    )
+    again = [make_past_run(each, "succeeded").pk for each in (own, other)]
     for each in (own, other):
-        run(each, "skipped", reason="overlap")
-        run(each, "succeeded")
+        make_past_run(each, "skipped", reason="overlap")
+        make_past_run(each, "succeeded")
     gone.delete()
     shown = attention()
     assert f"Sync #{lost.pk} a later run succeeded: #{again[0]}" in shown
@@ -342,14 +378,20 @@ def test_overview_names_the_run_that_has_succeeded_since(admin_client: Client) -
 
 
 def test_overview_says_when_nothing_needs_attention(admin_client: Client) -> None:
-    node()
-    schedule()
+    make_node("web-1")
+    make_schedule("close")
     assert "No problems found." in admin_client.get("/cron/").text
 
 
 def test_overview_shows_the_progress_of_a_running_job(admin_client: Client) -> None:
-    holder = node(running=1)
-    run(schedule(), "running", node=holder, progress_percent=58.4, progress_message="Page 4")
+    holder = make_node("web-1", running=1)
+    make_past_run(
+        make_schedule("close"),
+        "running",
+        node=holder,
+        progress_percent=58.4,
+        progress_message="Page 4",
+    )
     html = admin_client.get("/cron/").text
     assert 'max="100" value="58"' in html
     assert "Page 4" in html
@@ -362,8 +404,8 @@ def test_overview_shows_the_progress_of_a_running_job(admin_client: Client) -> N
 def test_numbers_are_written_as_in_the_language(
     admin_client: Client, language: str, shown: tuple[str, ...]
 ) -> None:
-    holder = node(running=1, claimed_last_hour=20_000, tick_lag_ms=1003)
-    active = run(schedule(), "running", node=holder, progress_percent=58.4)
+    holder = make_node("web-1", running=1, claimed_last_hour=20_000, tick_lag_ms=1003)
+    active = make_past_run(make_schedule("close"), "running", node=holder, progress_percent=58.4)
     speaks = {"headers": {"accept-language": language}}
     html = admin_client.get("/cron/nodes/", **speaks).text
     html += admin_client.get(active.get_absolute_url(), **speaks).text
@@ -371,19 +413,19 @@ def test_numbers_are_written_as_in_the_language(
 
 
 def test_node_without_a_lease_is_called_silent(admin_client: Client) -> None:
-    node(lease_seconds=-1)
+    make_node("web-1", lease_seconds=-1)
     assert has_terms(admin_client.get("/cron/nodes/").text, ("Lease expired", "next node"))
-    node("web-2")
+    make_node("web-2")
     assert "Another node will recover" in admin_client.get("/cron/nodes/").text
 
 
 def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
-    holder = node(HOSTILE[:60], alert=HOSTILE, host=HOSTILE)
-    own = schedule(name=HOSTILE, notes=HOSTILE, arguments={HOSTILE: HOSTILE})
+    holder = make_node(HOSTILE[:60], alert=HOSTILE, host=HOSTILE)
+    own = make_schedule("close", name=HOSTILE, notes=HOSTILE, arguments={HOSTILE: HOSTILE})
     Schedule.objects.filter(pk=own.pk).update(
         state="paused", state_reason=HOSTILE, state_by=HOSTILE
     )
-    bad = run(
+    bad = make_past_run(
         own,
         "failed",
         node=holder,
@@ -394,7 +436,7 @@ def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
         triggered_by=HOSTILE,
     )
     RunOutput.objects.create(run=bad, output=HOSTILE, traceback=HOSTILE)
-    run(own, "running", node=holder, progress_message=HOSTILE)
+    make_past_run(own, "running", node=holder, progress_message=HOSTILE)
     paths = [f"/cron/{name}" for name in ("", "schedules/", "runs/", "nodes/", "locks/")]
     paths += [bad.get_absolute_url(), own.get_absolute_url()]
     paths += [f"/cron/runs/?state={HOSTILE}&node={HOSTILE}", f"/cron/schedules/?q={HOSTILE}"]
@@ -405,7 +447,7 @@ def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
 
 
 def test_control_characters_of_the_output_are_made_visible(admin_client: Client) -> None:
-    own = run(schedule())
+    own = make_past_run(make_schedule("close"))
     RunOutput.objects.create(run=own, output="\x1b[31mred\x1b[0m \u202egnp.exe\x07")
     html = shown(admin_client, own)
     assert "red \\x202egnp.exe\\x07" in html
@@ -413,7 +455,7 @@ def test_control_characters_of_the_output_are_made_visible(admin_client: Client)
 
 def test_locks_page_shows_holder_and_time_left(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-5"}
-    own = schedule(name="Close invoices")
+    own = make_schedule("close", name="Close invoices")
     token = new_owner_token()
     get_backend().acquire({f"schedule:{own.pk}": token, "other": new_owner_token()}, 90_000)
     html = admin_client.get("/cron/locks/").text
@@ -429,12 +471,12 @@ def test_locks_are_unknown_while_redis_is_down(admin_client: Client, settings: A
         "distcron": settings.CACHES["distcron"] | {"LOCATION": "redis://127.0.0.1:1/0"}
     }
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
-    alive = node()
-    own = schedule()
+    alive = make_node("web-1")
+    own = make_schedule("close")
     answer = admin_client.get("/cron/locks/")
     assert answer.status_code == 200
     assert "Lock status is unavailable." in answer.text
-    active = run(own, "running", node=alive)
+    active = make_past_run(own, "running", node=alive)
     for path in ("/cron/", own.get_absolute_url(), active.get_absolute_url()):
         for query in ("", "?fragment=live"):
             html = admin_client.get(f"{path}{query}").text

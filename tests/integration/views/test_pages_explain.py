@@ -13,7 +13,7 @@ from django.urls import reverse
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
-from tests.integration.pages_rows import node, run, schedule
+from tests.factories import make_node, make_past_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -23,18 +23,20 @@ def explained(client: Client, **asked: Any) -> str:
 
 
 def test_an_overlap_names_the_run_the_node_and_the_field_to_change(admin_client: Client) -> None:
-    own = schedule(cron="* * * * *")
+    own = make_schedule("close", cron="* * * * *")
     at = database_now().replace(second=0, microsecond=0) - timedelta(minutes=5)
     Schedule.objects.filter(pk=own.pk).update(created_at=at - timedelta(days=1))
-    active = run(own, "running", started_at=at - timedelta(minutes=1), node=node("web-1"))
-    skipped = run(
+    active = make_past_run(
+        own, "running", started_at=at - timedelta(minutes=1), node=make_node("web-1")
+    )
+    skipped = make_past_run(
         own,
         "skipped",
         scheduled_at=at,
         reason="overlap",
         details={"blocked_by": active.pk},
         claimed_at=at,
-        node=node("web-2"),
+        node=make_node("web-2"),
     )
     link = re.search(r'"(/cron/explain/[^"]+)"', admin_client.get(skipped.get_absolute_url()).text)
     assert link
@@ -48,13 +50,13 @@ def test_an_overlap_names_the_run_the_node_and_the_field_to_change(admin_client:
 
 
 def test_the_picker_keeps_the_time_in_the_zone_of_the_schedule(admin_client: Client) -> None:
-    schedule(timezone="Asia/Jakarta")
+    make_schedule("close", timezone="Asia/Jakarta")
     html = explained(admin_client, schedule="close", at="2027-03-12T20:30:00Z")
     assert 'type="datetime-local" step="1" value="2027-03-13T03:30:00"' in html
 
 
 def test_a_part_of_a_name_offers_the_schedules_that_have_it(admin_client: Client) -> None:
-    schedule("mail-digest"), schedule("mail-report"), schedule("close")
+    make_schedule("mail-digest"), make_schedule("mail-report"), make_schedule("close")
     html = explained(admin_client, schedule="mail", at="2027-03-12T06:00")
     assert 'href="?schedule=mail-digest&amp;at=2027-03-12T06%3A00"' in html
     assert "mail-report" in html
@@ -62,7 +64,7 @@ def test_a_part_of_a_name_offers_the_schedules_that_have_it(admin_client: Client
 
 
 def test_an_invalid_time_is_refused_with_an_example(admin_client: Client) -> None:
-    schedule()
+    make_schedule("close")
     answer = admin_client.get("/cron/explain/?schedule=close&at=yesterday")
     assert answer.status_code == 400
     assert "Write 2027-03-12T06:00" in answer.text

@@ -10,7 +10,7 @@ import pytest
 from django.test import Client
 
 from distcron_app.views import exports
-from tests.integration.pages_rows import run, schedule, user
+from tests.factories import make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -20,9 +20,9 @@ def body(client: Client, path: str) -> str:
 
 
 def test_csv_has_the_filtered_runs_without_secrets_or_formulas(admin_client: Client) -> None:
-    own = schedule()
-    run(own)
-    failed = run(
+    own = make_schedule("close")
+    make_past_run(own)
+    failed = make_past_run(
         own, "failed", error="=HYPERLINK(1)", arguments={"batch": 5, "api_token": "hidden-value-1"}
     )
     rows = list(
@@ -39,8 +39,8 @@ def test_json_has_every_run_once_up_to_the_limit(
 ) -> None:
     monkeypatch.setattr("distcron_app.queries.run_search.PAGE_SIZE", 2)
     monkeypatch.setattr("distcron_app.views.exports.PAGE_SIZE", 2)
-    own = schedule()
-    ids = [run(own).pk for _number in range(7)]
+    own = make_schedule("close")
+    ids = [make_past_run(own).pk for _number in range(7)]
     found = json.loads(body(admin_client, "/cron/runs/export.json"))
     assert [each["id"] for each in found["runs"]] == ids[::-1]
     monkeypatch.setattr(exports, "MAX_EXPORT_ROWS", 4)
@@ -59,5 +59,5 @@ def test_an_unusable_filter_exports_nothing(admin_client: Client) -> None:
 
 
 def test_an_export_needs_the_permission_to_see_runs(client: Client) -> None:
-    client.force_login(user("siti", "view_schedule"))
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     assert client.get("/cron/runs/export.json").status_code == 403

@@ -16,7 +16,7 @@ from django.utils import translation
 from distcron_app.database.instants import database_now
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.views.navigation import SECTIONS
-from tests.integration import pages_rows as rows
+from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
@@ -39,7 +39,7 @@ def test_five_sections_link_to_all_their_tabs(admin_client):
 
 
 def test_section_opens_the_first_permitted_tab(client):
-    client.force_login(rows.user("siti", "view_dashboard"))
+    client.force_login(make_user("view_dashboard", username="siti", is_staff=False))
     html = client.get("/cron/").text
     assert links(element(html, 'class="dc-nav"')) == ["/cron/", "/cron/queue/", "/cron/health/"]
     assert "dc-search" not in html
@@ -55,24 +55,24 @@ def test_section_opens_the_first_permitted_tab(client):
     ],
 )
 def test_schedule_health_follows_the_last_outcome(admin_client, states, health):
-    schedule = rows.schedule()
+    schedule = make_schedule("close")
     for state in states:
-        rows.run(schedule, state)
+        make_past_run(schedule, state)
     assert f"dc-verdict--{health}" in admin_client.get(schedule.get_absolute_url()).text
 
 
 def test_retrying_an_old_run_does_not_change_schedule_health(admin_client):
-    schedule = rows.schedule()
-    retried = rows.run(schedule)
-    rows.run(schedule, "failed")
+    schedule = make_schedule("close")
+    retried = make_past_run(schedule)
+    make_past_run(schedule, "failed")
     Run.objects.filter(pk=retried.pk).update(finished_at=database_now())
     assert admin_client.get(schedule.get_absolute_url()).context["health"] == "failed"
 
 
 def test_schedule_page_leads_with_last_error_and_last_success(admin_client):
-    schedule = rows.schedule(max_attempts=3)
-    success = rows.run(schedule)
-    failure = rows.run(schedule, "failed", error="OSError: <disk>")
+    schedule = make_schedule("close", max_attempts=3)
+    success = make_past_run(schedule)
+    failure = make_past_run(schedule, "failed", error="OSError: <disk>")
     html = admin_client.get(schedule.get_absolute_url()).text
     summary = element(html, 'id="health"')
     assert links(summary) == [failure.get_absolute_url(), success.get_absolute_url()]
@@ -84,15 +84,15 @@ def test_schedule_page_leads_with_last_error_and_last_success(admin_client):
 
 
 def test_last_error_requires_permission_to_view_runs(client):
-    schedule = rows.schedule()
-    rows.run(schedule, "failed", error="OSError")
-    client.force_login(rows.user("siti", "view_schedule"))
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed", error="OSError")
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     assert "OSError" not in client.get(schedule.get_absolute_url()).text
 
 
 def test_next_run_omits_a_holiday(admin_client):
     calendar = Calendar.objects.create(name="Holidays", timezone="UTC")
-    schedule = rows.schedule(timezone="UTC", calendar=calendar)
+    schedule = make_schedule("close", timezone="UTC", calendar=calendar)
     holiday = schedule.next_run_at
     calendar.entries.create(first=holiday.date(), last=holiday.date())
     # Editing a calendar clears the planned time until a node plans it again.
@@ -103,24 +103,24 @@ def test_next_run_omits_a_holiday(admin_client):
 
 
 def test_run_page_leads_with_error_and_output(admin_client):
-    run = rows.run(rows.schedule(), "failed", error="<!--dc-break-->")
+    run = make_past_run(make_schedule("close"), "failed", error="<!--dc-break-->")
     html = admin_client.get(run.get_absolute_url()).text
     assert html.index("&lt;!--dc-break") < html.index('id="log"') < html.index("dc-steps")
 
 
 def test_search_finds_a_schedule_without_runs_only_with_permission(admin_client, client):
-    schedule = rows.schedule("invoices")
-    rows.schedule("other")
+    schedule = make_schedule("invoices")
+    make_schedule("other")
     html = admin_client.get("/cron/runs/?q=VOICE").text
     assert links(element(html, 'id="matching-schedules"')) == [schedule.get_absolute_url()]
     assert html.count('name="q"') == 1
-    client.force_login(rows.user("siti", "view_run"))
+    client.force_login(make_user("view_run", username="siti", is_staff=False))
     assert schedule.name not in client.get("/cron/runs/?q=VOICE").text
 
 
 @pytest.mark.parametrize("suffix", ["", "&fragment=live"])
 def test_add_and_edit_links_return_to_the_filtered_list(admin_client, suffix):
-    rows.schedule()
+    make_schedule("close")
     url = "/cron/schedules/?state=active&sort=next"
     targets = map(urlsplit, links(admin_client.get(url + suffix).text))
     forms = [target for target in targets if target.path.endswith(("/add/", "/change/"))]
@@ -128,8 +128,10 @@ def test_add_and_edit_links_return_to_the_filtered_list(admin_client, suffix):
 
 
 def test_non_staff_editor_sees_no_admin_links(client):
-    schedule = rows.schedule()
-    client.force_login(rows.user("siti", *rows.VIEWS, "add_schedule", "change_schedule"))
+    schedule = make_schedule("close")
+    client.force_login(
+        make_user(*VIEWS, "add_schedule", "change_schedule", username="siti", is_staff=False)
+    )
     for url in ("/cron/schedules/", schedule.get_absolute_url()):
         assert not re.search('(href|formaction)="/admin/', client.get(url).text)
 
@@ -141,10 +143,10 @@ def test_admin_links_follow_the_admin_sites_access_rule(admin_client, monkeypatc
 
 def test_test_alert_button_requires_permission(admin_client, client):
     url = reverse("distcron:test_alert")
-    schedule = rows.schedule(notify="ops@example.com")
+    schedule = make_schedule("close", notify="ops@example.com")
     assert url in links(admin_client.get("/cron/notifications/").text)
     assert f"{url}?schedule={schedule.pk}" in admin_client.get(schedule.get_absolute_url()).text
-    client.force_login(rows.user())
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert url not in client.get("/cron/notifications/").text
 
 

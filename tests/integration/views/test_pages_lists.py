@@ -13,7 +13,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunOutput, Schedule
 from distcron_app.queries.run_search import PAGE_SIZE
 from distcron_app.views.cache import clear_caches
-from tests.integration.pages_rows import node, run, schedule, user
+from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.messages import Terms, has_terms
 
 pytestmark = [
@@ -22,7 +22,7 @@ pytestmark = [
 
 
 def many_runs(of: Schedule, count: int) -> list[int]:
-    template = run(of)
+    template = make_past_run(of)
     template.delete()
     rows = []
     for _number in range(count):
@@ -44,7 +44,7 @@ def link(html: str, rel: str) -> str | None:
 
 
 def test_pages_of_runs_show_each_run_once_in_both_directions(admin_client: Client) -> None:
-    ids = many_runs(schedule(), 120)
+    ids = many_runs(make_schedule("close"), 120)
     path: str | None = ""
     pages = []
     while path is not None:
@@ -62,8 +62,8 @@ def test_pages_of_runs_show_each_run_once_in_both_directions(admin_client: Clien
 
 
 def test_filters_autocomplete_existing_values(admin_client: Client, client: Client) -> None:
-    node("web-7")
-    schedule("invoices", name="Close & count")
+    make_node("web-7")
+    make_schedule("invoices", name="Close & count")
     for path in ("/cron/runs/", "/cron/calendar/"):
         html = admin_client.get(path).text
         assert 'list="dc-schedule-keys"' in html
@@ -72,12 +72,12 @@ def test_filters_autocomplete_existing_values(admin_client: Client, client: Clie
     for offered in ("invoices", "project.demo.heartbeat", "web-7"):
         assert f'<option value="{offered}"' in html
     assert "<datalist" not in admin_client.get("/cron/runs/?fragment=live").text
-    client.force_login(user("siti", "view_run"))
+    client.force_login(make_user("view_run", username="siti", is_staff=False))
     assert '<option value="invoices"' not in client.get("/cron/runs/").text
 
 
 def test_new_runs_do_not_move_the_pages(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     many_runs(own, 60)
     html = admin_client.get("/cron/runs/").text
     older = link(html, "next")
@@ -87,7 +87,7 @@ def test_new_runs_do_not_move_the_pages(admin_client: Client) -> None:
 
 
 def test_paging_keeps_the_filters(admin_client: Client) -> None:
-    many_runs(schedule(), 60)
+    many_runs(make_schedule("close"), 60)
     html = admin_client.get("/cron/runs/?state=succeeded&job=project.demo.heartbeat").text
     older = link(html, "next")
     assert older is not None
@@ -100,8 +100,11 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
 ) -> None:
     """Otherwise filtering by a rare job would scan the whole history."""
     monkeypatch.setattr("distcron_app.queries.run_search.MAX_SCANNED_RUNS", 4)
-    own = schedule()
-    rare = [run(own, job="shop.rare") if number == 5 else run(own) for number in range(11)][5]
+    own = make_schedule("close")
+    rare = [
+        make_past_run(own, job="shop.rare") if number == 5 else make_past_run(own)
+        for number in range(11)
+    ][5]
     path: str | None = f"?job=shop.rare{order}"
     found = []
     while path is not None:
@@ -128,20 +131,20 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
     ],
 )
 def test_filters_narrow_the_list(admin_client: Client, query: str, expected: list[str]) -> None:
-    alpha = schedule("alpha")
-    beta = schedule("beta", job="project.demo.greet", arguments={"name": "you"})
-    run(alpha, "succeeded", node=node("web-1"))
-    run(alpha, "failed", node=node("web-2"), fingerprint="OSError in shop.send")
-    run(beta, "lost", trigger="manual")
+    alpha = make_schedule("alpha")
+    beta = make_schedule("beta", job="project.demo.greet", arguments={"name": "you"})
+    make_past_run(alpha, "succeeded", node=make_node("web-1"))
+    make_past_run(alpha, "failed", node=make_node("web-2"), fingerprint="OSError in shop.send")
+    make_past_run(beta, "lost", trigger="manual")
     html = admin_client.get(f"/cron/runs/?{query}").text
     rows = html.partition("<tbody>")[2].partition("</tbody>")[0]
     assert re.findall(r'class="dc-state dc-state--(\w+)"', rows) == expected
 
 
 def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -> None:
-    own, holder = schedule("alpha"), node()
-    wanted = run(own, node=holder)
-    run(schedule("beta"))
+    own, holder = make_schedule("alpha"), make_node("web-1")
+    wanted = make_past_run(own, node=holder)
+    make_past_run(make_schedule("beta"))
     for query in (f"schedule={own.pk}", f"node={holder.pk}"):
         assert ids_of(admin_client.get(f"/cron/runs/?{query}").text) == [wanted.pk]
 
@@ -180,7 +183,7 @@ def test_invalid_schedule_filter_reports_the_allowed_values(admin_client: Client
 
 
 def test_filter_without_matches_can_be_cleared(admin_client: Client) -> None:
-    run(schedule())
+    make_past_run(make_schedule("close"))
     for path, heading, command in (
         ("runs/?state=lost", "No runs match", "tail"),
         ("runs/?before=1", "No more runs.", "tail"),
@@ -229,7 +232,7 @@ def test_schedules_are_found_by_name_and_paged(admin_client: Client) -> None:
 def test_runs_from_the_oldest_on_are_the_same_pages_from_the_other_end(
     admin_client: Client,
 ) -> None:
-    ids = many_runs(schedule(), 120)
+    ids = many_runs(make_schedule("close"), 120)
     html = admin_client.get("/cron/runs/?sort=oldest").text
     pages = [ids_of(html)]
     assert link(html, "prev") is None
@@ -299,13 +302,13 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
     from django.db import connection
 
     def grow(name: str) -> None:
-        holder = node(name, queues=["default"])
-        schedule(f"{name}-heavy", queue="heavy")
-        Schedule.objects.filter(pk=schedule(f"{name}-held").pk).update(state="paused")
+        holder = make_node(name, queues=["default"])
+        make_schedule(f"{name}-heavy", queue="heavy")
+        Schedule.objects.filter(pk=make_schedule(f"{name}-held").pk).update(state="paused")
         for number in range(3):
-            own = schedule(f"{name}-{number}")
+            own = make_schedule(f"{name}-{number}")
             for state in Run.State.values:
-                run(own, state, node=holder)
+                make_past_run(own, state, node=holder)
 
     def queries() -> int:
         with CaptureQueriesContext(connection) as found:
@@ -317,11 +320,13 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
         return queries()
 
     grow("web-1")
-    own = schedule()
+    own = make_schedule("close")
     now = database_now()
-    failed = run(own, "failed", node=node(), fingerprint="OSError", scheduled_at=now)
+    failed = make_past_run(
+        own, "failed", node=make_node("web-1"), fingerprint="OSError", scheduled_at=now
+    )
     RunOutput.objects.create(run=failed, output="x")
-    skipped = run(
+    skipped = make_past_run(
         own,
         "skipped",
         reason="overlap",
@@ -344,7 +349,7 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
 def test_runs_are_never_counted(admin_client: Client) -> None:
     from django.db import connection
 
-    own = schedule()
+    own = make_schedule("close")
     many_runs(own, 60)
     with CaptureQueriesContext(connection) as queries:
         for path in [*PATHS, "/cron/runs/?state=failed", "/cron/runs/?sort=oldest"]:
@@ -366,8 +371,8 @@ def fragment(path: str) -> str:
 
 @pytest.mark.parametrize("path", [*POLLED, *COUNTING], ids=stable_id)
 def test_region_alone_is_part_of_the_page(admin_client: Client, path: str) -> None:
-    node()
-    run(schedule())
+    make_node("web-1")
+    make_past_run(make_schedule("close"))
     region = admin_client.get(fragment(path))
     page = admin_client.get(path).text
     # The lock backend's latency differs between requests.
@@ -387,7 +392,7 @@ def test_region_has_no_form_control(admin_client: Client, path: str) -> None:
 
 
 def test_unchanged_region_returns_304(admin_client: Client) -> None:
-    own = run(schedule())
+    own = make_past_run(make_schedule("close"))
     path = own.get_absolute_url()
     etag = admin_client.get(path, {"fragment": "live"})["ETag"]
     again = admin_client.get(path, {"fragment": "live"}, headers={"If-None-Match": etag})
@@ -406,30 +411,30 @@ def test_unchanged_region_returns_304(admin_client: Client) -> None:
 def test_run_page_is_polled_until_the_run_is_final(
     admin_client: Client, state: str, seconds: str
 ) -> None:
-    own = run(schedule(), state, node=node())
+    own = make_past_run(make_schedule("close"), state, node=make_node("web-1"))
     answer = admin_client.get(own.get_absolute_url(), {"fragment": "live"})
     assert answer["X-Distcron-Poll"] == seconds
 
 
 def test_new_runs_are_announced_and_not_inserted(admin_client: Client) -> None:
-    own = schedule()
-    first = run(own)
+    own = make_schedule("close")
+    first = make_past_run(own)
     page = admin_client.get("/cron/runs/?state=succeeded").text
     found = re.search(r'data-dc-poll="([^"]+)"', page)
     assert found
     poll = found[1].replace("&amp;", "&")
     assert "new run" not in admin_client.get(poll).text
     for _number in range(2):
-        run(own)
-    run(own, "failed")
+        make_past_run(own)
+    make_past_run(own, "failed")
     region = admin_client.get(poll).text
     assert ids_of(region) == [first.pk]
     assert '<a href="?state=succeeded">Show 2 new runs</a>' in region
 
 
 def test_more_new_runs_than_a_page_are_not_counted_to_the_end(admin_client: Client) -> None:
-    own = schedule()
-    first = run(own)
+    own = make_schedule("close")
+    first = make_past_run(own)
     many_runs(own, PAGE_SIZE + 5)
     region = admin_client.get("/cron/runs/", {"fragment": "live", "top": first.pk}).text
     assert "Show 50+ new runs" in region

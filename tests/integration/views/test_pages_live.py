@@ -18,8 +18,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.views.charting.run_line import run_line
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
-from tests.integration.views.test_pages_runs import page
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
+from tests.integration.views.run_page import page
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -34,7 +34,7 @@ def lines(client: Client, path: str) -> tuple[list[str], str]:
 
 
 def test_the_log_is_followed_by_its_lines(admin_client: Client) -> None:
-    own = run(schedule(), "running", node=node())
+    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     output = RunOutput.objects.create(run=own, output="page 1 <b>\npag")
     found, following = lines(admin_client, own.get_absolute_url())
     assert found == ["page 1 &lt;b&gt;", "pag"]
@@ -53,7 +53,7 @@ def test_the_log_is_followed_by_its_lines(admin_client: Client) -> None:
 
 
 def test_the_log_is_read_by_level_text_and_number(admin_client: Client) -> None:
-    own = run(schedule())
+    own = make_past_run(make_schedule("close"))
     text = "".join(f"INFO shop: line {number}\n" for number in range(1, 5001))
     RunOutput.objects.create(run=own, output=f"{text}ERROR shop: no answer\n")
     path = own.get_absolute_url()
@@ -66,8 +66,10 @@ def test_the_log_is_read_by_level_text_and_number(admin_client: Client) -> None:
 
 
 def test_a_run_starts_with_the_arguments_of_another(admin_client: Client) -> None:
-    own = schedule(job="project.demo.greet", arguments={"name": "team", "language": "id"})
-    other = run(own, "failed", arguments={"name": "board", "language": "en"})
+    own = make_schedule(
+        "close", job="project.demo.greet", arguments={"name": "team", "language": "id"}
+    )
+    other = make_past_run(own, "failed", arguments={"name": "board", "language": "en"})
     path = f"{reverse('distcron:run_now', args=[own.pk])}?like={other.pk}"
     assert path in page(admin_client, other)
     shown = unescape(admin_client.get(path).text)
@@ -79,9 +81,9 @@ def test_a_run_starts_with_the_arguments_of_another(admin_client: Client) -> Non
 
 
 def test_the_output_so_far_needs_its_permission(client: Client) -> None:
-    own = run(schedule(), "running", node=node())
+    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     RunOutput.objects.create(run=own, output="page 1\n")
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "page 1" not in page(client, own)
     for name in ("run_output", "run_log"):
         assert client.get(reverse(f"distcron:{name}", args=[own.pk])).status_code == 403
@@ -98,7 +100,7 @@ def test_the_output_so_far_needs_its_permission(client: Client) -> None:
 def test_the_output_has_a_caption(
     admin_client: Client, state: str, values: dict[str, Any], caption: str
 ) -> None:
-    own = run(schedule(), state, **{"started_at": database_now(), **values})
+    own = make_past_run(make_schedule("close"), state, **{"started_at": database_now(), **values})
     RunOutput.objects.create(run=own, output="page 1\n")
     html = page(admin_client, own)
     assert "page 1" in html
@@ -106,7 +108,9 @@ def test_the_output_has_a_caption(
 
 
 def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Client) -> None:
-    own = run(schedule(), "queued", reason="recovery", attempt=1, checkpoint={"page": "<3>"})
+    own = make_past_run(
+        make_schedule("close"), "queued", reason="recovery", attempt=1, checkpoint={"page": "<3>"}
+    )
     Attempt.objects.create(
         run=own,
         number=1,
@@ -124,7 +128,7 @@ def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Cl
 
 
 def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
-    assert "Checkpoint" not in page(admin_client, run(schedule(), "failed"))
+    assert "Checkpoint" not in page(admin_client, make_past_run(make_schedule("close"), "failed"))
 
 
 @pytest.mark.parametrize(
@@ -161,11 +165,15 @@ def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
 def test_a_delivery_is_explained(
     admin_client: Client, state: str, values: dict[str, Any], terms: Terms
 ) -> None:
-    assert has_terms(page(admin_client, run(schedule(), state, **values)), terms)
+    assert has_terms(
+        page(admin_client, make_past_run(make_schedule("close"), state, **values)), terms
+    )
 
 
 def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
-    assert "undone" not in page(admin_client, run(schedule(), "failed", reason="error"))
+    assert "undone" not in page(
+        admin_client, make_past_run(make_schedule("close"), "failed", reason="error")
+    )
 
 
 @pytest.mark.parametrize(
@@ -179,7 +187,7 @@ def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
 def test_the_schedule_page_says_how_often_it_is_recovered(
     admin_client: Client, values: dict[str, Any], sentence: str
 ) -> None:
-    assert sentence in admin_client.get(schedule(**values).get_absolute_url()).text
+    assert sentence in admin_client.get(make_schedule("close", **values).get_absolute_url()).text
 
 
 def test_the_form_offers_the_delivery_and_the_limit(admin_client: Client) -> None:
@@ -189,7 +197,9 @@ def test_the_form_offers_the_delivery_and_the_limit(admin_client: Client) -> Non
 
 
 def test_no_list_reads_the_checkpoints(admin_client: Client) -> None:
-    run(schedule(), "running", node=node(), checkpoint={"page": 3})
+    make_past_run(
+        make_schedule("close"), "running", node=make_node("web-1"), checkpoint={"page": 3}
+    )
     for name in ("overview", "runs"):
         with CaptureQueriesContext(connection) as captured:
             admin_client.get(reverse(f"distcron:{name}"))
@@ -198,7 +208,7 @@ def test_no_list_reads_the_checkpoints(admin_client: Client) -> None:
 
 def test_the_lock_of_a_running_run_is_shown(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-1"}
-    own = run(schedule(), "running", node=node("web-1"))
+    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     assert "missing, although" in page(admin_client, own)
     get_backend().acquire({f"schedule:{own.schedule_id}": own.owner_token}, 90_000)
     html = page(admin_client, own)
@@ -208,7 +218,7 @@ def test_the_lock_of_a_running_run_is_shown(admin_client: Client, settings: Any)
 
 
 def test_a_run_is_drawn_to_scale_with_its_attempts() -> None:
-    own = run(schedule(), "succeeded", attempt=2)
+    own = make_past_run(make_schedule("close"), "succeeded", attempt=2)
     begin = own.due_at
     own.first_started_at, own.started_at = begin, begin + timedelta(seconds=30)
     own.finished_at = begin + timedelta(seconds=40)

@@ -15,8 +15,8 @@ from django.urls import reverse
 from distcron_app.locks import get_backend, get_level
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
 from tests.messages import Terms, has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -34,9 +34,9 @@ def namespace() -> Iterator[str]:
 @pytest.fixture
 def running(namespace: str) -> Run:
     """Return an active run whose schedule's lock is held."""
-    own = schedule(name="Close invoices")
+    own = make_schedule("close", name="Close invoices")
     Schedule.objects.filter(pk=own.pk).update(fencing_token=4712)
-    active = run(own, "running", node=node("web-2"), fencing_token=4712)
+    active = make_past_run(own, "running", node=make_node("web-2"), fencing_token=4712)
     hold(f"schedule:{own.pk}", TOKEN, holder="web-2", namespace=namespace)
     return active
 
@@ -139,14 +139,16 @@ def test_the_servers_of_a_quorum_are_shown_with_their_state(
 
 
 def test_release_button_requires_permission(client: Client, running: Run) -> None:
-    client.force_login(user("siti", "view_lock"))
+    client.force_login(make_user("view_lock", username="siti", is_staff=False))
     assert "Force release" not in page(client)
-    client.force_login(user("ratna", "view_lock", "force_release_lock"))
+    client.force_login(
+        make_user("view_lock", "force_release_lock", username="ratna", is_staff=False)
+    )
     assert "Force release…" in page(client)
 
 
 def test_links_of_the_user_stay_within_the_permissions(client: Client, running: Run) -> None:
-    client.force_login(user("siti", "view_lock"))
+    client.force_login(make_user("view_lock", username="siti", is_staff=False))
     html = page(client)
     assert "Close invoices" in html
     assert running.get_absolute_url() not in html
@@ -154,7 +156,7 @@ def test_links_of_the_user_stay_within_the_permissions(client: Client, running: 
 
 
 def test_post_without_the_permission_releases_nothing(client: Client, running: Run) -> None:
-    client.force_login(user("siti", *VIEWS, "view_lock"))
+    client.force_login(make_user(*VIEWS, "view_lock", username="siti", is_staff=False))
     answer = post(client, f"schedule:{running.schedule_id}")
     assert answer.status_code == 403
     assert "distcron.force_release_lock" in answer.text
@@ -269,7 +271,7 @@ def test_while_redis_is_down_a_run_can_be_taken_from_its_node(
     admin_client: Client, settings: Any
 ) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
-    active = run(schedule(), "running", node=node("web-2"))
+    active = make_past_run(make_schedule("close"), "running", node=make_node("web-2"))
     with override_settings(CACHES=NO_REDIS):
         answer = post(admin_client, f"schedule:{active.schedule_id}", lock="close")
         shown = page(admin_client)
@@ -288,7 +290,7 @@ def test_the_schedule_page_shows_level_and_holder(admin_client: Client, running:
 def test_the_schedule_page_hides_the_holder_without_permission(
     client: Client, running: Run
 ) -> None:
-    client.force_login(user("siti", "view_schedule"))
+    client.force_login(make_user("view_schedule", username="siti", is_staff=False))
     shown = words(client.get(f"/cron/schedules/{running.schedule_id}/").text)
     assert "Lock level standard" in shown
     assert "held by" not in shown
@@ -296,7 +298,7 @@ def test_the_schedule_page_hides_the_holder_without_permission(
 
 def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
-    own = schedule()
+    own = make_schedule("close")
     with override_settings(CACHES=NO_REDIS):
         answers = [admin_client.get(own.get_absolute_url()) for _ in range(4)]
     for answer in answers:
@@ -340,7 +342,7 @@ def test_a_lock_that_was_lost_is_a_warning_beside_the_state(
     admin_client: Client, namespace: str, state: str, text: str
 ) -> None:
     details = {"lease_lost": "lock 'schedule:7' is held by another owner"}
-    own = run(schedule(), state, node=node(), details=details)
+    own = make_past_run(make_schedule("close"), state, node=make_node("web-1"), details=details)
     shown = words(admin_client.get(own.get_absolute_url()).text)
     assert "lock was lost" in shown
     assert "held by another owner" in shown
@@ -348,7 +350,9 @@ def test_a_lock_that_was_lost_is_a_warning_beside_the_state(
 
 
 def test_a_job_that_stopped_for_its_lock_shows_advice(admin_client: Client, namespace: str) -> None:
-    own = run(schedule(), "cancelled", node=node(), reason="lease_lost")
+    own = make_past_run(
+        make_schedule("close"), "cancelled", node=make_node("web-1"), reason="lease_lost"
+    )
     shown = words(admin_client.get(own.get_absolute_url()).text)
     assert "its lease was lost." in shown
     assert "Run the schedule manually" in shown
@@ -358,8 +362,8 @@ def test_queries_of_the_page_do_not_grow_with_the_locks(
     admin_client: Client, namespace: str, django_assert_max_num_queries: Any
 ) -> None:
     for number in range(12):
-        own = schedule(f"s-{number}")
-        run(own, "running", node=node(f"web-{number}"))
+        own = make_schedule(f"s-{number}")
+        make_past_run(own, "running", node=make_node(f"web-{number}"))
         hold(f"schedule:{own.pk}", TOKEN, holder=f"web-{number}", namespace=namespace)
         hold(f"name:{number}", TOKEN, holder="app", namespace=namespace)
     with django_assert_max_num_queries(7):

@@ -11,7 +11,7 @@ from django.test import Client
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, Schedule
-from tests.integration.pages_rows import run, schedule, user
+from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -43,13 +43,13 @@ def rows(html: str) -> list[str]:
 
 @pytest.fixture
 def reader(client: Client) -> Client:
-    client.force_login(user())
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     return client
 
 
 def test_rows_show_the_event_recipient_and_response(reader: Client) -> None:
-    own = schedule("invoices")
-    failed = run(own, "failed")
+    own = make_schedule("invoices")
+    failed = make_past_run(own, "failed")
     notification(
         own, "room", answer="HTTP 200: ok", facts={"run": failed.pk, "error": "OSError: <b>"}
     )
@@ -62,7 +62,7 @@ def test_rows_show_the_event_recipient_and_response(reader: Client) -> None:
 
 @pytest.mark.usefixtures("frozen_clock")
 def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     later = database_now() + timedelta(minutes=5, seconds=30)
     notification(own, "pager", sent_at=None, due_at=later, tries=3, error="HTTP 503: busy")
     notification(own, "siti@example.com", sent_at=None, tries=12, error="550 User unknown")
@@ -85,11 +85,11 @@ def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client)
     ],
 )
 def test_filters_narrow_the_list(reader: Client, query: str, recipients: list[str]) -> None:
-    own = schedule()
+    own = make_schedule("close")
     notification(own, "a")
     notification(own, "b", "lost", sent_at=None, due_at=database_now())
     notification(own, "c", sent_at=None, error="550 User unknown")
-    notification(schedule("other"), "d", facts={"run": 7})
+    notification(make_schedule("other"), "d", facts={"run": 7})
     html = reader.get(f"{PATH}?{query}").text
     assert re.findall(r'href="\?recipient=(\w)"', html) == recipients
 
@@ -101,7 +101,7 @@ def test_an_unknown_schedule_is_named(reader: Client) -> None:
 
 
 def test_pages_continue_from_the_last_row(reader: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     for number in range(120):
         notification(own, f"r{number}")
     seen: list[str] = []
@@ -115,7 +115,7 @@ def test_pages_continue_from_the_last_row(reader: Client) -> None:
 
 
 def test_notifications_of_a_deleted_schedule_have_no_link(reader: Client) -> None:
-    own = schedule("gone")
+    own = make_schedule("gone")
     notification(own)
     path = own.get_absolute_url()
     Schedule.objects.filter(pk=own.pk).delete()
@@ -125,29 +125,32 @@ def test_notifications_of_a_deleted_schedule_have_no_link(reader: Client) -> Non
 
 
 def test_it_needs_the_permission_to_see_schedules(client: Client) -> None:
-    client.force_login(user("budi", "view_dashboard", "view_run"))
+    client.force_login(make_user("view_dashboard", "view_run", username="budi", is_staff=False))
     answer = client.get(PATH)
     assert answer.status_code == 403
     assert "distcron.view_schedule" in answer.text
 
 
 def test_run_page_links_to_its_notifications(client: Client) -> None:
-    own = schedule()
-    failed, other = run(own, "failed"), run(own, "failed", finished_at=database_now())
+    own = make_schedule("close")
+    failed, other = (
+        make_past_run(own, "failed"),
+        make_past_run(own, "failed", finished_at=database_now()),
+    )
     for each, recipient in ((failed, "a"), (other, "b")):
         notification(own, recipient, at=each.finished_at, facts={"run": each.pk})
-    unreported = run(own, "failed", finished_at=None)
-    client.force_login(user())
+    unreported = make_past_run(own, "failed", finished_at=None)
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     link = f"{PATH}?schedule={own.pk}&amp;run={failed.pk}"
     assert link in client.get(failed.get_absolute_url()).text
     assert PATH + "?" not in client.get(unreported.get_absolute_url()).text
     assert len(rows(client.get(link.replace("&amp;", "&")).text)) == 1
-    client.force_login(user("budi", "view_run"))
+    client.force_login(make_user("view_run", username="budi", is_staff=False))
     assert link not in client.get(failed.get_absolute_url()).text
 
 
 def test_schedule_page_links_to_its_notifications(reader: Client, settings: Any) -> None:
-    own = schedule("close", notify="siti@example.com")
+    own = make_schedule("close", notify="siti@example.com")
     assert f'{PATH}?schedule={own.pk}"' in reader.get(own.get_absolute_url()).text
 
 

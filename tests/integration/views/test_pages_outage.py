@@ -12,7 +12,7 @@ from django.test import Client
 
 from distcron_app.views import outage_cache, page
 from distcron_app.views.page import CONTENT_SECURITY_POLICY
-from tests.integration.pages_rows import node, schedule, user
+from tests.factories import VIEWS, make_node, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -32,7 +32,7 @@ def no_database() -> Iterator[None]:
 
 @pytest.mark.parametrize("path", KEPT)
 def test_users_see_the_last_known_numbers_marked_as_old(admin_client: Client, path: str) -> None:
-    node("web-7", alert="shown before")
+    make_node("web-7", alert="shown before")
     assert "Stale data" not in admin_client.get(path).text
     with no_database():
         whole, poll = admin_client.get(path), admin_client.get(f"{path}?fragment=live")
@@ -76,8 +76,8 @@ def test_another_error_is_not_blamed_on_the_database(
 
 
 def test_cached_pages_are_not_shared_between_sessions(admin_client: Client, client: Client) -> None:
-    schedule("payroll")
-    client.force_login(user())
+    make_schedule("payroll")
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "Payroll" in admin_client.get("/cron/").text
     with no_database():
         answer = client.get("/cron/")
@@ -87,7 +87,7 @@ def test_cached_pages_are_not_shared_between_sessions(admin_client: Client, clie
 
 
 def test_stale_page_is_not_served_after_permission_is_revoked(client: Client) -> None:
-    reader = user()
+    reader = make_user(*VIEWS, username="siti", is_staff=False)
     client.force_login(reader)
     assert client.get("/cron/").status_code == 200
     reader.user_permissions.clear()
@@ -115,7 +115,7 @@ def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_hundred(
 def test_numbers_that_many_users_wait_for_say_how_old_they_are(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node()
+    make_node("web-1")
     paths = ["/cron/", "/cron/queue/", "/cron/failures/", "/cron/health/"]
     assert not [path for path in paths if "Stale data" in admin_client.get(path).text]
     monkeypatch.setattr(page, "STALE_SECONDS", 0)

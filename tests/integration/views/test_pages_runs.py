@@ -14,7 +14,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.overlap import REPLACE_CAUSE
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
+from tests.integration.views.run_page import page
 from tests.messages import Terms, has_terms
 
 pytestmark = [
@@ -33,14 +34,9 @@ def post(client: Client, name: str, of: Run, **given: str) -> Any:
     return client.post(path(name, of), {"idempotency_key": KEY, "reason": ""} | given)
 
 
-def page(client: Client, of: Run) -> str:
-    html = client.get(of.get_absolute_url()).text
-    return " ".join(html.split())
-
-
 @pytest.mark.parametrize("state", ["queued", "claimed"])
 def test_cancel_ends_a_run_that_has_not_started(admin_client: Client, state: str) -> None:
-    own = run(schedule(), state)
+    own = make_past_run(make_schedule("close"), state)
     assert "cancelled immediately" in admin_client.get(path("cancel_run", own)).text
     answer = post(admin_client, "cancel_run", own, reason="wrong data")
     own.refresh_from_db()
@@ -54,7 +50,7 @@ def test_cancel_ends_a_run_that_has_not_started(admin_client: Client, state: str
 
 
 def test_cancel_asks_a_running_job_and_the_page_says_so(admin_client: Client) -> None:
-    own = run(schedule(), "running", node=node())
+    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     assert "asked to stop" in admin_client.get(path("cancel_run", own)).text
     assert "Cancellation requested" not in page(admin_client, own)
     post(admin_client, "cancel_run", own, reason="wrong data")
@@ -68,7 +64,7 @@ def test_cancel_asks_a_running_job_and_the_page_says_so(admin_client: Client) ->
 
 
 def test_cancel_needs_a_reason(admin_client: Client) -> None:
-    own = run(schedule(), "queued")
+    own = make_past_run(make_schedule("close"), "queued")
     answer = post(admin_client, "cancel_run", own, reason=" ")
     own.refresh_from_db()
     assert (answer.status_code, own.state) == (400, "queued")
@@ -76,14 +72,14 @@ def test_cancel_needs_a_reason(admin_client: Client) -> None:
 
 
 def test_cancel_of_a_run_that_ended_meanwhile_says_so(admin_client: Client) -> None:
-    own = run(schedule(), "succeeded")
+    own = make_past_run(make_schedule("close"), "succeeded")
     answer = post(admin_client, "cancel_run", own, reason="late")
     assert answer.status_code == 409
     assert f"Run {own.pk}: already ended (succeeded)" in answer.text
 
 
 def test_cancel_sent_twice_acts_once(admin_client: Client) -> None:
-    own = run(schedule(), "queued")
+    own = make_past_run(make_schedule("close"), "queued")
     answers = [post(admin_client, "cancel_run", own, reason="x") for _ in range(2)]
     assert [answer.status_code for answer in answers] == [302, 302]
     assert AuditEntry.objects.count() == 1
@@ -91,7 +87,7 @@ def test_cancel_sent_twice_acts_once(admin_client: Client) -> None:
 
 @pytest.mark.parametrize("state", ["failed", "cancelled", "lost"])
 def test_run_again_queues_the_same_run(admin_client: Client, state: str) -> None:
-    own = run(schedule(), state, reason="error", error="boom")
+    own = make_past_run(make_schedule("close"), state, reason="error", error="boom")
     confirmation = admin_client.get(path("run_again", own)).text
     assert "one more attempt" in confirmation
     assert ("dc-caution" in confirmation) == (state == "lost")
@@ -103,15 +99,15 @@ def test_run_again_queues_the_same_run(admin_client: Client, state: str) -> None
 
 
 def test_run_again_sent_twice_acts_once(admin_client: Client) -> None:
-    own = run(schedule(), "failed")
+    own = make_past_run(make_schedule("close"), "failed")
     answers = [post(admin_client, "run_again", own) for _ in range(2)]
     assert [answer.status_code for answer in answers] == [302, 302]
     assert AuditEntry.objects.count() == 1
 
 
 def test_run_again_of_a_busy_schedule_links_the_blocking_run(admin_client: Client) -> None:
-    own = schedule()
-    failed, active = run(own, "failed"), run(own, "running")
+    own = make_schedule("close")
+    failed, active = make_past_run(own, "failed"), make_past_run(own, "running")
     answer = post(admin_client, "run_again", failed)
     assert answer.status_code == 409
     assert f'href="{active.get_absolute_url()}"' in answer.text
@@ -120,7 +116,7 @@ def test_run_again_of_a_busy_schedule_links_the_blocking_run(admin_client: Clien
 
 
 def test_run_again_of_a_run_that_succeeded_says_so(admin_client: Client) -> None:
-    own = run(schedule(), "succeeded")
+    own = make_past_run(make_schedule("close"), "succeeded")
     answer = post(admin_client, "run_again", own)
     assert answer.status_code == 409
     assert f"Run {own.pk}: its state is succeeded" in answer.text
@@ -140,7 +136,7 @@ def test_run_again_of_a_run_that_succeeded_says_so(admin_client: Client) -> None
     ],
 )
 def test_each_state_has_its_buttons(admin_client: Client, state: str, buttons: set[str]) -> None:
-    own = run(schedule(), state)
+    own = make_past_run(make_schedule("close"), state)
     assert shown(admin_client, own) == buttons
 
 
@@ -151,9 +147,12 @@ def test_each_state_has_its_buttons(admin_client: Client, state: str, buttons: s
 def test_buttons_require_their_permission(
     client: Client, held: tuple[str, ...], buttons: set[str]
 ) -> None:
-    own = schedule()
-    client.force_login(user("siti", *VIEWS, *held))
-    assert shown(client, run(own, "running")) | shown(client, run(own, "failed")) == buttons
+    own = make_schedule("close")
+    client.force_login(make_user(*VIEWS, *held, username="siti", is_staff=False))
+    assert (
+        shown(client, make_past_run(own, "running")) | shown(client, make_past_run(own, "failed"))
+        == buttons
+    )
 
 
 @pytest.mark.parametrize(
@@ -163,10 +162,10 @@ def test_buttons_require_their_permission(
 def test_a_run_in_another_state_has_nothing_to_confirm(
     admin_client: Client, name: str, possible: str, other: str
 ) -> None:
-    one = schedule()
-    asks = admin_client.get(path(name, run(one, possible))).text
+    one = make_schedule("close")
+    asks = admin_client.get(path(name, make_past_run(one, possible))).text
     assert 'name="reason"' in asks
-    says = admin_client.get(path(name, run(one, other))).text
+    says = admin_client.get(path(name, make_past_run(one, other))).text
     assert 'name="reason"' not in says
 
 
@@ -175,9 +174,9 @@ def test_a_run_in_another_state_has_nothing_to_confirm(
 def test_without_the_permission_nothing_happens(
     client: Client, name: str, state: str, method: str
 ) -> None:
-    own = run(schedule(), state)
+    own = make_past_run(make_schedule("close"), state)
     other = {"cancel_run": "run_schedule", "run_again": "cancel_run"}[name]
-    client.force_login(user("siti", *VIEWS, other))
+    client.force_login(make_user(*VIEWS, other, username="siti", is_staff=False))
     answer = getattr(client, method)(path(name, own), {"idempotency_key": KEY, "reason": "because"})
     assert answer.status_code == 403
     own.refresh_from_db()
@@ -192,8 +191,8 @@ def test_run_again_needs_the_permission_of_the_job_too(
         registry.get("project.demo.heartbeat"), permission="billing.close_books"
     )
     monkeypatch.setitem(registry._jobs, guarded.name, guarded)
-    own = run(schedule(), "failed")
-    client.force_login(user("siti", *VIEWS, "run_schedule"))
+    own = make_past_run(make_schedule("close"), "failed")
+    client.force_login(make_user(*VIEWS, "run_schedule", username="siti", is_staff=False))
     answer = post(client, "run_again", own)
     assert answer.status_code == 403
     assert "billing.close_books" in answer.text
@@ -201,7 +200,7 @@ def test_run_again_needs_the_permission_of_the_job_too(
 
 
 def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> None:
-    own = run(schedule(), "failed")
+    own = make_past_run(make_schedule("close"), "failed")
     Schedule.objects.all().delete()
     assert shown(admin_client, own) == set()
     answer = post(admin_client, "run_again", own)
@@ -251,12 +250,14 @@ def test_a_cancel_is_explained(admin_client: Client, values: dict[str, Any], ter
         given["started_at"] = now - timedelta(seconds=3)
     if given.pop("asked", False):
         given["cancel_requested_at"] = now
-    own = run(schedule(), given.pop("state"), node=node(), **given)
+    own = make_past_run(
+        make_schedule("close"), given.pop("state"), node=make_node("web-1"), **given
+    )
     assert has_terms(page(admin_client, own), terms)
 
 
 def test_attempts_show_their_error(admin_client: Client) -> None:
-    own = run(schedule(), "running", attempt=2)
+    own = make_past_run(make_schedule("close"), "running", attempt=2)
     Attempt.objects.create(
         run=own,
         number=1,
@@ -270,8 +271,8 @@ def test_attempts_show_their_error(admin_client: Client) -> None:
 
 
 def test_run_now_of_a_busy_schedule_may_queue_behind_it(admin_client: Client) -> None:
-    own = schedule()
-    active = run(own, "running")
+    own = make_schedule("close")
+    active = make_past_run(own, "running")
     answer = admin_client.post(
         reverse("distcron:run_now", args=[own.pk]),
         {"idempotency_key": KEY, "reason": "", "behind": "on"},
@@ -283,7 +284,7 @@ def test_run_now_of_a_busy_schedule_may_queue_behind_it(admin_client: Client) ->
 
 
 def test_run_now_offers_to_queue_only_when_asked(admin_client: Client) -> None:
-    html = admin_client.get(reverse("distcron:run_now", args=[schedule().pk])).text
+    html = admin_client.get(reverse("distcron:run_now", args=[make_schedule("close").pk])).text
     assert 'type="checkbox" name="behind"' in html
     assert "checked" not in html
 

@@ -15,7 +15,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Calendar, Run, Schedule
 from distcron_app.operations import batches
-from tests.integration.pages_rows import node, run, schedule, user
+from tests.factories import make_node, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
 
@@ -49,30 +49,30 @@ def listed(client: Client, query: str) -> list[str]:
 def test_schedules_are_found_by_how_they_do_and_whose_they_are(
     admin_client: Client, query: str, names: list[str]
 ) -> None:
-    broken = schedule("broken", tags="billing eu", owner="Finance")
-    mended, lost = schedule("mended", queue="slow"), schedule("lost")
-    schedule("fresh")
-    idle = schedule("idle")
-    run(idle, "skipped")
+    broken = make_schedule("broken", tags="billing eu", owner="Finance")
+    mended, lost = make_schedule("mended", queue="slow"), make_schedule("lost")
+    make_schedule("fresh")
+    idle = make_schedule("idle")
+    make_past_run(idle, "skipped")
     Schedule.objects.filter(pk=idle.pk).update(next_run_at=database_now() - timedelta(hours=1))
     (
-        run(broken, node=node("web-2", lease_seconds=-60)),
-        run(broken, "failed"),
-        run(broken, "skipped"),
+        make_past_run(broken, node=make_node("web-2", lease_seconds=-60)),
+        make_past_run(broken, "failed"),
+        make_past_run(broken, "skipped"),
     )
-    run(mended, "failed"), run(mended, node=node("web-2"))
-    run(lost, "lost")
+    make_past_run(mended, "failed"), make_past_run(mended, node=make_node("web-2"))
+    make_past_run(lost, "lost")
     Schedule.objects.filter(pk=lost.pk).update(state="paused", next_run_at=None)
     assert listed(admin_client, query) == names
 
 
 def test_a_row_says_how_it_went_wrong_and_how_often(admin_client: Client) -> None:
-    own = schedule()
-    run(own)
+    own = make_schedule("close")
+    make_past_run(own)
     for _number in range(3):
-        run(own, "failed", error="SMTPTimeout: <no answer>")
-    run(own, "skipped")
-    run(own, "running")
+        make_past_run(own, "failed", error="SMTPTimeout: <no answer>")
+    make_past_run(own, "skipped")
+    make_past_run(own, "running")
     html = admin_client.get("/cron/schedules/").text
     assert "3 consecutive failures" in html
     assert html.count("dc-state--running") == 1
@@ -85,11 +85,11 @@ def shown_form(html: str) -> dict[str, str]:
 
 
 def test_all_that_match_are_paused_as_they_were_listed(admin_client: Client) -> None:
-    wanted = [schedule(f"mail-{number}") for number in range(60)]
-    other = schedule("report")
+    wanted = [make_schedule(f"mail-{number}") for number in range(60)]
+    other = make_schedule("report")
     html = admin_client.get("/cron/schedules/chosen/pause/?q=mail&all=yes").text
     assert "Pause · 60 schedules" in html
-    late = schedule("mail-late")
+    late = make_schedule("mail-late")
     form = shown_form(html) | {"reason": "vendor outage"}
     answer = admin_client.post("/cron/schedules/chosen/pause/", form)
     assert answer["Location"] == "/cron/schedules/?q=mail"
@@ -100,8 +100,8 @@ def test_all_that_match_are_paused_as_they_were_listed(admin_client: Client) -> 
 
 
 def test_selected_schedules_run_once_each_and_a_busy_one_says_why_not(admin_client: Client) -> None:
-    free, busy, other = schedule("free"), schedule("busy"), schedule("other")
-    active = run(busy, "running", node=node())
+    free, busy, other = make_schedule("free"), make_schedule("busy"), make_schedule("other")
+    active = make_past_run(busy, "running", node=make_node("web-1"))
     path = f"/cron/schedules/chosen/run/?id={free.pk}&id={busy.pk}"
     form = shown_form(admin_client.get(path).text)
     for _click in range(2):
@@ -116,8 +116,8 @@ def test_any_number_of_schedules_is_paused_a_part_in_each_request(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batches, "_BATCH_SIZE", 2)
-    wanted = [schedule(f"mail-{number}") for number in range(5)]
-    schedule("report")
+    wanted = [make_schedule(f"mail-{number}") for number in range(5)]
+    make_schedule("report")
     path = "/cron/schedules/chosen/pause/"
     html = admin_client.get(f"{path}?q=mail&all=yes").text
     assert ("Pause · 5 schedules" in html, "and 3 more" in html) == (True, True)
@@ -145,8 +145,8 @@ def bulk_action_links(html: str) -> list[str]:
 def test_the_list_links_to_the_admin_for_admin_only_actions(
     admin_client: Client, choice: str
 ) -> None:
-    wanted = [schedule("mail-a"), schedule("mail-b")]
-    schedule("report")
+    wanted = [make_schedule("mail-a"), make_schedule("mail-b")]
+    make_schedule("report")
     bar = bulk_action_links(admin_client.get("/cron/schedules/").text)
     duplicate, backfill, export = bar[-3:]
     chosen = choice.format(*(each.pk for each in wanted))
@@ -173,31 +173,31 @@ def test_the_list_links_to_the_admin_for_admin_only_actions(
 def test_the_list_offers_only_permitted_actions(
     client: Client, is_staff: bool, permissions: list[str], offered: list[str]
 ) -> None:
-    reader = user("siti", *permissions)
+    reader = make_user(*permissions, username="siti", is_staff=False)
     reader.is_staff = is_staff
     reader.save()
     client.force_login(reader)
-    schedule()
+    make_schedule("close")
     html = client.get("/cron/schedules/").text
     assert [path.strip("/").split("/")[-1] for path in bulk_action_links(html)] == offered
     assert ('name="id"' in html) == bool(offered)
 
 
 def test_the_export_of_selected_schedules_asks_for_permission(client: Client) -> None:
-    reader = user("siti", "view_run")
+    reader = make_user("view_run", username="siti", is_staff=False)
     reader.is_staff = True
     reader.save()
     client.force_login(reader)
     path = reverse("admin:distcron_schedule_export")
-    assert client.get(f"{path}?id={schedule().pk}").status_code == 403
+    assert client.get(f"{path}?id={make_schedule('close').pk}").status_code == 403
 
 
 def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     due = database_now() - timedelta(hours=1)
     for seconds in (10, 10, 10, 10, 31):
-        run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=seconds))
-    skipped = run(own, "skipped", reason="overlap", scheduled_at=due)
+        make_past_run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=seconds))
+    skipped = make_past_run(own, "skipped", reason="overlap", scheduled_at=due)
     html = admin_client.get(own.get_absolute_url()).text
     assert "median: 10.0 s" in html
     assert "1 slow run (over 30.0 s)" in html
@@ -213,16 +213,16 @@ def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> No
 def test_a_schedule_that_runs_very_often_is_counted_over_fewer_days(
     admin_client: Client, apart: timedelta, days: str
 ) -> None:
-    own = schedule()
+    own = make_schedule("close")
     for number in range(3):
-        run(own, finished_at=database_now() - apart * number)
+        make_past_run(own, finished_at=database_now() - apart * number)
     assert f"{days} (UTC)" in admin_client.get(own.get_absolute_url()).text
 
 
 def test_an_open_page_of_a_schedule_counts_no_history(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own = schedule()
+    own = make_schedule("close")
     monkeypatch.delattr("distcron_app.views.schedules.daily_counts")
     assert admin_client.get(own.get_absolute_url(), {"fragment": "live"}).status_code == 200
 
@@ -248,7 +248,7 @@ def revert(client: Client, own: Schedule, entry: AuditEntry, **given: Any) -> An
 
 def test_a_revert_is_recorded_as_a_new_edit(admin_client: Client) -> None:
     calendar = Calendar.objects.create(name="Holidays", timezone="Asia/Jakarta")
-    own = schedule(calendar=calendar, starts_at=database_now())
+    own = make_schedule("close", calendar=calendar, starts_at=database_now())
     old = Schedule.objects.get(pk=own.pk)
     entry = edited(own, cron="0 5 * * *", calendar=None, starts_at=None, notes="new")
     edited(own, owner="Finance")
@@ -264,7 +264,7 @@ def test_a_revert_is_recorded_as_a_new_edit(admin_client: Client) -> None:
 
 
 def test_a_revert_of_a_page_that_is_stale_changes_nothing(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     entry = edited(own, cron="0 5 * * *")
     seen = own.version
     edited(own, cron="0 6 * * *")
@@ -275,7 +275,7 @@ def test_a_revert_of_a_page_that_is_stale_changes_nothing(admin_client: Client) 
 
 def test_a_secret_is_never_replaced_by_its_mask(admin_client: Client) -> None:
     greet = {"job": "project.demo.greet", "arguments": {"name": "team"}}
-    own = schedule(**greet)
+    own = make_schedule("close", **greet)
     entry = edited(own, notes="x")
     AuditEntry.objects.filter(pk=entry.pk).update(
         before={"arguments": {"name": "team", "api_token": "••••"}}
@@ -287,18 +287,26 @@ def test_a_secret_is_never_replaced_by_its_mask(admin_client: Client) -> None:
 
 
 def test_a_revert_needs_the_permissions_to_edit_and_to_view_the_audit(client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     entry = edited(own, cron="0 5 * * *")
-    client.force_login(user("siti", "view_schedule", "view_auditentry"))
+    client.force_login(
+        make_user("view_schedule", "view_auditentry", username="siti", is_staff=False)
+    )
     assert revert(client, own, entry).status_code == 403
-    client.force_login(user("ratna", "view_schedule", "change_schedule"))
+    client.force_login(
+        make_user("view_schedule", "change_schedule", username="ratna", is_staff=False)
+    )
     assert revert(client, own, entry).status_code == 403
-    client.force_login(user("budi", "view_schedule", "change_schedule", "view_auditentry"))
+    client.force_login(
+        make_user(
+            "view_schedule", "change_schedule", "view_auditentry", username="budi", is_staff=False
+        )
+    )
     assert revert(client, own, entry).status_code == 302
 
 
 def test_change_history_shows_a_pause_with_its_reason(admin_client: Client) -> None:
-    own = schedule()
+    own = make_schedule("close")
     before, after = {"state": "active"}, {"state": "paused"}
     audit.record(
         actor="ratna",

@@ -11,15 +11,15 @@ import pytest
 from django.test import Client, override_settings
 from django.urls import reverse
 
-from distcron_app import operations
+from distcron_app import __version__, operations
 from distcron_app.checks.doctor import diagnose
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Maintenance, Node
 from distcron_app.templatetags.distcron import unbroken
 from distcron_app.views.cache import QueryCache
+from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, hold, redis_locks
-from tests.integration.pages_rows import VIEWS, node, run, schedule, user
 from tests.messages import has_terms
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface]
@@ -37,16 +37,16 @@ def words(client: Client, path: str) -> str:
 @pytest.mark.usefixtures("frozen_clock")
 def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Client) -> None:
     now = database_now()
-    node("web-1", claimed_last_hour=812, memory_mb=88, clock_offset_ms=-11)
-    node("web-2", version="0.0.9")
-    node("web-3", heartbeat_at=now - timedelta(seconds=12))
-    node("web-4", state="draining", running=3, drain_until=now + timedelta(seconds=55))
-    node("web-5", lease_seconds=-5)
+    make_node("web-1", claimed_last_hour=812, memory_mb=88, clock_offset_ms=-11)
+    make_node("web-2", version="0.0.9")
+    make_node("web-3", heartbeat_at=now - timedelta(seconds=12))
+    make_node("web-4", state="draining", running=3, drain_until=now + timedelta(seconds=55))
+    make_node("web-5", lease_seconds=-5)
     shown = words(admin_client, "/cron/nodes/")
-    rows = dict(zip(*[iter(re.split(r"(web-\d) web-\d\.internal", shown)[1:])] * 2, strict=True))
-    assert "alive Drain… 0.1.0" in rows["web-1"]
+    rows = dict(zip(*[iter(re.split(r"(web-\d) host", shown)[1:])] * 2, strict=True))
+    assert f"alive Drain… {__version__}" in rows["web-1"]
     assert "812 −11 ms 88 MB" in rows["web-1"]
-    assert "0.0.9 ≠ 0.1.0" in rows["web-2"]
+    assert f"0.0.9 ≠ {__version__}" in rows["web-2"]
     assert "suspect Heartbeat overdue." in rows["web-3"]
     assert has_terms(rows["web-4"], ("draining 3 runs", "deadline", " 50 s"))
     assert "dead Lease expired." in rows["web-5"]
@@ -54,11 +54,11 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
 
 
 def test_maintenance_is_started_and_ended_once_and_requires_permission(client: Client) -> None:
-    node("web-1")
+    make_node("web-1")
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "Start maintenance…" not in words(client, "/cron/nodes/")
-    client.force_login(user("ratna", *VIEWS, "change_maintenance"))
+    client.force_login(make_user(*VIEWS, "change_maintenance", username="ratna", is_staff=False))
     assert "Start maintenance…" in words(client, "/cron/nodes/")
     sent = {"reason": "database move", "until": "2090-01-01T09:00", "idempotency_key": KEY}
     assert client.post(begin, sent | {"reason": ""}).status_code == 400
@@ -76,13 +76,13 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
 
 
 def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) -> None:
-    member = node("web-1", running=2)
+    member = make_node("web-1", running=2)
     path = reverse("distcron:drain_node", args=[member.pk])
-    client.force_login(user("siti", *VIEWS))
+    client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "Drain…" not in words(client, "/cron/nodes/")
     sent = {"reason": "new kernel", "idempotency_key": KEY}
     assert client.post(path, sent).status_code == 403
-    client.force_login(user("ratna", *VIEWS, "drain_node"))
+    client.force_login(make_user(*VIEWS, "drain_node", username="ratna", is_staff=False))
     assert "No other node" in words(client, path)
     assert client.post(path, sent | {"reason": ""}).status_code == 400
     assert Node.objects.get().state == "active"
@@ -93,7 +93,7 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
 
 
 def test_health_matches_the_doctor(admin_client: Client) -> None:
-    schedule("export", job="shop.export")
+    make_schedule("export", job="shop.export")
     shown = words(admin_client, "/cron/health/")
     for finding in diagnose(latency_seconds=0.01):
         if finding.level != "ok":
@@ -104,7 +104,7 @@ def test_health_matches_the_doctor(admin_client: Client) -> None:
 def test_health_prints_commands_as_code_and_breaks_no_name_at_its_hyphen(
     admin_client: Client,
 ) -> None:
-    run(schedule("export"), "lost", finished_at=database_now())
+    make_past_run(make_schedule("export"), "lost", finished_at=database_now())
     html = admin_client.get("/cron/health/").text
     assert "<code>schedulerctl run KEY</code>" in html
     shown = unbroken("Run: schedulerctl test-notify ops")
@@ -137,7 +137,7 @@ def test_users_share_one_cached_query() -> None:
 def test_a_user_sees_their_own_change_on_cached_pages(
     admin_client: Client,
 ) -> None:
-    waiting = run(schedule(), "queued")
+    waiting = make_past_run(make_schedule("close"), "queued")
     link = f'href="{waiting.get_absolute_url()}"'
     assert link in admin_client.get("/cron/queue/").text
     cancel = reverse("distcron:cancel_run", args=[waiting.pk])
@@ -147,9 +147,12 @@ def test_a_user_sees_their_own_change_on_cached_pages(
 
 def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -> None:
     """Simulates a command or another web server, whose change this process cannot observe."""
-    node()
-    own = schedule()
-    waiting, failed = run(own, "queued"), run(own, "failed", fingerprint="OSError in shop.send")
+    make_node("web-1")
+    own = make_schedule("close")
+    waiting, failed = (
+        make_past_run(own, "queued"),
+        make_past_run(own, "failed", fingerprint="OSError in shop.send"),
+    )
     pages = {path: admin_client.get(path).text for path in ("/cron/", "/cron/queue/")}
     pages["/cron/failures/"] = admin_client.get("/cron/failures/").text
     assert waiting.get_absolute_url() in pages["/cron/queue/"]
@@ -221,7 +224,7 @@ def test_the_audit_is_filtered_and_paged_without_a_gap(admin_client: Client) -> 
 
 
 def test_the_audit_links_to_the_object_and_shows_the_changes(admin_client: Client) -> None:
-    own = schedule("close")
+    own = make_schedule("close")
     audit.record(
         actor="ratna",
         via="admin",

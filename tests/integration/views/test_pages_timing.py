@@ -9,7 +9,7 @@ import pytest
 from django.test import Client
 
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
-from tests.integration.pages_rows import node, run, schedule
+from tests.factories import make_node, make_past_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
 
@@ -22,7 +22,7 @@ def shown(client: Client, target: Run | Schedule) -> str:
 
 def planned(at: datetime, **given: Any) -> Schedule:
     """Insert a schedule whose next run is at ``at``."""
-    own = schedule(**given)
+    own = make_schedule("close", **{"cron": "0 2 * * *"} | given)
     Schedule.objects.filter(pk=own.pk).update(next_run_at=at)
     return own
 
@@ -46,7 +46,7 @@ def test_dst_changes_are_marked_beside_their_scheduled_time(admin_client: Client
 
 
 def test_schedule_wide_warnings_are_shown_once(admin_client: Client) -> None:
-    html = shown(admin_client, schedule(cron="0 0 1 * mon"))
+    html = shown(admin_client, make_schedule("close", cron="0 0 1 * mon"))
     assert html.count("or the weekday") == 1
 
 
@@ -60,7 +60,7 @@ def test_a_jittered_schedule_shows_when_its_occurrences_are_due(admin_client: Cl
 
 
 def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
-    own = schedule(max_runs=10)
+    own = make_schedule("close", max_runs=10)
     Schedule.objects.filter(pk=own.pk).update(runs_planned=7)
     html = shown(admin_client, own)
     assert "<dd>7 of 10 runs</dd>" in html
@@ -69,15 +69,16 @@ def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
 
 
 def test_non_default_policies_are_listed(admin_client: Client) -> None:
-    usual = shown(admin_client, schedule("usual"))
+    usual = shown(admin_client, make_schedule("usual"))
     assert "DST: skipped times" not in usual
-    html = shown(admin_client, schedule("own", gap="skip", fold="both"))
+    html = shown(admin_client, make_schedule("own", gap="skip", fold="both"))
     assert "<dt>DST: skipped times</dt><dd>skip the run</dd>" in html
     assert "<dt>DST: repeated times</dt><dd>run both times</dd>" in html
 
 
 def test_a_calendar_interval_is_described(admin_client: Client) -> None:
-    own = schedule(
+    own = make_schedule(
+        "close",
         kind="calendar",
         cron="",
         timezone="UTC",
@@ -92,7 +93,7 @@ def test_a_calendar_interval_is_described(admin_client: Client) -> None:
 
 def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> None:
     details = {"why": "2027-01-01 is excluded: New Year"}
-    own = run(schedule(), "skipped", reason="calendar", details=details)
+    own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
     html = shown(admin_client, own)
     assert "2027-01-01 is excluded: New Year" in html
     assert "calendar excludes" in html
@@ -100,40 +101,40 @@ def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> Non
 
 @pytest.mark.parametrize("details", [None, [], {"why": 3}, {"why": ""}])
 def test_a_run_skipped_by_a_calendar_needs_no_details(admin_client: Client, details: Any) -> None:
-    own = run(schedule(), "skipped", reason="calendar", details=details)
+    own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
     assert "Skipped: the date" in shown(admin_client, own)
 
 
 def test_a_run_skipped_while_paused_says_so(admin_client: Client) -> None:
-    own = run(schedule(), "skipped", reason="paused")
+    own = make_past_run(make_schedule("close"), "skipped", reason="paused")
     html = shown(admin_client, own)
     assert "paused when" in html
 
 
 @pytest.mark.parametrize("reason", ["calendar", "paused"])
 def test_the_filter_of_runs_finds_the_new_reasons(admin_client: Client, reason: str) -> None:
-    own = run(schedule(), "skipped", reason=reason)
+    own = make_past_run(make_schedule("close"), "skipped", reason=reason)
     html = admin_client.get("/cron/runs/?state=skipped&job=project.demo.heartbeat").text
     assert own.get_absolute_url() in html
     assert str(Run.Reason(reason).label) in html
 
 
 def test_nodes_with_other_zone_data_are_shown(admin_client: Client) -> None:
-    node("web-1", zone_data="2025b")
-    node("web-2", zone_data="2026f")
+    make_node("web-1", zone_data="2025b")
+    make_node("web-2", zone_data="2026f")
     html = admin_client.get("/cron/nodes/").text
     assert "zone data: 2026f, 2025b" in html
     assert ("tzdata 2025b" in html, "tzdata 2026f" in html) == (True, True)
 
 
 def test_a_silent_node_does_not_count_for_zone_data(admin_client: Client) -> None:
-    node("web-1", zone_data="2025b", lease_seconds=-1)
-    node("web-2", zone_data="2026f")
+    make_node("web-1", zone_data="2025b", lease_seconds=-1)
+    make_node("web-2", zone_data="2026f")
     assert "zone data" not in admin_client.get("/cron/nodes/").text
 
 
 def test_runs_longer_than_the_period_are_marked(admin_client: Client) -> None:
-    own = schedule(cron="* * * * *")
+    own = make_schedule("close", cron="* * * * *")
     began = datetime(2027, 1, 1, tzinfo=UTC)
-    run(own, started_at=began, finished_at=began + timedelta(seconds=61))
+    make_past_run(own, started_at=began, finished_at=began + timedelta(seconds=61))
     assert "up to 61 s" in shown(admin_client, own)

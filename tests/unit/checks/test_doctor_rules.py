@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from django.core import checks
 
+from distcron_app import __version__
 from distcron_app.checks.doctor import AREAS, OK, PROBLEM, WARNING, Finding
 from distcron_app.checks.doctor.database_rules import (
     DatabaseInfo,
@@ -447,7 +448,9 @@ def test_database_without_connections_has_no_connection_limit() -> None:
 
 
 def node(name: str = "web-1", **fields: Any) -> Node:
-    return Node(name=name, **({"host": "app-1", "version": "0.1.0", "zone_data": "2026a"} | fields))
+    return Node(
+        name=name, **({"host": "app-1", "version": __version__, "zone_data": "2026a"} | fields)
+    )
 
 
 def test_consistent_nodes() -> None:
@@ -461,7 +464,7 @@ def test_no_node() -> None:
 @pytest.mark.parametrize(
     ("other", "suspect", "code"),
     [
-        ({"version": "0.2.0"}, [], "nodes.versions"),
+        ({"version": f"{__version__}.post1"}, [], "nodes.versions"),
         ({"zone_data": "2026b"}, [], "nodes.zone_data"),
         ({"alert": "locks unavailable"}, [], "nodes.alert"),
         ({}, ["web-2"], "nodes.suspect"),

@@ -7,7 +7,6 @@ import signal
 import sys
 import threading
 import time
-from datetime import UTC, datetime
 
 import pytest
 from django.test import override_settings
@@ -17,27 +16,10 @@ from distcron_app.jobs import builtin as builtin_jobs
 from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome, execute
 from tests.messages import assert_mentions
+from tests.unit.jobs.registered_jobs import assignment, run
 
 PYTHON = sys.executable
 allow_python = override_settings(DISTCRON={"SHELL_COMMANDS": [PYTHON, "/bin/sh", "/nowhere/tool"]})
-
-
-def assignment(job: str, arguments: dict) -> Assignment:
-    return Assignment(
-        run_id=7,
-        schedule_id=3,
-        schedule_key="nightly",
-        job=job,
-        arguments=arguments,
-        scheduled_at=datetime(2026, 1, 31, 1, 0, tzinfo=UTC),
-        attempt=1,
-        fencing_token=12,
-    )
-
-
-def run(job: str, *, limit: int = 10_000, **arguments) -> Outcome:
-    given = assignment(job, arguments)
-    return execute(given, context=given.context(), output_limit_bytes=limit)
 
 
 def python(code: str, *words: str, **options) -> Outcome:

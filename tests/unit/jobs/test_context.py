@@ -9,34 +9,12 @@ from datetime import UTC, datetime, timedelta, timezone
 import pytest
 
 from distcron_app import JobContext, current_context
-from distcron_app.clock import Clock
 from distcron_app.errors import LeaseLost, RunStopped
 from distcron_app.jobs.context import EarlierAttempt, use_context
+from tests.clock import ManualClock
+from tests.unit.jobs.contexts import build
 
 EARLIER = EarlierAttempt(number=1, node="web-2", reason="node_died", progress_percent=40.0)
-
-
-class ManualClock(Clock):
-    """A clock that the test advances."""
-
-    def __init__(self) -> None:
-        self.seconds = 100.0
-
-    def monotonic(self) -> float:
-        return self.seconds
-
-
-def build(**changes) -> JobContext:
-    facts = {
-        "run_id": 7,
-        "schedule_id": 3,
-        "schedule_key": "nightly",
-        "job": "billing.nightly",
-        "scheduled_at": datetime(2026, 1, 31, 1, 0, tzinfo=UTC),
-        "attempt": 1,
-        "fencing_token": 12,
-    }
-    return JobContext(**{**facts, **changes})
 
 
 def test_idempotency_key_names_schedule_and_occurrence_in_utc():

@@ -16,9 +16,10 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.deadlines import Deadlines
-from tests.unit.jobs.test_context import ManualClock, build
-from tests.unit.jobs.test_runner import assignment
-from tests.unit.lifecycle.test_retries import ERROR, NOW, POLICY, verdict
+from tests.clock import ManualClock
+from tests.unit.jobs.assignments import assignment
+from tests.unit.jobs.contexts import build
+from tests.unit.lifecycle.retry_decisions import ERROR, NOW, POLICY, verdict
 
 TOO_LONG = "it exceeded its timeout of 3 s"
 

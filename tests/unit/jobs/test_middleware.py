@@ -13,7 +13,7 @@ from django.db import transaction
 from distcron_app import RetryLater
 from distcron_app.jobs import registry
 from tests.docs import example
-from tests.unit.jobs.test_runner import raising, run
+from tests.unit.jobs.assignments import raising, run
 
 
 @pytest.fixture(autouse=True)

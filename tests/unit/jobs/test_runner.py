@@ -21,38 +21,12 @@ from distcron_app.jobs import capture, registry
 from distcron_app.jobs.capture import write
 from distcron_app.jobs.context import EarlierAttempt
 from distcron_app.jobs.runner import Assignment, Outcome, execute
+from tests.unit.jobs.assignments import assignment, raising, run
 
 
 @pytest.fixture(autouse=True)
 def own_registry(monkeypatch):
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
-
-
-def assignment(**changes) -> Assignment:
-    facts = {
-        "run_id": 7,
-        "schedule_id": 3,
-        "schedule_key": "nightly",
-        "job": "test.job",
-        "arguments": {},
-        "scheduled_at": datetime(2026, 1, 31, 1, 0, tzinfo=UTC),
-        "attempt": 1,
-        "fencing_token": 12,
-    }
-    return Assignment(**{**facts, **changes})
-
-
-def run(function, *, limit: int = 10_000, **arguments) -> Outcome:
-    job(name="test.job")(function)
-    given = assignment(arguments=arguments)
-    return execute(given, context=given.context(), output_limit_bytes=limit)
-
-
-def raising(error: BaseException):
-    def fail(**rest):
-        raise error
-
-    return fail
 
 
 # Success and results
@@ -313,7 +287,8 @@ def test_huge_traceback_costs_less_than_50_megabytes():
         os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
         import django; django.setup()
         from distcron_app import job
-        from tests.unit.jobs.test_runner import assignment, execute
+        from distcron_app.jobs.runner import execute
+        from tests.unit.jobs.assignments import assignment
         sys.setrecursionlimit(60_000)
 
         @job(name="test.job")

@@ -6,24 +6,20 @@ import threading
 
 import pytest
 
-from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.memory import MemoryLockBackend
+from tests.clock import ManualClock
 from tests.services import wait_for
 
 
-class ManualClock(Clock):
+class WaitingClock(ManualClock):
     """A clock whose waits end only when the test advances it."""
 
     def __init__(self) -> None:
-        self.seconds = 100.0
         self.waits: list[float] = []
         self._passed = threading.Semaphore(0)
         self.is_waiting = threading.Event()
-
-    def monotonic(self) -> float:
-        return self.seconds
 
     def wait(self, event: threading.Event, seconds: float) -> bool:
         self.waits.append(seconds)
@@ -60,7 +56,7 @@ def probes():
 
 @pytest.fixture
 def clock():
-    return ManualClock()
+    return WaitingClock()
 
 
 @pytest.fixture

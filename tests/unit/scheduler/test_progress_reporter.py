@@ -9,17 +9,8 @@ from typing import Any
 import pytest
 
 from distcron_app import JobContext
-from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.progress import ProgressReporter
-
-
-class ManualClock(Clock):
-    """A clock that the test advances."""
-
-    seconds = 100.0
-
-    def monotonic(self) -> float:
-        return self.seconds
+from tests.clock import ManualClock
 
 
 class Bench:

@@ -1,4 +1,4 @@
-"""Factories and helpers for the ``schedulerctl`` tests."""
+"""``schedulerctl`` in this process, and a node that finishes the runs it queues."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 from django.core.management import call_command
@@ -22,7 +22,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import new_owner_token
 from distcron_app.management.cli.subcommands.schema import document_schemas
-from distcron_app.models import Node, Run, Schedule
+from distcron_app.models import Run
 
 FAR = datetime(2090, 1, 1, tzinfo=UTC)
 
@@ -88,48 +88,6 @@ def _is_instant(text: object) -> bool:
     return datetime.fromisoformat(str(text)).tzinfo is not None
 
 
-def make_schedule(key: str = "invoice-close", **fields: Any) -> Schedule:
-    values: dict[str, Any] = {
-        "name": key,
-        "job": "project.demo.invoice_close",
-        "arguments": {"batch": 5},
-        "cron": "0 2 * * *",
-        "timezone": "Asia/Jakarta",
-    }
-    schedule = Schedule(key=key, **(values | fields))
-    schedule.save()
-    return schedule
-
-
-def make_run(schedule: Schedule, state: str, **fields: Any) -> Run:
-    now = database_now()
-    values: dict[str, Any] = {
-        "schedule_name": schedule.name,
-        "job": schedule.job,
-        "arguments": schedule.arguments,
-        "delivery": schedule.delivery,
-        "due_at": now - timedelta(minutes=5),
-        "owner_token": "f" * 32,
-    }
-    if state not in Run.OPEN_STATES:
-        values["finished_at"] = now - timedelta(minutes=4, seconds=5)
-    return Run.objects.create(schedule=schedule, state=state, **(values | fields))
-
-
-def make_node(name: str = "web-1", *, heartbeat_age_seconds: float = 1.0, **fields: Any) -> Node:
-    heartbeat_at = database_now() - timedelta(seconds=heartbeat_age_seconds)
-    values: dict[str, Any] = {
-        "host": "app-1",
-        "pid": 3990,
-        "version": "0.1.0",
-        "started_at": datetime(2026, 1, 2, 3, 4, tzinfo=UTC),
-        "heartbeat_at": heartbeat_at,
-        "expires_at": heartbeat_at + timedelta(seconds=15),
-        "slots": 16,
-    }
-    return Node.objects.create(name=name, **(values | fields))
-
-
 @contextmanager
 def node_that_finishes(state: str, **outcome: Any) -> Iterator[None]:
     """Let a node claim each queued run and report ``state`` for it, in a thread."""
@@ -167,17 +125,3 @@ def node_that_finishes(state: str, **outcome: Any) -> Iterator[None]:
     finally:
         stopping.set()
         thread.join()
-
-
-@contextmanager
-def tables_of(*models: Any) -> Iterator[None]:
-    """Create another package's tables, with only the columns that the importer reads."""
-    with connection.schema_editor() as editor:
-        for model in models:
-            editor.create_model(model)
-    try:
-        yield
-    finally:
-        with connection.schema_editor() as editor:
-            for model in models:
-                editor.delete_model(model)

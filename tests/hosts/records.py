@@ -1,0 +1,10 @@
+"""The JSON lines that a host project's jobs write."""
+
+from __future__ import annotations
+
+import json
+
+
+def lines(host, name):
+    path = host.path / f"{name}.jsonl"
+    return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []

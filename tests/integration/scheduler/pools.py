@@ -1,0 +1,58 @@
+"""Assignments for a worker pool, and the events that it reports."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any
+
+import tests.jobs  # noqa: F401 - registers the jobs that assignments name
+from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.scheduler.workers import Ended, ProcessPool, Returned, WorkerEvent
+
+
+def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Assignment:
+    return Assignment(
+        run_id=run_id,
+        schedule_id=1,
+        schedule_key="key",
+        job=job,
+        arguments=arguments,
+        scheduled_at=datetime(2026, 11, 29, 12, tzinfo=UTC),
+        attempt=1,
+        fencing_token=run_id,
+    )
+
+
+def limited(run_id: int, job: str, **fields: Any) -> Assignment:
+    """Return an assignment with limits. Keywords that are not fields become job arguments."""
+    known = set(Assignment._fields)
+    arguments = {name: value for name, value in fields.items() if name not in known}
+    limits = {name: value for name, value in fields.items() if name in known}
+    given = assignment(run_id, job, **arguments)
+    return given._replace(timeout_cause="it took too long", **limits)
+
+
+def outcome_of(pool: ProcessPool, run_id: int) -> Outcome:
+    return ended(collect(pool, lambda seen: run_id in ended(seen)))[run_id].outcome
+
+
+def collect(
+    pool: ProcessPool, enough: Callable[[list[WorkerEvent]], bool], seconds: float = 60
+) -> list[WorkerEvent]:
+    """Poll until ``enough`` is true of the events so far."""
+    events: list[WorkerEvent] = []
+    deadline = time.monotonic() + seconds
+    while not enough(events):
+        assert time.monotonic() < deadline, f"not enough events: {events}"
+        polled = pool.poll(0.1)
+        for item in polled:
+            if isinstance(item, Returned):
+                pool.submit(item.assignments)
+        events.extend(item for item in polled if not isinstance(item, Returned))
+    return events
+
+
+def ended(events: list[WorkerEvent]) -> dict[int, Ended]:
+    return {item.outcome.run_id: item for item in events if isinstance(item, Ended)}

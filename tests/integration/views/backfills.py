@@ -1,0 +1,21 @@
+"""A schedule in Jakarta and a backfill of it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+from distcron_app import operations
+from distcron_app.models import Backfill, Schedule
+from tests.factories import make_schedule
+
+
+def own(**given: Any) -> Schedule:
+    return make_schedule("close", **{"cron": "0 2 * * *", "timezone": "Asia/Jakarta"} | given)
+
+
+def begin(of: Schedule) -> Backfill:
+    asked = operations.BackfillRequest(
+        first_at=datetime(2026, 5, 31, tzinfo=UTC), last_at=datetime(2026, 6, 3, tzinfo=UTC)
+    )
+    return operations.backfill(of, asked, actor="siti", via="cli", reason="after the outage")

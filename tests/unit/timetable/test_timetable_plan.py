@@ -29,6 +29,43 @@ def test_occurrence_within_the_grace_runs() -> None:
     assert found == Plan(run=utc("2026-01-01T03:00"), next=utc("2026-01-02T03:00"))
 
 
+@pytest.mark.parametrize("misfire", ["skip", "run_latest", "run_all"])
+def test_occurrence_exactly_at_the_end_of_the_grace_is_not_a_misfire(misfire: str) -> None:
+    due = utc("2026-01-01T00:00")
+    found = plan(
+        Interval(seconds=10, anchor=due),
+        due_from=due,
+        now=due + GRACE,
+        misfire_grace=GRACE,
+        misfire=misfire,
+    )
+    assert found == Plan(run=due, next=utc("2026-01-01T00:00:10"))
+
+
+def test_occurrence_a_microsecond_beyond_the_grace_is_a_misfire() -> None:
+    due = utc("2026-01-01T03:00")
+    now = due + GRACE + timedelta(microseconds=1)
+    found = plan(DAILY, due_from=due, now=now, misfire_grace=GRACE, misfire="skip")
+    assert found == Plan(
+        run=None, misfired=Span(first=due, last=due, count=1), next=utc("2026-01-02T03:00")
+    )
+
+
+def test_skip_keeps_a_later_occurrence_exactly_at_the_end_of_the_grace() -> None:
+    found = plan(
+        HOURLY,
+        due_from=utc("2026-01-01T03:00"),
+        now=utc("2026-01-01T05:00") + GRACE,
+        misfire_grace=GRACE,
+        misfire="skip",
+    )
+    assert found == Plan(
+        run=None,
+        misfired=span("2026-01-01T03:00", "2026-01-01T04:00", 2),
+        next=utc("2026-01-01T05:00"),
+    )
+
+
 def test_next_is_computed_from_the_scheduled_time_not_the_clock() -> None:
     found = plan(
         Interval(seconds=1, anchor=utc("2026-01-01T00:00")),

@@ -151,7 +151,7 @@ def test_two_nodes_pause_a_failing_schedule_once() -> None:
 def test_sweep_does_not_undo_a_renewed_pause() -> None:
     schedule = paused()
     Schedule.objects.update(paused_until=database_now() - timedelta(seconds=1))
-    sweeping = threading.Thread(target=at_once, args=(1, sweep))
+    sweeping = threading.Thread(target=at_once, args=[[sweep]])
     with transaction.atomic():
         Schedule.objects.select_for_update().get(pk=schedule.pk)
         sweeping.start()

@@ -16,7 +16,11 @@ from tests.compatibility.api import describe_api
 def test_released_names_and_signatures_still_exist():
     current = describe_api()
     for release in RELEASES:
-        assert sorted(set(release.read("api.txt").splitlines()) - current) == [], release
+        missing = set(release.read("api.txt").splitlines()) - current
+        if release.commit != "3a15c24":
+            # Later releases alias django.utils.html, whose names depend on Django's version.
+            missing = {line for line in missing if " distcron_app.markup." not in line}
+        assert sorted(missing) == [], release
 
 
 def test_records_of_both_010_releases_are_found():

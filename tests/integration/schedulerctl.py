@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import json
+import shutil
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,8 +14,9 @@ from datetime import UTC, datetime
 from typing import Any
 
 from django.core.management import call_command
-from django.core.management.base import CommandError
+from django.core.management.base import CommandError, CommandParser
 from django.db import connection
+from django.utils.translation import get_language
 from jsonschema import Draft202012Validator, FormatChecker
 
 from distcron_app import lifecycle
@@ -22,6 +25,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import new_owner_token
 from distcron_app.management.cli.subcommands.schema import document_schemas
+from distcron_app.management.commands import schedulerctl
 from distcron_app.models import Run
 
 FAR = datetime(2090, 1, 1, tzinfo=UTC)
@@ -44,6 +48,19 @@ class Answer:
         return self.out.splitlines()
 
 
+class _Command(schedulerctl.Command):
+    """Reuses the parser, which takes longer to build than most subcommands take to run."""
+
+    def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
+        return _parser(get_language(), shutil.get_terminal_size().columns)
+
+
+@functools.cache
+def _parser(language: str, columns: int) -> CommandParser:
+    """The arguments are the cache key: the parser's text depends on them."""
+    return schedulerctl.Command().create_parser("", "schedulerctl")
+
+
 def ctl(*words: str, encoding: str = "utf-8") -> Answer:
     """Call the command in this process, adding any error message to stderr.
 
@@ -53,7 +70,7 @@ def ctl(*words: str, encoding: str = "utf-8") -> Answer:
     out = io.TextIOWrapper(raw, encoding=encoding)
     code = 0
     try:
-        call_command("schedulerctl", *words, stdout=out, stderr=err)
+        call_command(_Command(), *words, stdout=out, stderr=err)
     except CommandError as error:
         code = error.returncode
         err.write(str(error))
@@ -66,8 +83,12 @@ def ctl(*words: str, encoding: str = "utf-8") -> Answer:
 
 def check_schema(document: Any) -> None:
     """Raise ValidationError if the document does not match its subcommand's schema."""
-    schema = _closed(document_schemas()[document["verb"]])
-    Draft202012Validator(schema, format_checker=_FORMATS).validate(document)
+    _validator(document["verb"]).validate(document)
+
+
+@functools.cache
+def _validator(verb: str) -> Draft202012Validator:
+    return Draft202012Validator(_closed(document_schemas()[verb]), format_checker=_FORMATS)
 
 
 def _closed(schema: Any) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -11,8 +12,15 @@ from django.db import connections
 from distcron_app.scheduler.workers import ProcessPool
 
 
+@pytest.fixture(scope="module")
+def _frozen_heap() -> None:
+    """Hide what earlier tests left in memory from the pool, which scans the heap when it forks."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture
-def make_pool() -> Iterator[Callable[..., ProcessPool]]:
+def make_pool(_frozen_heap: None) -> Iterator[Callable[..., ProcessPool]]:
     pools: list[ProcessPool] = []
 
     def make(**options: Any) -> ProcessPool:

@@ -35,6 +35,35 @@ def test_every_action_checks_its_permission():
         assert raised.value.permission == action.permission
 
 
+@pytest.mark.parametrize(
+    ("name", "parameter"),
+    [
+        ("RUN_NOW", "schedule"),
+        ("BACKFILL", "schedule"),
+        ("DUPLICATE", "schedule"),
+        ("REPLAN", "schedules"),
+        ("RETRY_RUN", "run"),
+        ("RETRY_RUNS", "runs"),
+    ],
+)
+def test_an_action_that_can_start_a_job_needs_the_jobs_permission(name, parameter):
+    action = getattr(actions, name)
+    schedule = make_schedule(**RESTRICTED)
+    run = make_run(schedule=schedule, state="failed")
+    # In a batch, the restricted job is not the first.
+    targets = {
+        "schedule": schedule,
+        "schedules": [make_schedule(), schedule],
+        "run": run,
+        "runs": [make_run(state="failed"), run],
+    }
+
+    with pytest.raises(actions.MissingPermission) as raised:
+        perform(action, user=make_user(action.permission), **{parameter: targets[parameter]})
+
+    assert raised.value.permission == "auth.view_group"
+
+
 def test_required_reasons_are_enforced_without_a_form():
     for action in (action for action in ALL if action.requires_reason):
         with pytest.raises(actions.InvalidInput) as raised:

@@ -52,6 +52,17 @@ def test_job_of_a_node_that_will_not_claim_it_counts_as_unknown(member, other):
     assert member.tick().invalid == (schedule.key,)
 
 
+def test_unknown_job_stays_due_until_its_grace_period_has_passed(member, frozen_clock):
+    schedule = due_schedule(ago=1)
+    write(schedule, job=NEW_JOB)
+
+    frozen_clock.advance(30 - (frozen_clock.now() - schedule.next_run_at).total_seconds())
+    assert member.tick().invalid == ()
+
+    frozen_clock.advance(5)
+    assert member.tick().invalid == (schedule.key,)
+
+
 def test_queued_runs_of_unknown_jobs_do_not_fill_the_batch(member):
     schedule = due_schedule(ago=-600)
     for _ in range(MIN_READ_ROWS):

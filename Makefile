@@ -6,26 +6,17 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # The first of these that is Python 3.11 or later; PYTHON=… overrides it.
 PYTHON ?= $(shell sh .ci/find-python python3 python3.11 python3.12 python3.13)
-# A Python for Django 6, for the second round of tests; empty where there is none.
+# A Python for Django 6; empty where there is none.
 NEWEST ?= $(shell sh .ci/find-python --minor 13 || sh .ci/find-python --minor 12)
 
 VENV := .venv
 PY := $(VENV)/bin/python
-WITH_SERVICES = $(PY) .ci/services.py
-PYTEST = -m pytest -q -p tests.require_services $(PYTEST_ARGS)
-PARALLEL ?= -n 3 --dist worksteal
-# Serial by default: some slow system tests measure latency or start many nodes.
-SYSTEM_PARALLEL ?=
-DATABASES ?= sqlite postgresql mariadb mysql
-# Without a Python for Django 6, `make test` runs the same selection on Django 5.2.
-NEWEST_VENV := $(if $(NEWEST),.venv-newest,$(VENV))
-SUBMAKE = $(MAKE) --no-print-directory
-
-# Tests are selected by the markers in pyproject.toml; see CONTRIBUTING.md.
-MARKERS ?=
-TEST_VENV ?= $(VENV)
-RUN_TESTS = $(TEST_VENV)/bin/python .ci/services.py $(TEST_VENV)/bin/python $(PYTEST) -m '$(MARKERS)'
-DATABASE_TESTS := every_database or databases
+PYTEST = $(PY) -m pytest -q $(PYTEST_ARGS)
+PYTEST_DJANGO6 = .venv-newest/bin/python -m pytest -q $(PYTEST_ARGS)
+QUICK_AND_CI := --tier quick --tier ci
+IN_PROCESS := tests/unit tests/model tests/contracts tests/integration
+# The tests of claims and hand-written SQL.
+SQL_TESTS := -m 'every_database or databases' tests/integration
 
 ##@ Demo
 .PHONY: demo demo-redis demo-redlock demo-tls demo-load demo-add demo-kill demo-stop demo-clean
@@ -59,96 +50,60 @@ demo-stop: ## stop the demo and any leftover processes
 demo-clean: ## stop the demo and remove .demo
 	$(DEMO) --clean
 
-##@ Tests
-.PHONY: test test-steps test-all test-all-steps lint migrations test-unit test-integration \
-  test-system test-system-main test-newest test-browser test-browser-smoke \
-  test-matrix test-mysql-lts install-mysql pictures test-model test-storm test-scale test-deployment test-hosts
-test: $(VENV)/.installed ## linters and the quick tests of every feature
-	@$(WITH_SERVICES) $(SUBMAKE) test-steps
+##@ Tests, one target for each tier in tests/tiers.py
+TIERS := ci matrix system hosts browser storm scale
+.PHONY: test test-all $(TIERS:%=test-%)
+test: ruff ## ruff and the quick tier; needs only Python
+	$(PYTEST) -n auto
 
-test-steps: lint migrations
-	@$(SUBMAKE) test-unit MARKERS='not slow'
-	@$(SUBMAKE) test-integration DATABASES=postgresql \
-	  MARKERS='not slow and (not interface or $(DATABASE_TESTS))'
-	@$(SUBMAKE) test-integration DATABASES=mariadb \
-	  MARKERS='not slow and ($(DATABASE_TESTS))'
-	@$(if $(NEWEST),,echo "No Python 3.12 or 3.13 found: using Django 5.2 instead of Django 6.")
-	@$(SUBMAKE) test-integration TEST_VENV=$(NEWEST_VENV) DATABASES=sqlite \
-	  MARKERS='not slow and (interface or $(DATABASE_TESTS))'
-	@$(SUBMAKE) test-system MARKERS='smoke and not slow' SYSTEM_PARALLEL='$(PARALLEL)'
+test-ci: lint .venv-newest/.installed $(VENV)/.browser mysql ## what CI runs after `make test`
+	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 $(QUICK_AND_CI) $(IN_PROCESS)
+	TEST_DATABASE=mariadb $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
+	TEST_DATABASE=mysql $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
+	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci $(SQL_TESTS)
+	$(PYTEST) -n 4 --dist loadfile --tier ci tests/system tests/hosts
+	$(PYTEST) --tier ci tests/browser
 
-test-all: $(VENV)/.installed ## every test, on every database and both Django versions; takes hours
-	@REQUIRE_SERVICES=1 $(WITH_SERVICES) $(SUBMAKE) --keep-going test-all-steps
+test-matrix: $(VENV)/.installed .venv-newest/.installed mysql ## the other pairs of database and Django version
+	TEST_DATABASE=sqlite $(PYTEST_DJANGO6) -n auto $(QUICK_AND_CI) tests/integration
+	TEST_DATABASE=postgresql $(PYTEST) -n auto $(QUICK_AND_CI) tests/integration
+	TEST_DATABASE=mariadb $(PYTEST_DJANGO6) -n auto $(QUICK_AND_CI) tests/integration
+	TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4 $(PYTEST_DJANGO6) -n auto $(QUICK_AND_CI) tests/integration
 
-test-all-steps: install-mysql lint migrations test-unit test-integration test-newest \
-  test-mysql-lts test-system test-hosts test-browser test-deployment test-model test-storm test-scale
+test-system: $(VENV)/.installed ## real nodes that are killed, stopped and cut off
+	$(PYTEST) -n 4 --tier system
 
-install-mysql:
-	@.ci/install-mysql
+test-hosts: $(VENV)/.deployment mysql ## the wheel in other projects, and the files in deploy/
+	$(PYTEST) -n 3 --dist loadfile --tier hosts
 
-lint: $(VENV)/.installed ## ruff, mypy, import layers and documentation links
-	$(VENV)/bin/ruff check .
-	$(VENV)/bin/ruff format --check .
+test-browser: $(VENV)/.browser ## the dashboard and the admin in Chromium
+	$(PYTEST) -n auto --tier browser
+
+test-storm: $(VENV)/.installed mysql ## 500 random faults under load
+	$(PYTEST) -n 2 -rA --tier storm
+
+test-scale: $(VENV)/.installed ## a million runs, the full protocol model, API fuzzing and the benchmark scripts
+	DISTCRON_SCALE=1 $(PYTEST) -s --tier scale
+
+test-all: ## every tier; required before a release
+	@REQUIRE_SERVICES=1 $(MAKE) --no-print-directory --keep-going -j1 test $(TIERS:%=test-%)
+
+##@ Checks and documentation
+.PHONY: lint ruff mysql pictures
+lint: ruff ## ruff, mypy, import layers and documentation links
 	$(PY) -m mypy
 	$(VENV)/bin/lint-imports --no-cache
 	$(PY) .ci/check_links.py
 
-migrations: $(VENV)/.installed ## check for missing migrations
-	$(PY) manage.py makemigrations --check --dry-run
-	$(PY) manage.py check
-
-test-unit: $(TEST_VENV)/.installed ## unit tests, doctests, the protocol model and the lock contracts
-	$(RUN_TESTS) $(PARALLEL) tests/unit tests/model tests/contracts
-	$(TEST_VENV)/bin/python $(PYTEST) --doctest-modules -o python_files= distcron_app
-
-test-integration: $(TEST_VENV)/.installed $(if $(filter mysql,$(DATABASES)),install-mysql) ## integration tests on each of DATABASES
-	@set -e; for database in $(DATABASES); do \
-	  echo "tests/integration on $$database in $(TEST_VENV)"; \
-	  TEST_DATABASE=$$database $(RUN_TESTS) $(PARALLEL) tests/integration; done
-
-test-matrix: ## the claim tests on the pairs of database and Django that `make test` omits
-	@$(if $(NEWEST),,echo "No Python 3.12 or 3.13 found: using Django 5.2 instead of Django 6.")
-	@$(SUBMAKE) test-integration DATABASES=sqlite MARKERS='every_database and not slow'
-	@$(SUBMAKE) test-integration DATABASES=mysql MARKERS='not slow and ($(DATABASE_TESTS))'
-	@TEST_MYSQL_VERSION=8.4 $(SUBMAKE) test-integration TEST_VENV=$(NEWEST_VENV) \
-	  DATABASES='postgresql mariadb mysql' MARKERS='every_database and not slow'
-
-test-mysql-lts: ## integration tests on MySQL 8.4 instead of 9
-	@TEST_MYSQL_VERSION=8.4 $(SUBMAKE) test-integration DATABASES=mysql
-
-test-system: $(TEST_VENV)/.installed ## all system tests: real processes, killed and stopped
-	$(RUN_TESTS) $(SYSTEM_PARALLEL) tests/system
-
-test-system-main: ## the system tests that CI runs after `make test`
-	@$(SUBMAKE) test-system MARKERS='not slow and not smoke' SYSTEM_PARALLEL='-n 4 --dist worksteal'
-
-test-hosts: $(VENV)/.installed install-mysql ## the built wheel in other projects, with real libraries and nodes
-	$(PY) $(PYTEST) -m '$(MARKERS)' -n 2 --dist loadfile tests/hosts
-
-test-deployment: $(VENV)/.deployment ## validate the systemd, Docker, Compose and Kubernetes files
-	$(PY) $(PYTEST) tests/deployment
-
-test-storm: $(VENV)/.installed install-mysql ## 500 faults under load on PostgreSQL and MySQL; DISTCRON_STORM_FAULTS=, _SEED=
-	$(PY) $(PYTEST) -s tests/storm
-
-test-scale: $(VENV)/.installed ## a million runs, 100,000 ticks, 1,000 schedules due at once
-	DISTCRON_SCALE=1 $(WITH_SERVICES) $(PY) $(PYTEST) -s tests/system/test_scale.py
-
-test-newest: ## unit and integration tests on Django 6
-	@$(if $(NEWEST),,echo "Django 6 needs Python 3.12 or 3.13." >&2; exit 1)
-	@$(SUBMAKE) test-unit test-integration TEST_VENV=.venv-newest
-
-test-model: $(VENV)/.installed ## the full protocol model; takes several minutes
-	DISTCRON_MODEL=deep $(PY) $(PYTEST) -s tests/model
-
-test-browser: $(VENV)/.browser ## the dashboard and admin in Chromium
-	$(WITH_SERVICES) $(PY) $(PYTEST) tests/browser
-
-test-browser-smoke: $(VENV)/.browser ## the quick Chromium tests
-	$(WITH_SERVICES) $(PY) $(PYTEST) $(PARALLEL) -m 'not slow' tests/browser
-
 pictures: $(VENV)/.browser ## retake the screenshots in docs/images/
-	$(WITH_SERVICES) $(PY) $(PYTEST) tests/browser/pictures.py
+	$(PYTEST) tests/browser/pictures.py
+
+ruff: $(VENV)/.installed
+	$(VENV)/bin/ruff check .
+	$(VENV)/bin/ruff format --check .
+
+mysql:
+	@.ci/install-mysql
 
 ##@ Benchmarks
 .PHONY: bench bench-table
@@ -170,7 +125,7 @@ $(VENV)/.installed: requirements.txt pyproject.toml
 	sh .ci/venv $(VENV) $(or $(PYTHON),$(error Python 3.11 or later is needed)) 'django>=5.2,<6'
 
 .venv-newest/.installed: requirements.txt pyproject.toml
-	sh .ci/venv .venv-newest $(NEWEST) 'django>=6,<7'
+	sh .ci/venv .venv-newest $(or $(NEWEST),$(error Django 6 needs Python 3.12 or 3.13)) 'django>=6,<7'
 
 $(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.%: $(VENV)/.installed
 	sh .ci/venv $(VENV) $(PYTHON) 'django>=5.2,<6' --group $*

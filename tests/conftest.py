@@ -1,12 +1,14 @@
-"""Fixtures shared by all tests."""
+"""Configuration shared by all tests. See also the plugins tiers.py and session_servers.py."""
 
 from __future__ import annotations
 
+import gc
+import os
 import signal
 
+import pytest
+from django.db import connection
 from hypothesis import HealthCheck, settings
-
-from tests.selection import pytest_collection_modifyitems  # noqa: F401
 
 # An example's duration depends mostly on the machine's load.
 settings.register_profile(
@@ -21,3 +23,27 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+
+def pytest_collection_finish():
+    """Keep the garbage collector from walking the modules and the thousands of collected tests."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(50_000)
+
+
+def pytest_xdist_auto_num_workers():
+    """Use one worker more than there are cores, because some tests mostly wait."""
+    if "PYTEST_XDIST_AUTO_NUM_WORKERS" in os.environ:
+        return None
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    return min((cores or 1) + 1, 8)
+
+
+@pytest.fixture(scope="session")
+def django_db_modify_db_settings(request, django_db_keepdb):
+    """With --reuse-db, keep the SQLite file in pytest's cache instead of a temporary directory."""
+    if django_db_keepdb and connection.vendor == "sqlite":
+        directory = request.config.cache.mkdir("databases")
+        connection.settings_dict["TEST"]["NAME"] = str(directory / "test.sqlite3")
+    request.getfixturevalue("django_db_modify_db_settings_parallel_suffix")

@@ -5,7 +5,7 @@ import shutil
 import signal
 from pathlib import Path
 
-from tests.services import HOST, MariaServer
+from tests.services import HOST, MariaServer, NotInstalled
 
 MYSQL_VERSIONS = ("8.4", "9")
 
@@ -21,11 +21,11 @@ class MySQLServer(MariaServer):
         cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
         home = Path(os.environ.get("TEST_MYSQL_HOME") or cache / "distcron")
         self._prefix = home / f"mysql-{version}"
-        assert (self._prefix / "empty-data").is_dir(), (
-            f"MySQL {version} is not installed in {self._prefix}. Run .ci/install-mysql."
-        )
+        if not (self._prefix / "empty-data").is_dir():
+            raise NotInstalled(
+                f"MySQL {version} is not installed in {self._prefix}. Run .ci/install-mysql."
+            )
         self.version = version
-        self._owner = os.getpid()
         super().__init__()
 
     @property
@@ -55,10 +55,10 @@ class MySQLServer(MariaServer):
         ]
 
     def close(self):
-        """Discard the server, unless this is a forked child running its exit handlers."""
-        if os.getpid() == self._owner:
+        """Discard the server without waiting for a clean shutdown."""
+        if os.getpid() == self._owner_pid:
             self.stop(signal.SIGKILL)
-            super().close()
+        super().close()
 
     def _initialise(self):
         shutil.copytree(self._prefix / "empty-data", self._data)

@@ -1,7 +1,6 @@
 """Test settings. TEST_DATABASE picks sqlite (default), postgresql, mariadb or mysql.
 
-For mysql, a private server of TEST_MYSQL_VERSION (8.4 or 9) is started unless
-TEST_MYSQL_URL is set.
+session_servers.py starts the servers and sets the variables that hold their URLs.
 """
 
 import atexit
@@ -20,28 +19,13 @@ from project.settings import *  # noqa: F403
 pymysql.version_info = (2, 2, 7, "final", 0)
 pymysql.install_as_MySQLdb()
 
-TEST_URLS = {
-    "sqlite": "",
-    "postgresql": os.environ.get(
-        "TEST_POSTGRESQL_URL", "postgres://postgres@127.0.0.1:5432/distcron"
-    ),
-    "mariadb": os.environ.get("TEST_MARIADB_URL", "mariadb://root@127.0.0.1:3306/distcron"),
-}
 TEST_DATABASE = os.environ.get("TEST_DATABASE", "sqlite")
-if TEST_DATABASE == "mysql":
-    if "TEST_MYSQL_URL" not in os.environ:
-        from tests.mysql import MySQLServer
-
-        _mysql = MySQLServer(os.environ.get("TEST_MYSQL_VERSION", "9"))
-        _mysql.start()
-        # Subprocesses, including pytest-xdist workers, share the server.
-        os.environ["TEST_MYSQL_URL"] = _mysql.url
-    TEST_URLS["mysql"] = os.environ["TEST_MYSQL_URL"]
 DATA_DIR = Path(os.environ.get("TEST_DATA_DIR") or tempfile.mkdtemp(prefix="distcron-test-"))
 if "TEST_DATA_DIR" not in os.environ:
     atexit.register(shutil.rmtree, DATA_DIR, ignore_errors=True)
 
-DATABASES = {"default": database_settings(TEST_URLS[TEST_DATABASE], DATA_DIR)}
+_url = "" if TEST_DATABASE == "sqlite" else os.environ[f"TEST_{TEST_DATABASE.upper()}_URL"]
+DATABASES = {"default": database_settings(_url, DATA_DIR)}
 if TEST_DATABASE == "sqlite":
     # Use a file, because each worker thread opens a separate connection.
     DATABASES["default"]["TEST"] = {"NAME": str(DATA_DIR / "test.sqlite3")}

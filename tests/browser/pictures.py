@@ -18,7 +18,7 @@ from distcron_app.models import Node, Run, Schedule
 from tests.browser.conftest import SignIn
 from tests.integration.lock_rows import hold, redis_locks, remove_ttl
 
-pytestmark = [pytest.mark.browser, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 MOST_BYTES = 150_000

@@ -24,7 +24,7 @@ from distcron_app.operations import roles
 from tests.browser.conftest import LOOKS, SignIn
 from tests.factories import make_schedule
 
-pytestmark = [pytest.mark.browser, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 MODELS = ("schedule", "run", "attempt", "node", "auditentry", "calendar", "apitoken")
 # Finds tables that overflow their container.
@@ -33,7 +33,6 @@ CUT_OFF = """() => [...document.querySelectorAll('.results, .inline-related, .di
 
 
 # Omit forced colours, which Django's own header does not support.
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
 def test_lists_and_confirmation_pages_are_accessible(
     look: dict[str, Any], rows: dict[str, Any], sign_in: SignIn
@@ -47,7 +46,6 @@ def test_lists_and_confirmation_pages_are_accessible(
         page.goto(f"{question}?ids={rows['schedule'].pk}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
 def test_detail_pages_are_accessible(
     look: dict[str, Any], rows: dict[str, Any], sign_in: SignIn
@@ -65,7 +63,6 @@ def test_detail_pages_are_accessible(
     page.goto(reverse("admin:distcron_schedule_history", args=[rows["schedule"].pk]))
 
 
-@pytest.mark.slow
 def test_a_new_token_is_copied_by_a_button(sign_in: SignIn) -> None:
     context = sign_in(locale="en")
     context.grant_permissions(["clipboard-read", "clipboard-write"])
@@ -80,7 +77,6 @@ def test_a_new_token_is_copied_by_a_button(sign_in: SignIn) -> None:
     assert ApiToken.objects.get().hint == copied[:8]
 
 
-@pytest.mark.slow
 def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     sign_in: SignIn,
 ) -> None:
@@ -108,7 +104,6 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     assert list(Schedule.objects.filter(state="active")) == [other]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("role", [roles.VIEWER, roles.OPERATOR])
 def test_role_determines_the_available_actions_and_forms(
     sign_in: SignIn, rows: dict[str, Any], role: str

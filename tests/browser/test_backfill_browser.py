@@ -11,10 +11,7 @@ from playwright.sync_api import Page
 from distcron_app.models import Backfill, Run
 from tests.browser.conftest import SignIn, inspect
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 NARROW = 390
 
 
@@ -29,7 +26,6 @@ def assert_readable(page: Page) -> None:
     assert inspect(page) == []
 
 
-@pytest.mark.slow
 def test_a_backfill_is_counted_changed_queued_and_followed(
     page: Page, rows: dict[str, Any]
 ) -> None:

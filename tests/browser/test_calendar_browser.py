@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 from distcron_app.models import CalendarEntry
 from tests.browser.conftest import inspect
 
-pytestmark = [pytest.mark.browser, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.mark.parametrize(("locale", "width"), [("en", 1280), ("id", 390)])

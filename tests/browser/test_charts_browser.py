@@ -16,10 +16,7 @@ from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.queries.timeline import MAX_BARS
 from tests.browser.conftest import LOOKS, OpenContext, SignIn, inspect
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 TIME_PAGES = ["/cron/", "/cron/timeline/?zoom=24h", "/cron/calendar/", "/cron/forecast/"]
 MOST_BYTES = 90_000  # for an uncached visit, gzipped
@@ -75,7 +72,6 @@ def test_from_the_login_to_the_overview(open_context: OpenContext, live_server: 
     assert sum(map(len, own)) <= MOST_SCRIPT_BYTES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS)
 def test_chart_pages_are_accessible_and_fit_the_viewport(
     sign_in: SignIn, look: dict[str, Any]
@@ -88,7 +84,6 @@ def test_chart_pages_are_accessible_and_fit_the_viewport(
         assert inspect(page) == []
 
 
-@pytest.mark.slow
 def test_charts_are_redrawn_on_refresh_and_theme_change(page: Page, rows: dict[str, Any]) -> None:
     page.goto("/cron/")
     charts = page.locator("[data-dc-plot]")
@@ -109,7 +104,6 @@ def test_charts_are_redrawn_on_refresh_and_theme_change(page: Page, rows: dict[s
     )
 
 
-@pytest.mark.slow
 def test_the_last_hour_can_be_read_without_javascript(sign_in: SignIn) -> None:
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/")
@@ -118,7 +112,6 @@ def test_the_last_hour_can_be_read_without_javascript(sign_in: SignIn) -> None:
     assert not page.locator(".dc-plots").is_visible()
 
 
-@pytest.mark.slow
 def test_timeline_limits_the_number_of_bars(page: Page, rows: dict[str, Any]) -> None:
     template: Run = rows["recovered"]
     now = database_now()
@@ -139,7 +132,6 @@ def test_timeline_limits_the_number_of_bars(page: Page, rows: dict[str, Any]) ->
     assert page.locator(".dc-timeline a").count() == page.locator(".dc-details tbody tr").count()
 
 
-@pytest.mark.slow
 def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     page.goto("/cron/")
     page.keyboard.press("g")
@@ -158,7 +150,6 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     assert page.locator(".dc-table--runs tbody tr").count()
 
 
-@pytest.mark.slow
 def test_a_new_release_is_marked_in_the_charts(page: Page, rows: dict[str, Any]) -> None:
     newer = Node.objects.filter(pk=rows["nodes"][0].pk)
     at = database_now() - timedelta(minutes=45)

@@ -14,8 +14,6 @@ from tests.browser.conftest import OpenContext
 from tests.services import redis_server
 from tests.system.deployment import SERVER_NAME, Deployment
 
-pytestmark = pytest.mark.browser
-
 ADD_USER = """
 from django.contrib.auth.models import User
 User.objects.create_superuser("ratna", password="kelapa-muda-42")
@@ -49,7 +47,6 @@ def follow(page: Page, name: str) -> None:
     page.wait_for_load_state()
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_copying_works_without_tls_as_well(
     open_context: OpenContext, live_server: Any, settings: Any
@@ -69,7 +66,6 @@ def test_copying_works_without_tls_as_well(
     expect(page.get_by_label("Search", exact=True)).to_have_value("python manage.py runscheduler")
 
 
-@pytest.mark.slow
 def test_links_forms_cookies_and_files_respect_the_url_prefix(
     site: str, open_context: OpenContext
 ) -> None:

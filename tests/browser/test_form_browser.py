@@ -14,10 +14,7 @@ from tests.browser.conftest import LOOKS, ZOOMED, SignIn, inspect, tab_to
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 ADD = "admin:distcron_schedule_add"
 POLICY = (
@@ -71,6 +68,7 @@ def choose_cron(page: Page, rule: str = "") -> None:
     page.fill("#id_cron", rule)
 
 
+@pytest.mark.tier("ci")
 def test_weekday_schedule_is_created_by_keyboard_in_four_steps(page: Page) -> None:
     page.goto(reverse(ADD))
     keys = page.keyboard
@@ -193,7 +191,6 @@ def test_job_search_and_argument_inputs_from_the_signature(
     assert Schedule.objects.get().arguments == {"batch": 8}
 
 
-@pytest.mark.slow
 def test_arguments_are_restored_when_a_job_is_selected_again(page: Page) -> None:
     page.goto(reverse(ADD))
     job = page.get_by_role("combobox", name="Job")
@@ -207,7 +204,6 @@ def test_arguments_are_restored_when_a_job_is_selected_again(page: Page) -> None
     expect(page.get_by_label("name", exact=True)).to_have_value("Ratna")
 
 
-@pytest.mark.slow
 def test_edit_conflict_shows_the_other_users_changes(
     context: BrowserContext,
 ) -> None:
@@ -233,7 +229,6 @@ def test_edit_conflict_shows_the_other_users_changes(
     assert (Schedule.objects.get().name, Schedule.objects.get().cron) == ("Mine", "15 7 * * *")
 
 
-@pytest.mark.slow
 def test_editing_shows_how_the_next_run_moves(page: Page) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
     page.goto(reverse("admin:distcron_schedule_change", args=[schedule.pk]))
@@ -243,7 +238,6 @@ def test_editing_shows_how_the_next_run_moves(page: Page) -> None:
     expect(page.locator(".dc-moved")).to_contain_text("02:30 WIB, after saving")
 
 
-@pytest.mark.slow
 def test_the_last_preview_stays_while_the_network_is_down(page: Page, problems: list[str]) -> None:
     page.goto(reverse(ADD))
     region = preview(page)
@@ -260,7 +254,6 @@ def test_the_last_preview_stays_while_the_network_is_down(page: Page, problems: 
     expect(region).to_contain_text("At 06:00 every day")
 
 
-@pytest.mark.slow
 def test_without_javascript_every_button_works(sign_in: SignIn) -> None:
     page = sign_in(locale="en-GB", java_script_enabled=False).new_page()
     page.goto(reverse(ADD))
@@ -282,7 +275,6 @@ def test_without_javascript_every_button_works(sign_in: SignIn) -> None:
 
 
 # Omit forced colours, in which axe reports low contrast in Django's own header.
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS[:-1])
 def test_expanded_form_is_accessible_and_fits_the_viewport(
     sign_in: SignIn, problems: list[str], look: dict[str, Any]
@@ -297,7 +289,6 @@ def test_expanded_form_is_accessible_and_fits_the_viewport(
     problems += inspect(page)
 
 
-@pytest.mark.slow
 def test_form_is_usable_with_forced_colours(
     browser: Browser, sign_in: SignIn, live_server: Any
 ) -> None:
@@ -320,7 +311,6 @@ def test_form_is_usable_with_forced_colours(
     assert set(looks) == {"auto"}
 
 
-@pytest.mark.slow
 def test_form_works_under_a_strict_csp(browser: Browser, sign_in: SignIn, live_server: Any) -> None:
     # Skip axe, because the CSP blocks its injected styles.
     context = browser.new_context(base_url=live_server.url, locale="en-GB")

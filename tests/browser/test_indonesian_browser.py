@@ -10,10 +10,7 @@ from distcron_app.models import Schedule
 from tests.browser.conftest import SignIn
 from tests.integration.visible_text import english_in
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 # Job descriptions come from docstrings and are not translated.
@@ -36,7 +33,6 @@ def press(page: Page, name: str) -> None:
     assert english_on(page) == set()
 
 
-@pytest.mark.slow
 def test_schedule_is_created_paused_and_resumed_in_indonesian(sign_in: SignIn) -> None:
     """No page has English text, and dates and numbers use Indonesian formats."""
     page = sign_in(locale="id").new_page()

@@ -21,10 +21,7 @@ from tests.factories import make_past_run, make_schedule
 from tests.integration.scheduler.members import Member
 from tests.messages import assert_mentions
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @pytest.fixture
@@ -55,7 +52,6 @@ def test_run_now_is_one_run_after_a_double_click_back_and_a_reload(page: Page) -
     assert (entry.user.get_username(), "month end" in entry.change_message) == ("ratna", True)
 
 
-@pytest.mark.slow
 def test_row_menu_has_the_other_actions_and_fits_the_page(page: Page) -> None:
     page.goto("/cron/schedules/")
     for width in (1280, 900, 360):
@@ -71,7 +67,6 @@ def test_row_menu_has_the_other_actions_and_fits_the_page(page: Page) -> None:
     expect(page).to_have_title(re.compile("Backfill"))
 
 
-@pytest.mark.slow
 def test_a_menu_closes_by_a_click_elsewhere_and_by_escape(page: Page) -> None:
     """An open menu suspends auto-refresh, so it must not stay open unnoticed."""
     page.goto("/cron/schedules/")
@@ -88,7 +83,6 @@ def test_a_menu_closes_by_a_click_elsewhere_and_by_escape(page: Page) -> None:
     expect(first.locator("ul")).to_be_hidden()
 
 
-@pytest.mark.slow
 def test_pause_shows_user_reason_and_end_and_resume_runs_the_latest(page: Page) -> None:
     orders = Schedule.objects.get(key="sync-orders")
     Run.objects.filter(schedule=orders).delete()
@@ -122,7 +116,6 @@ def test_pause_shows_user_reason_and_end_and_resume_runs_the_latest(page: Page) 
     ]
 
 
-@pytest.mark.slow
 def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
@@ -145,7 +138,6 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     assert Schedule.objects.filter(state="paused", state_reason="new mail server").count() == 87
 
 
-@pytest.mark.slow
 def test_bulk_action_continues_automatically_across_batches(
     page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -159,7 +151,6 @@ def test_bulk_action_continues_automatically_across_batches(
     assert Schedule.objects.filter(state="paused", state_reason="new mail server").count() == 25
 
 
-@pytest.mark.slow
 def test_selecting_a_row_suspends_auto_refresh(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in().new_page()
     page.clock.install()
@@ -177,7 +168,6 @@ def test_selecting_a_row_suspends_auto_refresh(sign_in: SignIn, rows: dict[str, 
     page.get_by_role("link", name="Mail summary", exact=True).wait_for()
 
 
-@pytest.mark.slow
 def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
@@ -214,7 +204,6 @@ def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
     assert ids(other) == shown
 
 
-@pytest.mark.slow
 def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]) -> None:
     now = database_now().replace(second=0, microsecond=0)
     hourly = {"kind": "interval", "cron": "", "interval_seconds": 3600}

@@ -14,10 +14,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from tests.browser.conftest import LOOKS, SignIn
 from tests.integration.lock_rows import hold, is_held, redis_locks, remove_ttl
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 TOKEN = "a" * 32
 
@@ -40,7 +37,6 @@ def row(page: Page, text: str) -> Any:
     return page.locator("tbody tr").filter(has_text=text)
 
 
-@pytest.mark.slow
 def test_user_views_and_releases_locks(sign_in: SignIn, locked: dict[str, Any]) -> None:
     running: Run = locked["running"]
     page = sign_in().new_page()
@@ -103,7 +99,6 @@ def report_late(running: Run) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS)
 def test_locks_are_readable_and_fit(
     sign_in: SignIn, locked: dict[str, Any], look: dict[str, Any]

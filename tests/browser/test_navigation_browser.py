@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-pytestmark = [pytest.mark.browser, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def test_traceback_is_within_two_clicks_of_the_overview(page: Page, rows: dict[str, Any]) -> None:
@@ -18,7 +18,6 @@ def test_traceback_is_within_two_clicks_of_the_overview(page: Page, rows: dict[s
     expect(page.locator("#traceback")).to_contain_text("in send_summary")
 
 
-@pytest.mark.slow
 def test_search_finds_runs_by_error_text_on_mobile(page: Page, rows: dict[str, Any]) -> None:
     page.set_viewport_size({"width": 360, "height": 800})
     page.goto("/cron/nodes/")
@@ -34,7 +33,6 @@ def test_search_finds_runs_by_error_text_on_mobile(page: Page, rows: dict[str, A
     expect(results).to_have_count(0)
 
 
-@pytest.mark.slow
 def test_saving_returns_to_the_schedule_page(page: Page, rows: dict[str, Any]) -> None:
     url = rows["paused"].get_absolute_url()
     page.goto(url)

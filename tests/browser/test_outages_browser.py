@@ -23,8 +23,6 @@ from tests.services import (
     wait_for,
 )
 
-pytestmark = pytest.mark.browser
-
 ADD_ROWS = """
 from django.contrib.auth.models import User
 from tests.browser.seed import seed
@@ -107,7 +105,6 @@ def page(site: Site, open_context: OpenContext) -> Page:
     return opened
 
 
-@pytest.mark.slow
 def test_locks_are_unknown_without_redis_and_recover_without_a_reload(
     site: Site, page: Page
 ) -> None:
@@ -127,7 +124,6 @@ def test_locks_are_unknown_without_redis_and_recover_without_a_reload(
     assert page.evaluate("window.isSamePage") is True
 
 
-@pytest.mark.slow
 def test_pages_report_a_database_outage_and_keep_the_last_data(
     site: Site, page: Page, problems: list[str]
 ) -> None:

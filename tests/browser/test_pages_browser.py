@@ -11,10 +11,7 @@ from playwright.sync_api import Page, Route, expect
 from distcron_app.models import Run, RunOutput, Schedule
 from tests.browser.conftest import LOOKS, SignIn, addresses
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 MINUTE_MS = 60_000
 # A page's visible text. If tables are shown as cards, each card repeats the column headers.
@@ -37,7 +34,6 @@ def polls(page: Page) -> list[str]:
     return asked
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("look", LOOKS)
 def test_every_page_is_accessible_and_fits_the_viewport(
     sign_in: SignIn, rows: dict[str, Any], look: dict[str, Any]
@@ -50,7 +46,6 @@ def test_every_page_is_accessible_and_fits_the_viewport(
         assert answer.status == 200, path
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("locale", ["en", "id"])
 def test_name_columns_keep_a_readable_width(
     sign_in: SignIn, rows: dict[str, Any], locale: str
@@ -65,7 +60,6 @@ def test_name_columns_keep_a_readable_width(
         assert min(widths) >= 110
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_scripts", [True, False])
 def test_mobile_navigation_shows_the_current_page(sign_in: SignIn, has_scripts: bool) -> None:
     telephone = {"width": 360, "height": 780}
@@ -75,7 +69,6 @@ def test_mobile_navigation_shows_the_current_page(sign_in: SignIn, has_scripts: 
         expect(page.locator(".dc-nav [aria-current]")).to_be_in_viewport(ratio=1)
 
 
-@pytest.mark.slow
 def test_language_names_fit_in_the_menu(sign_in: SignIn) -> None:
     page = sign_in(locale="id").new_page()
     page.goto("/cron/")
@@ -84,7 +77,6 @@ def test_language_names_fit_in_the_menu(sign_in: SignIn) -> None:
     assert names.evaluate("each => each.scrollWidth <= each.clientWidth")
 
 
-@pytest.mark.slow
 def test_forced_colours_show_selection_and_progress(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(forced_colors="active").new_page()
     page.goto("/cron/timeline/")
@@ -100,7 +92,6 @@ def test_forced_colours_show_selection_and_progress(sign_in: SignIn, rows: dict[
     assert page.evaluate(adjusted) == "none"
 
 
-@pytest.mark.slow
 def test_overview_follows_a_run_without_a_reload(page: Page, rows: dict[str, Any]) -> None:
     page.goto("/cron/")
     page.evaluate("window.isSamePage = true")
@@ -111,7 +102,6 @@ def test_overview_follows_a_run_without_a_reload(page: Page, rows: dict[str, Any
     assert page.locator("#dc-live").inner_text() == "Live"
 
 
-@pytest.mark.slow
 def test_run_page_stops_polling_when_the_run_ends(page: Page, rows: dict[str, Any]) -> None:
     page.goto(rows["running"].get_absolute_url())
     Run.objects.filter(pk=rows["running"].pk).update(state="succeeded", finished_at=rows["now"])
@@ -125,7 +115,6 @@ def test_run_page_stops_polling_when_the_run_ends(page: Page, rows: dict[str, An
     assert page.locator("#dc-live").inner_text() == "Final"
 
 
-@pytest.mark.slow
 def test_hidden_tab_does_not_poll(page: Page) -> None:
     page.goto("/cron/")
     asked = polls(page)
@@ -142,7 +131,6 @@ def test_hidden_tab_does_not_poll(page: Page) -> None:
         }""")
 
 
-@pytest.mark.slow
 def test_refresh_is_suspended_while_details_are_open(page: Page, rows: dict[str, Any]) -> None:
     Run.objects.filter(pk=rows["failed"].pk).update(state="lost")
     RunOutput.objects.filter(pk=rows["failed"].pk).update(output="")  # its log would be polled
@@ -159,7 +147,6 @@ def test_refresh_is_suspended_while_details_are_open(page: Page, rows: dict[str,
         page.clock.run_for(16_000)
 
 
-@pytest.mark.slow
 def test_refresh_is_suspended_while_a_link_has_focus(page: Page) -> None:
     page.goto("/cron/")
     page.locator(".dc-numbers a").first.focus()
@@ -169,7 +156,6 @@ def test_refresh_is_suspended_while_a_link_has_focus(page: Page) -> None:
     assert page.locator("#dc-live").inner_text() == "On hold"
 
 
-@pytest.mark.slow
 def test_text_selection_suspends_refresh_and_idle_polls_render_no_page(page: Page) -> None:
     page.goto("/cron/schedules/")
     words = page.locator("tbody .dc-sub").first
@@ -187,7 +173,6 @@ def test_text_selection_suspends_refresh_and_idle_polls_render_no_page(page: Pag
     assert 304 in answers
 
 
-@pytest.mark.slow
 def test_region_shows_its_age_while_the_server_fails(page: Page, problems: list[str]) -> None:
 
     def refuse(route: Route) -> None:
@@ -207,7 +192,6 @@ def test_region_shows_its_age_while_the_server_fails(page: Page, problems: list[
     problems.clear()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["overview", "schedules", "runs", "nodes", "failures"])
 def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], name: str) -> None:
     """All text shown at 1280 px is also shown at 320 px, where tables become cards."""
@@ -225,7 +209,6 @@ def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], n
     assert page.evaluate("document.getAnimations().length") == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("width", [820, 1100, 1170])
 def test_tables_do_not_overflow_a_medium_viewport(
     sign_in: SignIn, rows: dict[str, Any], width: int
@@ -235,7 +218,6 @@ def test_tables_do_not_overflow_a_medium_viewport(
         page.goto(reverse(f"distcron:{name}"))  # checks for horizontal scrolling
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["schedules", "runs", "audit"])
 def test_filters_are_collapsed_on_mobile_until_one_is_set(
     sign_in: SignIn, rows: dict[str, Any], name: str
@@ -258,7 +240,6 @@ def test_filters_are_collapsed_on_mobile_until_one_is_set(
     assert fields.count()
 
 
-@pytest.mark.slow
 def test_search_shortcut_expands_collapsed_filters(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(viewport={"width": 360, "height": 800}).new_page()
     page.goto("/cron/schedules/")
@@ -267,7 +248,6 @@ def test_search_shortcut_expands_collapsed_filters(sign_in: SignIn, rows: dict[s
     assert page.get_by_label("Search", exact=True).input_value() == "mail"
 
 
-@pytest.mark.slow
 def test_user_theme_overrides_the_system_theme(page: Page) -> None:
     paper = "getComputedStyle(document.body).backgroundColor"
     page.goto("/cron/")
@@ -284,7 +264,6 @@ def test_user_theme_overrides_the_system_theme(page: Page) -> None:
         assert page.evaluate(paper) == expected
 
 
-@pytest.mark.slow
 def test_admin_and_dashboard_share_the_theme(page: Page) -> None:
     page.goto("/admin/")
     page.locator("button.theme-toggle").first.click()
@@ -294,7 +273,6 @@ def test_admin_and_dashboard_share_the_theme(page: Page) -> None:
     assert page.evaluate("document.documentElement.dataset.theme") == chosen
 
 
-@pytest.mark.slow
 def test_dashboard_works_without_javascript(sign_in: SignIn, rows: dict[str, Any]) -> None:
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/schedules/")

@@ -9,7 +9,7 @@ import pytest
 from tests.browser.conftest import SignIn, addresses
 from tests.pseudo import OTHER, speak_pseudo
 
-pytestmark = [pytest.mark.browser, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 # Finds clipped text that cannot be scrolled into view, and pages wider than the window.
 CUT_OFF = """() => {
@@ -26,7 +26,6 @@ CUT_OFF = """() => {
 }"""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("width", [360, 1280])
 def test_no_page_cuts_off_longer_words(
     sign_in: SignIn, rows: dict[str, Any], monkeypatch: pytest.MonkeyPatch, width: int

@@ -21,7 +21,6 @@ from tests.system.conftest import MakeCluster, make_cluster, postgres, stack
 
 __all__ = ["make_cluster", "postgres", "stack"]
 
-pytestmark = pytest.mark.browser
 
 PASSWORD = "pisang-goreng-7"
 LEASE_SECONDS = 6
@@ -75,6 +74,7 @@ def opened(browser: Browser, url: str, path: str, problems: list[str]) -> Iterat
     context.close()
 
 
+@pytest.mark.tier("ci")
 def test_a_running_job_is_watched_to_its_end(
     browser: Browser, make_cluster: MakeCluster, problems: list[str]
 ) -> None:
@@ -156,7 +156,6 @@ def test_a_run_is_recovered_when_its_node_is_killed(
         gate.touch()
 
 
-@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("width", [1280, 360])
 def test_hostile_text_is_inert_and_readable(

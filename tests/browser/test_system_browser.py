@@ -12,10 +12,7 @@ from playwright.sync_api import Page, expect
 from distcron_app.operations import roles
 from tests.browser.conftest import SignIn
 
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.django_db(transaction=True),
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 # An operator's schedule actions: the route, its button and its permission.
@@ -26,7 +23,6 @@ ACTIONS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("role", [roles.VIEWER, roles.OPERATOR])
 def test_role_determines_visible_buttons_and_accepted_forms(
     sign_in: SignIn, rows: dict[str, Any], role: str
@@ -52,7 +48,6 @@ def test_role_determines_visible_buttons_and_accepted_forms(
     assert page.get_by_text("invoice 25 closed").count() == may_act
 
 
-@pytest.mark.slow
 def test_secrets_are_masked_for_superusers_in_every_format(
     sign_in: SignIn, rows: dict[str, Any]
 ) -> None:
@@ -69,7 +64,6 @@ def test_secrets_are_masked_for_superusers_in_every_format(
         assert "hidden-value-1" not in text, path
 
 
-@pytest.mark.slow
 def test_shortcuts_navigate_pages_rows_and_help(page: Page, rows: dict[str, Any]) -> None:
     """The focus stays in the help while it is open, and returns to where it was."""
     page.goto("/cron/")
@@ -94,7 +88,6 @@ def test_shortcuts_navigate_pages_rows_and_help(page: Page, rows: dict[str, Any]
     page.wait_for_url("**/cron/runs/?node=*")
 
 
-@pytest.mark.slow
 def test_help_lists_every_shortcut_and_each_works(page: Page) -> None:
     """Covers search, row selection, pausing auto-refresh, and each page's shortcut."""
     page.goto("/cron/schedules/")
@@ -120,7 +113,6 @@ def test_help_lists_every_shortcut_and_each_works(page: Page) -> None:
     expect(page.locator("main [data-dc-key='/']")).to_have_value("?gl")
 
 
-@pytest.mark.slow
 def test_refresh_interval_is_configurable_and_remembered(page: Page) -> None:
     page.goto("/cron/nodes/")
     page.get_by_text("Display", exact=True).click()
@@ -133,7 +125,6 @@ def test_refresh_interval_is_configurable_and_remembered(page: Page) -> None:
     assert polled.value.headers["x-distcron-poll"] == "15.0"
 
 
-@pytest.mark.slow
 def test_drain_form_explains_the_consequences(page: Page, rows: dict[str, Any]) -> None:
     page.goto("/cron/nodes/")
     page.get_by_role("link", name="Drain…").first.click()

@@ -16,8 +16,6 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.services import HOST, free_port, wait_for
 
-pytestmark = pytest.mark.browser
-
 SEED = "from tests.browser.seed import seed; seed()"
 LIST = "/admin/distcron/schedule/"
 ASKING = [f"{LIST}act/{verb}/?ids=2,3" for verb in ("run", "zone")]
@@ -139,7 +137,6 @@ def signed_in(browser: Browser, site: str) -> Page:
     return page
 
 
-@pytest.mark.slow
 def test_every_page_is_readable_and_usable(browser: Browser, site: str) -> None:
     page = signed_in(browser, site)
     refused: list[str] = []
@@ -161,7 +158,6 @@ def test_every_page_is_readable_and_usable(browser: Browser, site: str) -> None:
     page.context.close()
 
 
-@pytest.mark.slow
 def test_list_button_pauses_a_schedule_without_javascript(browser: Browser, site: str) -> None:
     signed = signed_in(browser, site)
     # unfold shows nothing at all without its own scripts.

@@ -280,7 +280,7 @@ class LockContract:
         backend.close()
         backend.close()
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_eight_threads_lose_no_increment(self, backend, other, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
@@ -296,6 +296,7 @@ class LockContract:
             thread.join()
         assert int(counter.read_text()) == 8 * self.rounds
 
+    @pytest.mark.tier("ci")
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
         if node_settings is None:
             # This backend serves a single process. Its threads are tested above.

@@ -17,6 +17,8 @@ from tests.contracts.lock_contract import LONG, LockContract, spawn_node, take
 from tests.quorum import patient
 from tests.services import wait_for
 
+pytestmark = pytest.mark.tier("ci")
+
 _namespaces = (f"combined{number}" for number in itertools.count())
 
 

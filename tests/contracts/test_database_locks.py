@@ -21,6 +21,8 @@ from tests.clock import ManualClock
 from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
 from tests.services import maria_server, pgbouncer, postgres_cluster, tcp_proxy, wait_for
 
+pytestmark = pytest.mark.tier("ci")
+
 _namespaces = (f"test{number}" for number in itertools.count())
 
 
@@ -464,7 +466,6 @@ def test_unavailable_database_is_retried_once_a_second(own_postgres, use_databas
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("call", ["acquire", "renew", "ping"])
 def test_unresponsive_postgresql_fails_after_one_timeout(own_postgres, use_database, start, call):
     with tcp_proxy(own_postgres.port) as proxy:
@@ -483,7 +484,6 @@ def test_unresponsive_postgresql_fails_after_one_timeout(own_postgres, use_datab
         assert backend.renew(won.values(), LONG) == {}
 
 
-@pytest.mark.slow
 def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database, start):
     with tcp_proxy(shared_maria.port) as proxy:
         backend = start(use_database(through(proxy, shared_maria)))
@@ -494,7 +494,6 @@ def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database
         assert 4.5 < time.monotonic() - started < 10
 
 
-@pytest.mark.slow
 def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database, start):
     with tcp_proxy(shared_postgres.port) as proxy:
         backend = start(use_database(through(proxy, shared_postgres)))

@@ -19,6 +19,8 @@ from tests.contracts.conftest import (
 from tests.contracts.lock_contract import LONG, take
 from tests.services import redis_cluster, wait_for
 
+pytestmark = pytest.mark.tier("ci")
+
 KEY = "{test:lock}:schedule:1"
 TAG = "{test:lock}"
 # Two socket timeouts of 0.5 s, plus a margin for a busy machine.
@@ -72,7 +74,6 @@ def lose_key(servers, key=KEY):
             client.config_set("replica-read-only", "yes")
 
 
-@pytest.mark.slow
 def test_sentinel_failover_keeps_a_replicated_lock(trio):
     backend, other = lock_backend(), lock_backend("node-b")
     won = take(backend, "schedule:1")
@@ -100,7 +101,6 @@ def test_promoted_primary_without_the_key_grants_the_lock_to_one_new_holder(trio
         assert client.get(KEY).startswith(taken["schedule:1"].owner_token.encode())
 
 
-@pytest.mark.slow
 def test_after_a_failover_any_node_can_lock_within_the_ttl(trio):
     """Also when the holder is gone, and again by the first one afterwards."""
     backend, other = lock_backend(), lock_backend("node-b")
@@ -113,7 +113,6 @@ def test_after_a_failover_any_node_can_lock_within_the_ttl(trio):
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-@pytest.mark.slow
 def test_breaker_closes_automatically_after_a_failover(trio):
     guarded = get_backend()
     won = take(guarded, "schedule:1")
@@ -127,7 +126,6 @@ def test_breaker_closes_automatically_after_a_failover(trio):
     guarded.close()
 
 
-@pytest.mark.slow
 def test_planned_failover_is_followed_while_the_old_primary_still_takes_writes(trio):
     backend = lock_backend()
     take(backend, "schedule:1")
@@ -177,7 +175,6 @@ def test_backend_is_unavailable_if_no_sentinel_responds(trio):
     assert caught.value.refused is False
 
 
-@pytest.mark.slow
 def test_wakeup_continues_after_a_failover(trio):
     calls = []
     listener = wakeup.WakeupListener(lambda: calls.append(1))
@@ -206,7 +203,6 @@ def test_cluster_continues_without_a_primary_of_other_slots(cluster):
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-@pytest.mark.slow
 def test_cluster_without_the_primary_of_the_locks_is_unavailable_until_it_is_back(cluster):
     owner = cluster.owner_of(TAG)
     backend = lock_backend()
@@ -234,7 +230,6 @@ def test_cluster_whose_primary_hangs_is_unavailable_in_bounded_time(lasting_clus
     owner.resume()
 
 
-@pytest.mark.slow
 def test_cluster_keeps_the_lock_on_a_promoted_replica(use_caches):
     with redis_cluster(replicas=1) as cluster:
         use_caches(cluster_caches(cluster))

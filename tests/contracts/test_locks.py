@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import os
 import signal
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,8 @@ from project.service_urls import cache_settings
 from tests.clock import ManualClock
 from tests.contracts.conftest import LOCK_DATABASE, cluster_caches, lock_backend, sentinel_caches
 from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
-from tests.quorum import patient, quorum_caches
-from tests.services import wait_for
+from tests.quorum import Farm, patient, quorum_caches
+from tests.services import valkey_server, wait_for
 
 
 def elapsed_ms(started):
@@ -102,6 +103,7 @@ class RedisContract(LockContract):
             assert client.keys() == []
 
 
+@pytest.mark.tier("ci")
 class TestRedisLocks(RedisContract):
     @pytest.fixture
     def server(self, shared_redis):
@@ -114,6 +116,7 @@ class TestValkeyLocks(RedisContract):
         return shared_valkey
 
 
+@pytest.mark.tier("ci")
 class TestSentinelLocks(RedisContract):
     @pytest.fixture
     def server(self, shared_trio):
@@ -183,12 +186,35 @@ class QuorumContract(LockContract):
             take(backend, "schedule:1", ttl_ms=60_001)
 
 
+@pytest.mark.tier("ci")
 class TestQuorumOfThree(QuorumContract):
     pass
 
 
+@pytest.mark.tier("ci")
 class TestQuorumOfFive(QuorumContract):
     instance_count = 5
+
+
+def test_three_new_instances_form_a_quorum_that_survives_the_loss_of_one(settings):
+    """Unlike the quorum contract, this needs no libfaketime: it waits out a short quarantine."""
+    with ExitStack() as stack:
+        servers = [stack.enter_context(valkey_server()) for _ in range(3)]
+        farm = Farm(servers, settings, stack)
+        farm.use_long_timeouts()
+        backend, other = (farm.backend(rejoin_ms=2000, note=note) for note in ("a", "b"))
+        servers[0].kill9()
+
+        def excludes_the_other_node():
+            with suppress(LockUnavailable):
+                won = take(backend, "schedule:1", ttl_ms=2000)
+                refused = not take(other, "schedule:1", ttl_ms=2000)
+                is_still_held = backend.renew(won.values(), 2000)
+                if is_still_held:
+                    assert refused
+                return is_still_held
+
+        assert set(wait_for(excludes_the_other_node)) == {"schedule:1"}
 
 
 class TestMemoryLocks(LockContract):

@@ -1,5 +1,6 @@
 """``lock(hold_at_least=...)`` on every backend."""
 
+import copy
 import math
 import threading
 from datetime import timedelta
@@ -10,26 +11,37 @@ from distcron_app.clock import Clock
 from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import get_level, lock
 from distcron_app.locks.file import FileLockBackend
+from project.service_urls import cache_settings
 from tests.quorum import patient
 from tests.services import wait_for
 
 HOUR = 3600
 NAME = "name:report"
-EXPIRING = ["memory", "file", "redis", "redlock", "redis+database", "redlock+database"]
-SESSION_BOUND = ["database", "file+database"]
+BUNDLED = ("memory", "file", "redis")
+
+
+def in_ci(*levels):
+    """Redlock needs libfaketime, and database locks need PostgreSQL."""
+    return [pytest.param(level, marks=pytest.mark.tier("ci")) for level in levels]
+
+
+EXPIRING = [*BUNDLED, *in_ci("redlock", "redis+database", "redlock+database")]
+SESSION_BOUND = in_ci("database", "file+database")
 
 
 @pytest.fixture
-def backend(request, settings, farm, shared_postgres, use_database, tmp_path, django_db_blocker):
+def backend(request, settings, use_database, tmp_path, django_db_blocker):
     """The backend of the level "tested", built from the backends in the parameter."""
-    settings.CACHES = patient(settings.CACHES)
-    settings.DISTCRON = {
-        **settings.DISTCRON,
-        "REDIS_ALIAS": "r1",
-        "LOCK_DIRECTORY": str(tmp_path / "locks"),
-        "LOCK_DATABASE": use_database(shared_postgres.url),
-        "LOCK_LEVELS": {"tested": request.param.split("+")},
-    }
+    parts = request.param.split("+")
+    config = {"LOCK_DIRECTORY": str(tmp_path / "locks"), "LOCK_LEVELS": {"tested": parts}}
+    if "redis" in parts:
+        settings.CACHES = cache_settings(request.getfixturevalue("own_redis").url)
+    if "redlock" in parts:
+        request.getfixturevalue("farm")
+    if "database" in parts:
+        config["LOCK_DATABASE"] = use_database(request.getfixturevalue("shared_postgres").url)
+    settings.CACHES = patient(copy.deepcopy(settings.CACHES))
+    settings.DISTCRON = {**settings.DISTCRON, "NAMESPACE": "test", **config}
     with django_db_blocker.unblock():
         yield get_level("tested").backend
 
@@ -73,7 +85,7 @@ def test_block_that_outlasts_the_hold_releases_at_its_end(backend):
     assert is_free()
 
 
-@pytest.mark.parametrize("backend", ["redis", "redlock"], indirect=True)
+@pytest.mark.parametrize("backend", ["redis", *in_ci("redlock")], indirect=True)
 def test_renewal_does_not_shorten_the_hold(backend):
     def info():
         return backend.inspect([NAME])[NAME]

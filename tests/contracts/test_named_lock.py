@@ -180,6 +180,7 @@ class NamedLockContract:
             with pytest.raises(LockNotAcquired), lock(NAME):
                 raise AssertionError("two inside")
 
+    @pytest.mark.tier("ci")
     def test_one_thread_renews_all(self, locks):
         with lock("one", ttl=2.5) as one, lock("two", ttl=3) as two, lock("three", ttl=60):
             wait_until(3.3)
@@ -279,6 +280,7 @@ class NamedLockContract:
         with lock("inner"), pytest.raises(LockNotAcquired, match="'inner'"):
             export()
 
+    @pytest.mark.tier("ci")
     def test_fifty_threads_lose_no_increment(self, locks, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
@@ -309,7 +311,7 @@ class SharedContract(NamedLockContract):
         node.kill()
         node.communicate()
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_ten_processes_of_five_threads_lose_no_increment(self, locks, node_settings, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
@@ -320,6 +322,7 @@ class SharedContract(NamedLockContract):
         assert [node.returncode for node in nodes] == [0] * 10
         assert counter.read_text() == "150"
 
+    @pytest.mark.tier("ci")
     def test_killed_process_frees_its_lock_by_the_ttl(self, locks, holder):
         with pytest.raises(LockNotAcquired, match=f"pid {holder.pid} named_holder.py"), lock(NAME):
             raise AssertionError("two inside")
@@ -328,6 +331,7 @@ class SharedContract(NamedLockContract):
         with lock(NAME, wait=5):
             pass
 
+    @pytest.mark.tier("ci")
     def test_process_paused_past_its_ttl_is_notified(self, locks, holder):
         holder.send_signal(signal.SIGSTOP)
         wait_until(1.3)
@@ -336,6 +340,7 @@ class SharedContract(NamedLockContract):
         assert "'export'" in said and "not renewed" in said
         assert holder.returncode == 0
 
+    @pytest.mark.tier("ci")
     def test_forked_child_holds_nothing_and_frees_nothing(self, locks, node_settings):
         node = spawn(settings=node_settings, do="fork", ttl=3)
         assert node.stdout.readline() == "held\n"
@@ -391,6 +396,7 @@ class TestRedis(SharedContract):
         assert info.name == "name:export"
         assert info.note.startswith(f"node-a pid {os.getpid()} ")
 
+    @pytest.mark.tier("ci")
     def test_next_holder_acquires_while_the_first_is_paused(self, locks, holder):
         holder.send_signal(signal.SIGSTOP)
         with lock(NAME, ttl=60, wait=5) as held:
@@ -425,6 +431,7 @@ class TestRedisFaults:
             raise AssertionError("inside without a lock")
         assert Clock().monotonic() - started < 30  # it did not use up the wait
 
+    @pytest.mark.tier("ci")
     def test_fifty_threads_at_once_do_not_exhaust_the_connections(self, proxy):
         def enter(number: int) -> None:
             with lock(f"export {number}", ttl=60):
@@ -472,6 +479,7 @@ class TestRedisFaults:
             proxy.refuse()
             raise KeyError("body")
 
+    @pytest.mark.tier("ci")
     def test_failed_renewal_is_retried(self, proxy, key, caplog):
         reaction = Reaction("lock_renew_failed", proxy.accept)
         with reaction, lock(NAME, ttl=9) as held:
@@ -503,6 +511,7 @@ class TestRedisFaults:
             proxy.refuse()
             wait_for(lambda: reaction.happened, what="the loss to be logged")
 
+    @pytest.mark.tier("ci")
     def test_failing_renewal_of_one_lock_does_not_stop_the_thread(self, proxy, settings, tmp_path):
         with lock(NAME, ttl=1) as lost:
             proxy.refuse()

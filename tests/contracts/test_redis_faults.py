@@ -239,6 +239,7 @@ def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, call):
     assert time.monotonic() - started < 3
 
 
+@pytest.mark.tier("ci")
 def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis):
     guarded = get_backend()
     leases = take(guarded, "schedule:1").values()
@@ -456,6 +457,7 @@ def test_redis_that_requires_a_password_is_unavailable(backend, client):
         take(backend, "schedule:2")
 
 
+@pytest.mark.tier("ci")
 def test_redis_that_loads_its_data_is_unavailable_and_then_keeps_the_locks(use_redis):
     slow = ("--key-load-delay", "5000", "--loading-process-events-interval-bytes", "1024")
     with redis_server("--appendfsync", "always", *slow, appendonly=True) as server:

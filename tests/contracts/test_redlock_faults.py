@@ -22,6 +22,8 @@ from tests.quorum import LOCK_DATABASE, LONG_TIMEOUT_SECONDS, MARKER, patient, q
 from tests.quorum_fuzz import Fuzz
 from tests.services import ClockedValkey, wait_for
 
+pytestmark = pytest.mark.tier("ci")
+
 KEY = "{test:lock}:schedule:1"
 
 
@@ -628,7 +630,6 @@ class TestMembers:
 
 
 class TestFuzz:
-    @pytest.mark.slow
     def test_random_faults_give_no_second_holder(self, farm):
         fuzz = Fuzz(farm, jitter_seconds=0.005)
         fuzz.run(8)

@@ -76,7 +76,6 @@ def broker():
         yield server
 
 
-@pytest.mark.slow
 def test_migrate_lose_a_node_and_go_back(broker, make_host):
     preview, node, apply, check, pause, start_beat = map(shlex.split, code_blocks(PAGE, "sh"))
     settings = f"{SETTINGS}CELERY_BROKER_URL = {broker.url!r}"
@@ -137,7 +136,6 @@ def test_migrate_lose_a_node_and_go_back(broker, make_host):
     assert len(host.runs("orders")) == len(runs)
 
 
-@pytest.mark.slow
 def test_redis_results_timeouts_and_a_broker_outage(make_host):
     with redis_server() as redis:
         settings = f"""

@@ -36,7 +36,7 @@ def dummy():
 
 @pytest.mark.parametrize(
     ("environment", "package"),
-    [(BUILT_IN, "django.tasks"), pytest.param(BACKPORT, "django_tasks", marks=pytest.mark.slow)],
+    [(BUILT_IN, "django.tasks"), (BACKPORT, "django_tasks")],
 )
 def test_outcomes_arrive_after_a_restart(make_host, environment, package):
     tasks = (example(PAGE, "shop/tasks.py") + UNCHANGED).replace("django.tasks", package)

@@ -118,7 +118,7 @@ SCHEDULES = {
 
 @pytest.fixture(
     scope="module",
-    params=[NEWEST, pytest.param(OLDEST, marks=pytest.mark.slow)],
+    params=[NEWEST, OLDEST],
     ids=["newest", "oldest"],
 )
 def host(request, make_module_host, redis):

@@ -145,7 +145,9 @@ def redis_writes(redis):
         yield lambda: [event["data"].decode() for event in iter(events.get_message, None)]
 
 
-@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+@pytest.mark.parametrize(
+    "database", [pytest.param("postgresql", marks=pytest.mark.tier("ci")), "mysql"]
+)
 def test_admin_schedules_run_once_per_occurrence_on_three_nodes(make_host, redis_writes, database):
     host = make_host(database=database, redis=True, settings=SETTINGS, files=FILES)
     host.manage("collectstatic", "--noinput")

@@ -16,11 +16,13 @@ from tests.clock import FrozenClock
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _close_sessions(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
+def _close_sessions(
+    django_db_setup: None, django_db_keepdb: bool, django_db_blocker: Any
+) -> Iterator[None]:
     """Close the remaining sessions so that the test database can be dropped."""
     yield
     close_backends()
-    if connection.vendor == "postgresql":
+    if connection.vendor == "postgresql" and not django_db_keepdb:
         name = connection.settings_dict["NAME"]
         connection.close()
         with django_db_blocker.unblock(), connection._nodb_cursor() as cursor:

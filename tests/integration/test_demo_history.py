@@ -44,6 +44,7 @@ def test_every_chart_is_full_and_adds_up_to_the_stored_and_pruned_runs(now: date
     assert all(10 < minute.ran < 40 and minute.lag_p99_ms for minute in minutes)
 
 
+@pytest.mark.tier("ci")
 def test_nothing_of_it_is_taken_for_a_run_that_the_demo_counts(now: datetime) -> None:
     heartbeat = Schedule.objects.get(key=HEARTBEAT)
     tally = Tally(heartbeat, now)
@@ -53,12 +54,14 @@ def test_nothing_of_it_is_taken_for_a_run_that_the_demo_counts(now: datetime) ->
     assert RunOutput.objects.filter(output=OUTPUT).count() == Run.objects.count()
 
 
+@pytest.mark.tier("ci")
 def test_releases_are_generated_as_well_and_the_first_real_node_ends_them(now: datetime) -> None:
     nodes.register(get_config())
     found = deployments_since(read_membership(), now - timedelta(days=DAYS))
     assert [each.release[:6] for each in found] == ["sample"] * 3 + ["distcr"]
 
 
+@pytest.mark.tier("ci")
 def test_a_real_failure_joins_the_group_of_those_that_are_generated(now: datetime) -> None:
     failed = Run.objects.filter(schedule__key="flaky-mail", state="failed")
     (group,) = failed.order_by().values_list("fingerprint", flat=True).distinct()

@@ -20,7 +20,7 @@ from tests.docs import ENGLISH_PAGES, code_blocks, example, schedulerctl_calls
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)

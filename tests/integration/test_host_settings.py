@@ -11,7 +11,7 @@ from distcron_app import urls
 from distcron_app.queries.run_search import PAGE_SIZE
 from tests.factories import make_run, make_schedule
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LOGIN_REQUIRED = "django.contrib.auth.middleware.LoginRequiredMiddleware"
 

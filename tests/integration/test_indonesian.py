@@ -23,7 +23,7 @@ from tests.integration.lock_rows import NO_REDIS, hold, redis_locks, remove_ttl
 from tests.integration.schedulerctl import ctl
 from tests.integration.visible_text import DASHBOARD, english_in, english_words
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def english_on(page: Any) -> set[str]:
@@ -208,6 +208,7 @@ def test_silent_node_and_alert_are_indonesian(reader: Client) -> None:
     assert english_on(reader.get(reverse("distcron:nodes"))) == set()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("model", ["schedule", "run", "node", "auditentry"])
 def test_admin_list_and_detail_are_indonesian(
     model: str, reader: Client, rows: dict[str, Any]

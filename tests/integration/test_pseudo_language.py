@@ -23,7 +23,7 @@ from tests.integration.schedulerctl import ctl
 from tests.integration.visible_text import DASHBOARD, Visible, rows_and_names
 from tests.pseudo import speak_pseudo
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 # Names of users, programs, errors, zones and languages, and values from the test data.
 NAMES = frozenset(
@@ -72,6 +72,7 @@ def reader(client: Client) -> Client:
     return client
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("pseudo")
 def test_every_word_of_the_dashboard_is_from_a_catalogue(
     reader: Client, rows: dict[str, Any]

@@ -14,7 +14,7 @@ from distcron_app.timetable import zone
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 JOB = "project.demo.heartbeat"
 EVENING = datetime(2047, 3, 1, 11, 30, tzinfo=UTC)  # 18:30 in Jakarta

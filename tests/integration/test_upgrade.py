@@ -148,6 +148,7 @@ def test_recorded_rows_cover_every_released_model(release):
     assert {model._meta.label for model in released if not model._meta.proxy} <= release.labels
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     "layout", ["plain", pytest.param("partitioned", marks=pytest.mark.databases("postgresql"))]

@@ -1,12 +1,11 @@
 """The protocol keeps its invariants, and every guard is necessary.
 
-DISTCRON_MODEL=deep adds larger configurations. ``make test-model`` runs them and prints the state
-counts and a counterexample for each removed guard.
+The scale tier has the larger configurations. With ``pytest -s``, the tests print the state counts
+and a counterexample for each removed guard.
 """
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 import pytest
@@ -109,7 +108,6 @@ DEEP: dict[str, dict[str, Any]] = {
     },
     "two schedules, any fault": {"redis": "away", "schedules": 2, "faults": 1},
 }
-IS_DEEP = os.environ.get("DISTCRON_MODEL") == "deep"
 
 TOO_OFTEN = "at_most_once: a job begins no more often than it may"
 # The invariant that fails without each guard, and the smallest setting that shows it.
@@ -196,7 +194,13 @@ def run(protocol: Protocol, *, with_twins: bool = True) -> Explored[World]:
     )
 
 
-@pytest.mark.parametrize("name", [*CONFIGURATIONS, *(DEEP if IS_DEEP else [])])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(pytest.param(name, marks=pytest.mark.tier("ci")) for name in CONFIGURATIONS),
+        *(pytest.param(name, marks=pytest.mark.tier("scale")) for name in DEEP),
+    ],
+)
 def test_protocol_satisfies_its_invariants(name: str) -> None:
     found = run(Protocol(**(CONFIGURATIONS | DEEP)[name]))
     print(f"\n{name}: {found}")
@@ -223,6 +227,7 @@ def test_every_guard_and_fault_is_covered() -> None:
     assert frozenset().union(*happen) == FAULTS
 
 
+@pytest.mark.tier("ci")
 def test_model_transitions_match_the_code() -> None:
     written: set[tuple[str, str]] = set()
     kinds = frozenset({"slow", "worker", "cancel", "again"})

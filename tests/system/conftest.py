@@ -80,8 +80,16 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
     return make_cluster()
 
 
+@pytest.fixture
+def default_lease() -> None:
+    """Give the test's nodes a lease of 15 s instead of 3 s.
+
+    Use it if the test delays their queries and none may be declared dead.
+    """
+
+
 def _with_lease(request: pytest.FixtureRequest, options: dict[str, Any]) -> dict[str, Any]:
     """Apply ``default_lease``: lock timeouts and reconnect backoff can outlast the short lease."""
-    if request.node.get_closest_marker("default_lease") is None:
+    if "default_lease" not in request.fixturenames:
         return options
     return {**options, "config": {"NODE_LEASE_SECONDS": 15, **options.get("config", {})}}

@@ -17,8 +17,6 @@ from tests.services import redis_server, wait_for
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, manage
 
-pytestmark = pytest.mark.system
-
 DAY = 86_400
 SHORTENED = {"MISFIRE_GRACE_SECONDS": 2, "NOTIFY_GATHER_SECONDS": 0, "DRAIN_SECONDS": 1}
 

@@ -7,12 +7,8 @@ from datetime import timedelta
 from itertools import pairwise
 from typing import Any
 
-import pytest
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, manage, next_second
-
-pytestmark = pytest.mark.system
 
 COUNT = 12
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.tier("scale")
+
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
-@pytest.mark.slow
 def test_the_benchmark_prints_one_json_line_and_a_table() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "benchmarks.locks", "p6", "--rounds", "1", "--samples", "20"],
@@ -38,7 +38,6 @@ def test_the_benchmark_prints_one_json_line_and_a_table() -> None:
     assert "redis-py" in done.stderr
 
 
-@pytest.mark.slow
 def test_workloads_reports_the_target_of_the_selected_cases() -> None:
     command = [sys.executable, "-m", "benchmarks.workloads", "--rounds", "1", "process", "fork"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)

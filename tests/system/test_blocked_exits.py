@@ -2,13 +2,9 @@
 
 import signal
 
-import pytest
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.next_release import NEXT_RELEASE
-
-pytestmark = pytest.mark.system
 
 
 def test_shutdown_keeps_the_outcomes_of_finished_jobs(cluster):
@@ -28,7 +24,6 @@ def test_shutdown_keeps_the_outcomes_of_finished_jobs(cluster):
     ]
 
 
-@pytest.mark.slow
 def test_timeout_with_a_leftover_thread_is_logged_once_and_keeps_its_traceback(cluster):
     node = cluster.start_node()
     cluster.add("slow", "leave_a_thread", every=3600, isolation="own", run_timeout_seconds=1)
@@ -41,7 +36,6 @@ def test_timeout_with_a_leftover_thread_is_logged_once_and_keeps_its_traceback(c
     assert "in leave_a_thread" in row["traceback"]
 
 
-@pytest.mark.slow
 def test_second_signal_ends_a_node_whose_log_handler_hangs(cluster):
     node = cluster.start_node(**NEXT_RELEASE, DISTCRON_SYSTEM_BLOCK_LOGGING="1")
     cluster.add("held", "hold", every=3600, arguments={"gate": str(cluster.gate())})

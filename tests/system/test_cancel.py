@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import time
 
-import pytest
-
 from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.schedulerctl import ctl
-
-pytestmark = pytest.mark.system
 
 # The wake-up message notifies the node at once; the sweep is the fallback.
 NOTICE_SECONDS = 3.0

@@ -10,8 +10,6 @@ from tests.services import KafkaServer, RabbitServer, RedisServer, redis_server,
 from tests.system.celery_workers import QUEUE, StartWorker, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 
-pytestmark = pytest.mark.system
-
 
 @pytest.fixture
 def broker() -> Iterator[RedisServer]:
@@ -36,7 +34,7 @@ def start_worker(cluster: Cluster) -> Iterator[StartWorker]:
         yield start
 
 
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_each_occurrence_is_executed_once_by_celery_and_none_by_a_node(
     cluster: Cluster, start_worker: StartWorker, delivery: str
@@ -58,7 +56,6 @@ def test_each_occurrence_is_executed_once_by_celery_and_none_by_a_node(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_rabbitmq_delivers_runs_to_each_celery_pool(
     make_cluster: Callable[..., Cluster], rabbit: RabbitServer, pool: str
@@ -72,7 +69,6 @@ def test_rabbitmq_delivers_runs_to_each_celery_pool(
         assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_kafka_delivers_runs(make_cluster: Callable[..., Cluster]) -> None:
     with KafkaServer() as kafka:
         cluster = make_cluster(**settings_for(kafka.url))
@@ -101,7 +97,6 @@ def test_nodes_recover_the_runs_of_a_worker_that_is_killed(
     assert (done["attempt"], done["recoveries"]) == (2, 1)
 
 
-@pytest.mark.slow
 def test_messages_lost_by_the_broker_are_resent(cluster: Cluster, broker: RedisServer) -> None:
     cluster.start_node()
     cluster.add("handed", "touch", every=3600, queue=QUEUE)
@@ -143,7 +138,7 @@ def test_stopping_worker_finishes_its_jobs_and_deregisters(
     assert cluster.node_row(str(run["node_id"]))["state"] == "left"
 
 
-@pytest.mark.parametrize("kind", ["broker", pytest.param("rabbit", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["broker", "rabbit"])
 def test_node_notices_a_silent_broker_and_recovers(make_cluster, stack, request, kind):
     server = request.getfixturevalue(kind)
     proxy = stack.enter_context(tcp_proxy(server.port))

@@ -17,8 +17,6 @@ from tests.system.cluster import PATIENCE_SECONDS, lock_key
 from tests.system.network import proxied
 from tests.system.next_release import NEXT_RELEASE
 
-pytestmark = pytest.mark.system
-
 POOLS = ["prefork", "threads", "gevent", "solo"]
 LEVELS = ["standard", "quorum", "critical", "files"]
 COPIES = 3
@@ -162,7 +160,6 @@ def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):
     cluster.wait_for_run("next", state="succeeded")
 
 
-@pytest.mark.slow
 def test_prefork_ends_a_job_that_holds_the_gil(cluster, start_worker):
     start_worker("-c", "1")
     cluster.start_node()

@@ -10,8 +10,6 @@ from tests.services import wait_for
 from tests.system.app.failpoints import IN_CHAIN
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 
-pytestmark = pytest.mark.system
-
 PARENTS = 6
 PLACES = ("after_effect", "in_finish", IN_CHAIN, "after_finish")
 
@@ -30,7 +28,6 @@ def add_chain(cluster: Cluster, number: int, **values: Any) -> None:
         )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_each_parent_run_triggers_its_follower_once_despite_node_crashes(
     cluster: Cluster, delivery: str

@@ -19,7 +19,7 @@ from tests.system.checker import (
     violations,
 )
 
-pytestmark = [pytest.mark.system, pytest.mark.smoke]
+pytestmark = pytest.mark.tier("ci")
 
 FIRST = datetime(2026, 3, 1, 12, 0, 0, tzinfo=UTC)
 SECOND = FIRST + timedelta(seconds=1)

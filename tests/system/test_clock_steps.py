@@ -2,12 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
-import pytest
-
 from tests.services import PostgresCluster, faketime, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, environment, manage
-
-pytestmark = pytest.mark.system
 
 DAY = 86_400
 

@@ -10,8 +10,6 @@ from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
-
 
 def add_pair(cluster: Cluster, text: str, **values: object) -> list[str]:
     """Add two schedules every second whose key has the same argument; return their keys."""

@@ -7,13 +7,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from distcron_app.lifecycle import TRANSITIONS
 from tests.system.checker import violations
 from tests.system.cluster import SECONDS, Cluster
-
-pytestmark = pytest.mark.system
 
 NODES = 10
 # At most one node's slots. With more, each node would only try its own shard.
@@ -49,7 +45,6 @@ def writes_outside_the_claim(entries: list[dict[str, Any]]) -> list[str]:
     return [entry["sql"] for entry in entries if entry["sql"].startswith(tables)]
 
 
-@pytest.mark.slow
 def test_ten_nodes_run_each_occurrence_once_and_losers_leave_the_database_alone(
     cluster: Cluster,
 ) -> None:

@@ -16,8 +16,6 @@ import pytest
 from tests.messages import assert_mentions
 from tests.services import wait_for
 
-pytestmark = pytest.mark.system
-
 ROOT = Path(__file__).resolve().parent.parent.parent
 LAUNCH = [sys.executable, "-m", "project.demo.launch"]
 
@@ -62,7 +60,7 @@ def cleaned(folder: Path) -> Iterator[None]:
     subprocess.run([*LAUNCH, "--folder", str(folder), "--stop"], cwd=ROOT, capture_output=True)
 
 
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 def test_a_bounded_demo_misses_nothing_and_survives_a_killed_node(folder: Path) -> None:
     demo = Demo(folder, "--seconds", "40")
     wait_for(lambda: "[1/6]" in demo.text, 10, "the first line")
@@ -73,7 +71,6 @@ def test_a_bounded_demo_misses_nothing_and_survives_a_killed_node(folder: Path) 
     assert processes_of(folder) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "shown"),
     [
@@ -91,7 +88,6 @@ def test_a_variant_ends_with_a_verdict(
     assert processes_of(folder) == []
 
 
-@pytest.mark.slow
 def test_ten_nodes_run_each_occurrence_once_under_load(folder: Path) -> None:
     demo = Demo(folder, "--load", "--seconds", "10")
     assert demo.process.wait(240) == 0, demo.text
@@ -100,7 +96,6 @@ def test_ten_nodes_run_each_occurrence_once_under_load(folder: Path) -> None:
     assert_mentions(verdict, "200 of 200", "exactly once", "0")
 
 
-@pytest.mark.slow
 def test_demo_starts_a_private_postgresql(folder: Path) -> None:
     demo = Demo(folder, "--no-history", DEMO_DB="postgres")
     demo.wait_for_text(" live ", 120)
@@ -110,7 +105,6 @@ def test_demo_starts_a_private_postgresql(folder: Path) -> None:
     assert processes_of(folder) == []
 
 
-@pytest.mark.slow
 def test_killed_node_is_restarted(folder: Path) -> None:
     demo = Demo(folder, "--no-history")
     demo.wait_for_text("exactly one of three ✔", 120)
@@ -123,7 +117,6 @@ def test_killed_node_is_restarted(folder: Path) -> None:
     assert "exited unexpectedly" not in demo.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("locks", ["wheel", "file"])
 def test_demo_runs_without_a_system_redis(folder: Path, locks: str) -> None:
     demo = Demo(folder, "--locks", locks)
@@ -147,7 +140,6 @@ def test_demo_has_a_cli_and_ctrl_c_leaves_no_process_behind(folder: Path) -> Non
     assert processes_of(folder) == []
 
 
-@pytest.mark.slow
 def test_demo_stop_cleans_up_after_a_killed_demo(folder: Path) -> None:
     demo = Demo(folder)
     demo.wait_for_text(" live ", 120)
@@ -160,7 +152,6 @@ def test_demo_stop_cleans_up_after_a_killed_demo(folder: Path) -> None:
     assert processes_of(folder) == []
 
 
-@pytest.mark.slow
 def test_a_second_demo_in_the_same_folder_is_refused(folder: Path) -> None:
     first = Demo(folder)
     first.wait_for_text("[6/6]", 120)

@@ -20,7 +20,7 @@ from project.demo.site import copy_nginx, make_certificate
 from tests.services import free_port, postgres_cluster, redis_server, wait_for
 from tests.system.deployment import METRICS_TOKEN, NGINX, ROOT, SERVER_NAME, Deployment
 
-pytestmark = [pytest.mark.system, pytest.mark.smoke]
+pytestmark = pytest.mark.tier("ci")
 
 LOGROTATE = shutil.which("logrotate") or "/usr/sbin/logrotate"
 

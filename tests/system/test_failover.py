@@ -14,10 +14,7 @@ from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS
 from tests.system.conftest import MakeCluster
 from tests.system.scenarios import under_load
 
-pytestmark = pytest.mark.system
 
-
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill9", "pause"])
 def test_failover_under_load_neither_duplicates_nor_loses_runs(
     make_cluster: MakeCluster, stack: ExitStack, fault: str

@@ -8,8 +8,6 @@ from tests.services import wait_for
 from tests.system.app import failpoints
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, Cluster
 
-pytestmark = pytest.mark.system
-
 SCHEDULES = 12
 PLACES = {
     "at_most_once": failpoints.NAMES,
@@ -28,9 +26,9 @@ JOBS = {"transactional": "enter"}
 @pytest.mark.parametrize(
     "delivery",
     [
-        pytest.param("at_most_once", marks=pytest.mark.slow),
+        "at_most_once",
         "at_least_once",
-        pytest.param("transactional", marks=pytest.mark.slow),
+        "transactional",
     ],
 )
 def test_a_node_may_die_at_any_step_and_every_occurrence_has_an_outcome(

@@ -10,8 +10,6 @@ from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.network import start_proxied_node
 from tests.system.next_release import NEXT_RELEASE
 
-pytestmark = pytest.mark.system
-
 
 def wait_for_more_runs(cluster, key, count):
     done = len(cluster.runs(key, state="succeeded"))
@@ -48,7 +46,6 @@ def test_second_signal_ends_a_node_that_waits_for_the_database(cluster, stack):
     wait_for(lambda: not node.members(), PATIENCE_SECONDS, "the workers to end")
 
 
-@pytest.mark.slow
 def test_node_with_a_blocked_loop_exits_and_logs_where_it_was(cluster):
     node = cluster.start_node(**NEXT_RELEASE, DISTCRON_SYSTEM_BLOCK_LOOP="1")
     cluster.add("quick", "touch", every=1)
@@ -59,7 +56,7 @@ def test_node_with_a_blocked_loop_exits_and_logs_where_it_was(cluster):
     wait_for(lambda: not node.members(), PATIENCE_SECONDS, "the workers to end")
 
 
-@pytest.mark.default_lease
+@pytest.mark.usefixtures("default_lease")
 def test_locked_rows_delay_only_their_own_runs(cluster):
     node = cluster.start_node()
     gate = str(cluster.gate())

@@ -10,8 +10,6 @@ from tests.services import PostgresCluster, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, manage, next_second
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
-
 BULK = """
 from distcron_app.models import Schedule
 def row(key, **values):
@@ -27,7 +25,7 @@ Schedule.objects.bulk_create(bad[:2] + good[:5] + bad[2:] + good[5:])
 """
 
 
-@pytest.mark.default_lease
+@pytest.mark.usefixtures("default_lease")
 def test_connections_dropped_while_idle_and_during_a_job_cost_nothing(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:
@@ -50,7 +48,6 @@ def test_connections_dropped_while_idle_and_during_a_job_cost_nothing(
     assert cluster.finish_and_check(lag_seconds=3600) == []
 
 
-@pytest.mark.slow
 def test_four_nodes_on_sqlite_run_five_hundred_occurrences_once(
     make_sqlite_cluster: MakeCluster,
 ) -> None:

@@ -31,8 +31,6 @@ from tests.system.cluster import (
 from tests.system.conftest import MakeCluster
 from tests.system.scenarios import held_by, wait_for_begin
 
-pytestmark = pytest.mark.system
-
 EACH = 6
 
 
@@ -107,7 +105,6 @@ def started_between(
 # --- quorum -------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "minority"), [(3, 1), (5, 2)])
 def test_minority_restarting_empty_has_no_effect(
     make_cluster: MakeCluster, count: int, minority: int
@@ -207,7 +204,6 @@ def alerts(cluster: Cluster) -> list[str]:
     return [row["alert"] for row in rows]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cut", [TcpProxy.refuse, TcpProxy.partition])
 def test_holder_without_a_quorum_is_cancelled_before_its_lease_ends(
     make_cluster: MakeCluster, stack: ExitStack, cut: Callable[[TcpProxy], None]
@@ -259,7 +255,6 @@ backend.release(won.values())
 """
 
 
-@pytest.mark.slow
 def test_instances_that_lost_a_lock_do_not_grant_it_again_within_its_ttl(
     make_cluster: MakeCluster, stack: ExitStack
 ) -> None:
@@ -327,7 +322,6 @@ def test_holder_is_cancelled_without_overlap_when_its_session_ends(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_a_stopped_node_keeps_its_critical_lock_and_no_other_node_starts(cluster: Cluster) -> None:
     """Its lease has expired and its run is marked as lost, but the lock is still held."""
     nodes = cluster.start_nodes(2)
@@ -351,7 +345,6 @@ def test_a_stopped_node_keeps_its_critical_lock_and_no_other_node_starts(cluster
     assert cluster.finish_and_check(lag_seconds=30) == []
 
 
-@pytest.mark.slow
 def test_suspended_node_cancels_its_job_after_losing_the_lock(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:

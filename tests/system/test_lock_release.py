@@ -8,12 +8,8 @@ import sys
 import time
 from typing import Any
 
-import pytest
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, Node, next_second
-
-pytestmark = pytest.mark.system
 
 # The wake-up message notifies the holder at once; the sweep is the fallback.
 NOTICE_SECONDS = 3.0

@@ -14,8 +14,6 @@ from tests.processes import is_running
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT
 
-pytestmark = pytest.mark.system
-
 BUSY = 75
 # Prints the pids of the shell, a child, a child in another session, and a daemon.
 FAMILY = (

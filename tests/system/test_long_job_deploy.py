@@ -4,14 +4,10 @@ import getpass
 import subprocess
 import sys
 
-import pytest
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT
 from tests.system.deployment import SUPERVISOR_FRAME, SUPERVISORD
 from tests.system.next_release import NEXT_RELEASE
-
-pytestmark = pytest.mark.system
 
 RECIPE = ROOT / "deploy" / "supervisor" / "long-jobs"
 

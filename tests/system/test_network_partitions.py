@@ -9,8 +9,6 @@ from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, manage
 from tests.system.network import start_proxied_node
 
-pytestmark = pytest.mark.system
-
 LEASE_SECONDS = 6
 
 

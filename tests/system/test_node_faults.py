@@ -12,10 +12,8 @@ from tests.services import wait_for
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, Cluster, next_second
 from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wait_for_begin
 
-pytestmark = pytest.mark.system
 
-
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 def test_a_killed_node_loses_its_at_most_once_run_and_others_take_the_next_occurrence(
     cluster: Cluster,
 ) -> None:
@@ -73,7 +71,6 @@ def test_at_least_once_run_of_a_killed_node_restarts_elsewhere(cluster: Cluster)
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_node_restarted_under_the_same_name_gets_a_new_id(
     cluster: Cluster,
 ) -> None:
@@ -135,7 +132,7 @@ def test_a_node_paused_past_its_lease_settles_its_lost_run_by_a_late_report(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_again(
     cluster: Cluster,
 ) -> None:
@@ -175,7 +172,6 @@ def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_aga
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_paused_node_with_running_workers_is_declared_dead_and_starts_nothing(
     cluster: Cluster, delivery: str
@@ -262,7 +258,6 @@ def alive_count(cluster: Cluster) -> int:
     return count
 
 
-@pytest.mark.slow
 def test_job_holding_the_gil_does_not_expire_the_nodes_lease(
     cluster: Cluster,
 ) -> None:

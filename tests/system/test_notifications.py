@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.receivers import webhook_server
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.conftest import MakeCluster
-
-pytestmark = pytest.mark.system
 
 
 def test_three_nodes_send_one_alert_and_one_recovery(make_cluster: MakeCluster) -> None:

@@ -2,11 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
-import pytest
-
 from tests.system.cluster import manage
-
-pytestmark = pytest.mark.system
 
 EDITS = """
 from datetime import timedelta

@@ -6,7 +6,7 @@ import pytest
 
 from tests.system.cluster import Cluster, manage
 
-pytestmark = [pytest.mark.system, pytest.mark.default_lease]
+pytestmark = pytest.mark.usefixtures("default_lease")
 
 
 def test_partitioning_under_load_neither_duplicates_nor_loses_runs(

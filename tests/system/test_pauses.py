@@ -5,13 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-import pytest
-
 from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, manage
-
-pytestmark = pytest.mark.system
 
 
 def ctl(cluster: Cluster, *words: str) -> None:

@@ -11,8 +11,6 @@ import pytest
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 
-pytestmark = pytest.mark.system
-
 OUTAGE = timedelta(hours=3)
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.services import PostgresCluster, tcp_proxy, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster, Node
 
-pytestmark = [pytest.mark.system, pytest.mark.default_lease]
+pytestmark = pytest.mark.usefixtures("default_lease")
 
 SCHEDULES = 10
 
@@ -32,7 +32,6 @@ def assert_no_node_was_declared_dead(cluster: Cluster, nodes: list[Node]) -> Non
     assert {run["state"] for run in cluster.runs()} <= {"succeeded", "skipped"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("immediate", [False, True], ids=["fast", "immediate"])
 def test_claims_resume_soon_after_the_database_is_back(
     cluster: Cluster, postgres: PostgresCluster, immediate: bool

@@ -8,8 +8,6 @@ from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
-
 NODES = "SELECT id, name, queues FROM distcron_node"
 
 
@@ -30,7 +28,6 @@ def test_each_node_runs_its_queues_and_one_without_the_option_runs_all(cluster: 
     cluster.wait_for_run("nobody", state="succeeded")
 
 
-@pytest.mark.slow
 def test_a_node_full_of_long_jobs_starts_a_high_priority_at_once(
     make_cluster: MakeCluster,
 ) -> None:
@@ -47,7 +44,6 @@ def test_a_node_full_of_long_jobs_starts_a_high_priority_at_once(
     cluster.gate().touch()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_one_long_job_never_delays_the_others(cluster: Cluster, delivery: str) -> None:
     # One thread for the long job and one for all the others.
@@ -62,7 +58,6 @@ def test_one_long_job_never_delays_the_others(cluster: Cluster, delivery: str) -
     cluster.gate().touch()
 
 
-@pytest.mark.slow
 def test_job_holding_the_gil_delays_no_other_worker(cluster: Cluster) -> None:
     cluster.start_node("--processes", "2", "--threads", "2")
     cluster.add("hog", "hog", every=3600, arguments={"seconds": 8})

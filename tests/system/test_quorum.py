@@ -8,10 +8,7 @@ from tests.contracts.lock_contract import take
 from tests.quorum_fuzz import Fuzz
 from tests.services import wait_for
 
-pytestmark = pytest.mark.system
 
-
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_minute_of_random_faults_and_50_ms_jitter_gives_no_second_holder(make_farm, count):
     fuzz = Fuzz(make_farm(count), jitter_seconds=0.05)

@@ -13,8 +13,6 @@ from tests.services import RedisServer, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster
 from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, under_load
 
-pytestmark = pytest.mark.system
-
 OUTAGE_SECONDS = SECONDS / 3
 
 
@@ -47,7 +45,6 @@ def test_redis_data_loss_neither_duplicates_nor_loses_runs(
     assert len(cluster.runs(reason="overlap")) >= SLOW_SCHEDULES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("disable", "restore"),
     [(RedisServer.pause, RedisServer.resume), (RedisServer.stop, RedisServer.start)],

@@ -12,8 +12,6 @@ import pytest
 from tests.docs import ROOT
 from tests.services import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.interface]
-
 JOBS = """
 import os, time
 from distcron_app import every, job

@@ -1,12 +1,8 @@
 """Nodes with different code, and restarts while jobs run."""
 
-import pytest
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, manage
 from tests.system.next_release import NEXT_RELEASE
-
-pytestmark = pytest.mark.system
 
 LINK_AND_TRIGGER = """
 from distcron_app import lifecycle

@@ -21,7 +21,8 @@ from tests.system.checker import violations
 from tests.system.cluster import Cluster, manage, next_second
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.tier("scale")
+
 
 IS_FULL = os.environ.get("DISTCRON_SCALE") == "1"
 # The length of the simulated minute for the thousand schedules.
@@ -35,7 +36,6 @@ ROWS = ("node", "schedule")  # of the timeline
 MOST_GROWTH_MB = 20.0
 
 
-@pytest.mark.slow
 def test_pages_of_a_long_history_answer_quickly(make_cluster: MakeCluster) -> None:
     """A list, a search, filters and the last page, each below a second."""
     cluster = make_cluster(config={"KEEP_DAYS": 0, "KEEP_FAILED_DAYS": 0})
@@ -94,7 +94,6 @@ def test_pages_of_a_long_history_answer_quickly(make_cluster: MakeCluster) -> No
         assert {page: time for page, time in took.items() if time >= LONGEST_PAGE_SECONDS} == {}
 
 
-@pytest.mark.slow
 def test_memory_does_not_grow_with_ticks_rules_or_failures(cluster: Cluster) -> None:
     """After a warm-up."""
     call = f"from tests.system.app.loads import grow; grow({TICKS}, {EXPRESSIONS}, {FAILURES})"
@@ -105,7 +104,6 @@ def test_memory_does_not_grow_with_ticks_rules_or_failures(cluster: Cluster) -> 
         assert found["all_mb"] < MOST_GROWTH_MB
 
 
-@pytest.mark.slow
 def test_simultaneous_schedules_neither_block_nor_starve_each_other(
     cluster: Cluster,
 ) -> None:

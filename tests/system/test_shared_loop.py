@@ -9,12 +9,10 @@ import pytest
 from tests.system.cluster import next_second
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
-
 
 @pytest.mark.parametrize(
     ("busy_job", "limit", "other_job"),
-    [("loop_hold", 3, "hold"), pytest.param("hold", 1, "loop_hold", marks=pytest.mark.slow)],
+    [("loop_hold", 3, "hold"), ("hold", 1, "loop_hold")],
 )
 def test_a_full_lane_keeps_its_limit_spares_the_other_and_drains(
     make_cluster: MakeCluster, busy_job: str, limit: int, other_job: str

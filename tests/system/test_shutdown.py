@@ -16,8 +16,6 @@ from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, manage, next_second
 
-pytestmark = pytest.mark.system
-
 
 def busy_node(cluster: Cluster, *options: str, delivery: str = "at_most_once") -> Node:
     """Return a node that runs one blocking job and several quick ones."""
@@ -95,7 +93,7 @@ def test_container_probe_detects_a_stalled_loop(cluster: Cluster, tmp_path: Path
     wait_for(lambda: subprocess.run(probe).returncode == 0, PATIENCE_SECONDS, "a sign of life")
 
 
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 def test_sigterm_lets_running_jobs_finish_and_claims_nothing_more(cluster: Cluster) -> None:
     node = busy_node(cluster)
 

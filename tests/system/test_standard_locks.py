@@ -31,8 +31,6 @@ from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, Node, lock_key
 from tests.system.conftest import MakeCluster
 from tests.system.scenarios import held_by, under_load, wait_for_begin
 
-pytestmark = pytest.mark.system
-
 TTL_SECONDS = 3.0
 
 
@@ -121,7 +119,7 @@ def test_resumed_holder_does_not_extend_the_next_holders_lock(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.smoke
+@pytest.mark.tier("ci")
 def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
@@ -177,7 +175,6 @@ def test_job_succeeds_and_the_lost_lock_is_recorded(cluster: Cluster, proxy: Tcp
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_a_lock_whose_release_did_not_arrive_ends_by_its_ttl(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
@@ -201,7 +198,6 @@ def test_a_lock_whose_release_did_not_arrive_ends_by_its_ttl(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_renewal_is_retried_within_the_ttl_after_a_dropped_connection(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
@@ -236,7 +232,6 @@ def test_late_node_does_not_repeat_a_finished_run(cluster: Cluster, proxy: TcpPr
     assert_late_claims_are_refused(cluster, proxy)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("guard", ["cursor", "unique_row"])
 def test_each_claim_guard_alone_rejects_a_late_node(
     cluster: Cluster, proxy: TcpProxy, guard: str
@@ -246,7 +241,6 @@ def test_each_claim_guard_alone_rejects_a_late_node(
     assert_late_claims_are_refused(cluster, proxy, DISTCRON_SYSTEM_WITHOUT=guard)
 
 
-@pytest.mark.slow
 def test_late_node_repeats_a_run_without_both_guards(cluster: Cluster, proxy: TcpProxy) -> None:
     """Shows that the two tests above can detect a duplicate."""
     remove_guard(cluster, "unique_row")
@@ -264,7 +258,6 @@ def test_late_node_repeats_a_run_without_both_guards(cluster: Cluster, proxy: Tc
     assert {line.split()[0] for line in cluster.finish_and_check()} >= {"I1", "I2"}
 
 
-@pytest.mark.slow
 def test_late_claims_of_pruned_runs_are_rejected(
     make_cluster: MakeCluster, stack: ExitStack
 ) -> None:
@@ -367,7 +360,6 @@ def refused(seen: Path, schedules: list[int]) -> list[dict[str, Any]]:
     ]
 
 
-@pytest.mark.slow
 def test_killing_the_busiest_node_before_a_burst_loses_no_runs(
     cluster: Cluster,
 ) -> None:
@@ -395,7 +387,6 @@ def test_killing_the_busiest_node_before_a_burst_loses_no_runs(
     assert cluster.finish_and_check(lag_seconds=3600) == []
 
 
-@pytest.mark.slow
 def test_killing_an_append_only_redis_neither_duplicates_nor_loses_runs(
     make_cluster: MakeCluster,
 ) -> None:
@@ -410,7 +401,6 @@ def test_killing_an_append_only_redis_neither_duplicates_nor_loses_runs(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_redis_eviction_neither_duplicates_nor_loses_runs(make_cluster: MakeCluster) -> None:
     """Locks that vanish in the middle of their runs."""
     small = redis_server("--maxmemory", "3mb", "--maxmemory-policy", "allkeys-random")
@@ -450,7 +440,6 @@ def test_nodes_alert_and_fall_back_to_the_database_if_redis_rejects_writes(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_slow_and_flaky_redis_neither_duplicates_nor_loses_runs(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
@@ -471,7 +460,6 @@ def test_slow_and_flaky_redis_neither_duplicates_nor_loses_runs(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_a_planted_lock_without_ttl_delays_its_schedule_and_never_stops_it(
     cluster: Cluster,
 ) -> None:
@@ -494,7 +482,6 @@ def test_a_planted_lock_without_ttl_delays_its_schedule_and_never_stops_it(
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_redis_clock_steps_neither_duplicate_nor_lose_runs(make_cluster: MakeCluster) -> None:
     """A forward step expires all locks; a backward step extends their TTL."""
     clocked = ClockedValkey()
@@ -506,7 +493,6 @@ def test_redis_clock_steps_neither_duplicate_nor_lose_runs(make_cluster: MakeClu
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_nodes_with_wrong_clocks_start_runs_on_time_and_only_once(cluster: Cluster) -> None:
     """Off by minutes and an hour, one of them stepping; the database's clock
     decides, including which nodes are dead.

@@ -16,15 +16,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-import pytest
-
 from distcron_app.lifecycle import TRANSITIONS
 from tests.services import wait_for
 from tests.system.checker import Evidence, violations
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, SECONDS, Cluster, Node
 from tests.system.conftest import MakeCluster
-
-pytestmark = pytest.mark.system
 
 STORM_SECONDS = float(os.environ.get("DISTCRON_STORM_SECONDS", SECONDS))
 KILLS = int(os.environ.get("DISTCRON_STORM_KILLS", int(STORM_SECONDS / 1.5)))
@@ -145,7 +141,6 @@ def summed(evidence: Evidence, broken: Sequence[str], kills: collections.Counter
     )
 
 
-@pytest.mark.slow
 def test_repeated_kills_duplicate_no_runs_and_account_for_every_occurrence(
     make_cluster: MakeCluster,
 ) -> None:

@@ -13,8 +13,6 @@ from tests.services import wait_for
 from tests.system.cluster import Cluster
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.system
-
 WEST_OF_GREENWICH = {
     "DISTCRON_SYSTEM_USE_TZ": "0",
     "DJANGO_TIME_ZONE": "America/New_York",
@@ -49,7 +47,6 @@ def western(
     return make(env=WEST_OF_GREENWICH)
 
 
-@pytest.mark.slow
 def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(western: Cluster) -> None:
     node = western.start_node()
     add_rules(western)
@@ -65,7 +62,6 @@ def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(western: Clust
     assert len(western.runs()) <= 2
 
 
-@pytest.mark.slow
 def test_each_minute_runs_once_with_its_scheduled_time_despite_delays(
     make_cluster: MakeCluster, make_sqlite_cluster: MakeCluster
 ) -> None:

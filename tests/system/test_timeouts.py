@@ -14,8 +14,6 @@ from tests.system.conftest import MakeCluster
 from tests.system.job_processes import numbers, wait_until_gone
 from tests.system.schedulerctl import ctl
 
-pytestmark = pytest.mark.system
-
 
 @pytest.mark.parametrize(
     ("job", "isolation"), [("obey", "shared"), ("dream", "shared"), ("obey", "own")]
@@ -231,7 +229,6 @@ def test_overdue_job_interrupted_by_a_drain_is_recorded_as_timed_out(cluster: Cl
     assert (run["state"], run["reason"], run["attempt"]) == ("failed", "timeout", 1)
 
 
-@pytest.mark.slow
 def test_workers_are_recycled_under_load_and_nothing_is_lost(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(config={"WORKER_MAX_RUNS": 15})
     nodes = cluster.start_nodes(2)

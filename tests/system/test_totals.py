@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-import pytest
-
 from tests.system.cluster import Cluster
-
-pytestmark = pytest.mark.system
 
 STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
 

@@ -12,8 +12,6 @@ from tests.services import PostgresCluster, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wait_for_begin
 
-pytestmark = pytest.mark.system
-
 SCHEDULES = 8
 FAULT_SECONDS = 12.0
 
@@ -133,7 +131,6 @@ def test_a_lost_run_commits_nothing_when_its_node_wakes(cluster: Cluster) -> Non
     assert cluster.finish_and_check() == []
 
 
-@pytest.mark.slow
 def test_every_success_has_one_effect_despite_terminated_sessions(
     cluster: Cluster, postgres: PostgresCluster
 ) -> None:
@@ -182,7 +179,7 @@ def test_a_critical_run_holds_a_lock_on_the_connection_that_it_writes_through(
     assert cluster.database.value(held_locks) == 0
 
 
-@pytest.mark.default_lease
+@pytest.mark.usefixtures("default_lease")
 def test_transactional_jobs_work_on_sqlite(make_sqlite_cluster) -> None:  # type: ignore[no-untyped-def]
     cluster = make_sqlite_cluster()
     cluster.start_nodes(2)

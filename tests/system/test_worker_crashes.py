@@ -10,8 +10,6 @@ from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.job_processes import numbers, wait_until_gone
 
-pytestmark = pytest.mark.system
-
 
 def test_a_crashing_job_harms_its_neighbours_only_once(cluster):
     cluster.start_node()

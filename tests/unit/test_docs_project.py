@@ -66,6 +66,7 @@ def test_quickstart_runs_its_job(project: Path) -> None:
     assert "Closing 50 invoices" in python(project, "manage.py", "schedulerctl", *tail)
 
 
+@pytest.mark.tier("ci")
 def test_example_unit_tests_pass(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/logging.md", "settings.py")

@@ -95,6 +95,7 @@ def test_catalogue_matches_the_messages_in_the_code(catalogue: str, extracted: P
     assert {entry.key for entry in entries(committed(catalogue))} == wanted
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("catalogue", CATALOGUES)
 def test_message_in_an_f_string_is_in_the_catalogue(catalogue: str) -> None:
     """makemessages looks into no f-string, so a message that is only there is never translated."""
@@ -127,6 +128,7 @@ def test_catalogue_has_no_source_locations_or_paths(catalogue: str) -> None:
     assert '"Plural-Forms: nplurals=1; plural=0;\\n"' in text
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("catalogue", CATALOGUES)
 def test_compiled_catalogue_is_the_committed_text(catalogue: str, tmp_path: Path) -> None:
     compiled = tmp_path / "django.mo"

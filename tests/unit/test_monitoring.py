@@ -64,6 +64,7 @@ def test_the_runbooks_name_commands_that_exist() -> None:
     assert set(re.findall(r"`schedulerctl ([a-z-]+)", RUNBOOKS)) - set(NAMES) == set()
 
 
+@pytest.mark.tier("ci")
 @NEEDS_PROMTOOL
 def test_each_rule_fires_only_on_its_condition() -> None:
     promtool("check", "config", "--syntax-only", "prometheus.yml", folder=str(FOLDER))
@@ -71,6 +72,7 @@ def test_each_rule_fires_only_on_its_condition() -> None:
     promtool("test", "rules", "distcron.tests.yml", folder=str(FOLDER))
 
 
+@pytest.mark.tier("ci")
 @NEEDS_PROMTOOL
 def test_dashboard_queries_are_valid(tmp_path: Path) -> None:
     queries = [each for each in expressions(BOARD) if not each.startswith("label_values")]

@@ -16,7 +16,7 @@ from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.schedule_pages import LIST, change, new, url
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ADD = "admin:distcron_schedule_add"
 HOSTILE = "<script>alert('x')</script>"

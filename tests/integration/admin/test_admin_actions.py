@@ -13,7 +13,7 @@ from django.urls import reverse
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
 ROLES = {

@@ -18,7 +18,7 @@ from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.schedule_pages import LIST, change, url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "shop-close-books"
 ACT = "admin:distcron_schedule_act"

@@ -15,7 +15,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Attempt, AuditEntry, Calendar, CalendarEntry, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
 

@@ -22,7 +22,7 @@ from distcron_app.transfer import parse_document, read_document
 from tests.factories import make_run, make_schedule, make_user
 from tests.messages import has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
 

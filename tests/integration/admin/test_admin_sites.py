@@ -16,7 +16,7 @@ from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
 from distcron_app.models import Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__), pytest.mark.interface]
+pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__)]
 
 ops = admin.AdminSite(name="ops")
 for model, options in admin.site._registry.items():

@@ -16,7 +16,7 @@ from django.utils.html import strip_tags
 from distcron_app.database.instants import database_now
 from tests.factories import make_node, make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 DOCUMENT = Path(settings.BASE_DIR) / "docs/reference/dashboard.md"
 

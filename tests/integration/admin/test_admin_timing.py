@@ -12,7 +12,7 @@ from django.urls import reverse
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ADD = "admin:distcron_schedule_add"
 

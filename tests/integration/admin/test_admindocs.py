@@ -12,7 +12,7 @@ from django.urls import include, path
 
 from tests.factories import make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__), pytest.mark.interface]
+pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__)]
 
 urlpatterns = [
     path("admin/doc/", include("django.contrib.admindocs.urls")),
@@ -21,6 +21,7 @@ urlpatterns = [
 ]
 
 
+@pytest.mark.tier("ci")
 def test_the_documentation_of_the_admin_reads_every_docstring(settings: Any) -> None:
     settings.INSTALLED_APPS = [*settings.INSTALLED_APPS, "django.contrib.admindocs"]
     reader = Client()

@@ -17,7 +17,7 @@ from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ADD = "admin:distcron_calendar_add"
 LIST = "admin:distcron_calendar_changelist"

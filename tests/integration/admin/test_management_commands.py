@@ -18,7 +18,7 @@ from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 class Report(BaseCommand):

@@ -10,7 +10,7 @@ from distcron_app.models import Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
 

@@ -25,7 +25,7 @@ from tests.cost import within
 from tests.factories import make_run, make_schedule, make_user
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 PREVIEW = "admin:distcron_schedule_preview"
 ADD = "admin:distcron_schedule_add"

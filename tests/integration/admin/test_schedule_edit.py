@@ -29,7 +29,7 @@ from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.schedule_pages import typed, url
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 SetClock = Callable[[str], None]
 

@@ -23,7 +23,7 @@ from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
 from tests.messages import has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 PREVIEW = "admin:distcron_schedule_preview"
 ANCHOR = datetime(2027, 1, 1, 5, 30, tzinfo=UTC)
@@ -68,6 +68,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
     assert sent["plain_weekdays"] == ["1", "2", "3", "4", "5"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("language", ["en", "id"])
 @pytest.mark.parametrize(
     "values",

@@ -14,7 +14,7 @@ from distcron_app import operations
 from distcron_app.models import ApiToken, AuditEntry
 from tests.factories import make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 MAY = ("distcron.add_apitoken", "distcron.view_apitoken", "distcron.delete_apitoken")
 ADD = "admin:distcron_apitoken_add"

@@ -14,7 +14,7 @@ from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Counting, Member
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 WIDE = "🚀𝒜𝓁𝓅𝒽𝒶"
 

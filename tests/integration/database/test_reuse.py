@@ -398,7 +398,7 @@ def test_forked_child_does_not_inherit_an_idle_connection(start):
 
 
 @postgresql
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_shared_session_behind_pgbouncer_is_not_reset(start):
     with (
         services.PostgresCluster() as server,

@@ -128,6 +128,7 @@ _STATEMENTS = {"postgresql": 4, "mysql": 10, "sqlite": 10}
 _MORE = {"postgresql": 1, "mysql": 2, "sqlite": 2}
 
 
+@pytest.mark.tier("ci")
 def test_any_mix_of_schedules_keys_and_runs_is_decided_as_the_table_says() -> None:
     dice = random.Random(7)
     node = make_node()

@@ -188,7 +188,7 @@ class TestPlaces:
         )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 class TestDropping:
     """Partitions from 25 days ago on; runs are kept for 3 days."""
 
@@ -391,7 +391,7 @@ class TestNode:
         assert left[0].end > database_now() - timedelta(days=3)
         assert left[0] != found[0]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_gives_up_on_a_connection_that_does_not_reply(self, caplog):
         partition_as_if_earlier(days=110)
         clock = ManualClock()

@@ -722,6 +722,7 @@ def _between(schedule: Schedule, after: datetime, before: datetime) -> Iterator[
         at = schedule.first_after(at)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.django_db
 def test_invariants_hold_for_any_sequence_of_events() -> None:
     run_state_machine_as_test(

@@ -113,11 +113,13 @@ def test_streams_pass_through(run):
     assert (code, out, err) == (0, "data\n", "talk\n")
 
 
+@pytest.mark.tier("ci")
 def test_words_reach_the_command_as_they_are(run):
     code, out, _ = run("nightly", "--", "printf", "%s|", "a b", "$HOME", "--", "--ttl")
     assert (code, out) == (0, "a b|$HOME|--|--ttl|")
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
@@ -134,12 +136,14 @@ def test_exit_code_is_that_of_the_command(run, words, code, error):
     assert (err == "") == (error == "")
 
 
+@pytest.mark.tier("ci")
 def test_lock_is_free_after_a_command_that_failed(run):
     assert run("nightly", "--", "false")[0] == 1
     assert run("nightly", "--", "no-such-program")[0] == 127
     assert run("nightly", "--", "true")[0] == 0
 
 
+@pytest.mark.tier("ci")
 def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     code, out, err = run("nightly", "--", "echo", "two inside")
     assert (code, out) == (0, "")
@@ -149,18 +153,22 @@ def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     )
 
 
+@pytest.mark.tier("ci")
 def test_taken_lock_exits_with_the_chosen_code(run, holder):
     assert run("nightly", "--busy-exit-code", "75", "--", "true")[0] == 75
 
 
+@pytest.mark.tier("ci")
 def test_taken_lock_is_silent_when_asked_for(run, holder):
     assert run("nightly", "-v", "0", "--", "echo", "two inside") == (0, "", "")
 
 
+@pytest.mark.tier("ci")
 def test_other_name_runs_concurrently(run, holder):
     assert run("hourly", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
+@pytest.mark.tier("ci")
 def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
     waiter = start("nightly", "--wait", "30", "--", "echo", "ran")
     with pytest.raises(subprocess.TimeoutExpired):
@@ -169,6 +177,7 @@ def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
     assert waiter.communicate(timeout=30)[0] == "ran\n"
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130), (signal.SIGHUP, 129)]
 )
@@ -181,6 +190,7 @@ def test_signal_reaches_the_command(start, number, code):
     assert process.wait(10) == code
 
 
+@pytest.mark.tier("ci")
 def test_signal_exit_code_matches_the_shell(start):
     process = start("nightly", "--", "sh", "-c", "echo started; exec sleep 60")
     assert line_of(process) == "started"
@@ -188,6 +198,7 @@ def test_signal_exit_code_matches_the_shell(start):
     assert process.wait(10) == 143
 
 
+@pytest.mark.tier("ci")
 def test_ignored_hangup_stays_ignored(start):
     old = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -200,6 +211,7 @@ def test_ignored_hangup_stays_ignored(start):
     assert process.returncode == 0
 
 
+@pytest.mark.tier("ci")
 def test_killed_process_frees_the_lock(run, start):
     process = start("nightly", "--ttl", "1", "--", "sh", "-c", "echo $$; exec sleep 60")
     command = int(line_of(process))
@@ -209,6 +221,7 @@ def test_killed_process_frees_the_lock(run, start):
     assert run("nightly", "--wait", "10", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
+@pytest.mark.tier("ci")
 def test_lost_lock_stops_the_command_and_its_children(start, folder):
     process = start("nightly", "--ttl", "1", "--", "sh", "-c", "sleep 60 & echo $!; wait")
     started = int(line_of(process))
@@ -220,7 +233,7 @@ def test_lost_lock_stops_the_command_and_its_children(start, folder):
     wait_for(lambda: not is_running(started), what="the end of what the command started")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     script = "trap '' TERM; echo $$; while :; do sleep 0.1; done"
     process = start("nightly", "--ttl", "1", "--", "sh", "-c", script)
@@ -233,6 +246,7 @@ def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     assert not is_running(command)
 
 
+@pytest.mark.tier("ci")
 def test_lost_lock_is_only_reported_on_request(start, folder):
     process = start("nightly", "--ttl", "1", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
     assert line_of(process) == "on"
@@ -248,6 +262,7 @@ def test_lost_lock_is_only_reported_on_request(start, folder):
     assert (process.returncode, out) == (0, "the end\n")
 
 
+@pytest.mark.tier("ci")
 def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
     (folder / "own_settings.py").write_text(
         "from project.settings import *\nDISTCRON = {'LOCK_BACKEND': 'redis'}\n"
@@ -259,6 +274,7 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
     assert "'redis': unavailable" in err and "ConnectionError" in err
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
@@ -278,6 +294,7 @@ def test_wrong_use_is_refused(run, words, code, error):
     assert has_terms(err, error)
 
 
+@pytest.mark.tier("ci")
 def test_examples_of_the_help_run(run):
     code, text, _ = run("--help")
     assert code == 0

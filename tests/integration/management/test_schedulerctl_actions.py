@@ -14,7 +14,7 @@ from tests.factories import make_invoice_schedule, make_node, make_past_run, mak
 from tests.integration.schedulerctl import ctl, node_that_finishes
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 @job(name="tests.call_partner")

@@ -9,7 +9,7 @@ from distcron_app.models import AuditEntry, Schedule
 from tests.factories import make_invoice_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 GREET = ("add", "hello", "project.demo.greet")
 
 

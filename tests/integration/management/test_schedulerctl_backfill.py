@@ -11,7 +11,7 @@ from tests.factories import make_invoice_schedule, make_past_run, make_user
 from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.interface]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 RANGE = ("--from", "2026-06-01", "--to", "2026-06-03")
 

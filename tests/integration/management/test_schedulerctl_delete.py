@@ -9,7 +9,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def test_delete_is_audited_and_keeps_the_runs() -> None:

@@ -9,7 +9,7 @@ from distcron_app.transfer import COLUMNS
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def test_jobs_lists_matching_jobs_with_their_parameters() -> None:

@@ -31,7 +31,7 @@ from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCTOR_PAGE = (ROOT / "docs/reference/doctor.md").read_text()
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 NOBODY = "redis://127.0.0.1:1/0"
 
@@ -565,6 +565,11 @@ def environment(tmp_path: Path, good_redis: RedisServer) -> dict[str, str]:
     }
 
 
+@pytest.fixture
+def migrated(tmp_path: Path, copy_database) -> None:
+    copy_database(tmp_path)
+
+
 def run_doctor(environment: dict[str, str], *words: str, **changes: str) -> Answer:
     done = subprocess.run(
         [sys.executable, "manage.py", "schedulerctl", "doctor", "--json", *words],
@@ -609,6 +614,7 @@ def migrate(environment: dict[str, str]) -> None:
     )
 
 
+@pytest.mark.tier("ci")
 def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     environment: dict[str, str],
 ) -> None:
@@ -621,6 +627,7 @@ def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     assert level(answer, "host.open_files") is not None
 
 
+@pytest.mark.tier("ci")
 def test_a_database_without_tables_names_the_migrations(environment: dict[str, str]) -> None:
     answer = run_doctor(environment)
 
@@ -630,8 +637,9 @@ def test_a_database_without_tables_names_the_migrations(environment: dict[str, s
     assert level(answer, "schedules.readable") == "warning"
 
 
+@pytest.mark.tier("ci")
+@pytest.mark.usefixtures("migrated")
 def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
-    migrate(environment)
     command = shlex.join([sys.executable, "manage.py", "schedulerctl", "doctor", "--json"])
     done = subprocess.run(
         ["/bin/sh", "-c", f"ulimit -n 200; exec {command}"],
@@ -647,11 +655,10 @@ def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
     assert level(run_doctor(environment), "host.open_files") == "ok"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("columns", [60, 80, 160])
+@pytest.mark.usefixtures("migrated")
 def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: int) -> None:
-    migrate(environment)
-
     shown = on_terminal(environment, columns=columns)
 
     assert columns - 20 < max(map(len, shown.splitlines())) <= columns
@@ -659,16 +666,16 @@ def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: 
     assert shown.splitlines()[-1].startswith("error: 1 problem, ")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
+@pytest.mark.usefixtures("migrated")
 def test_a_longer_sample_shows_its_progress_on_a_terminal(environment: dict[str, str]) -> None:
-    migrate(environment)
-
     shown = on_terminal(environment, "--redis-latency", "0.5", columns=100)
 
     assert shown.count("\r\x1b[Kmeasuring distcron: ") >= 5
     assert "%\r\x1b[K✔ ok" in shown
 
 
+@pytest.mark.tier("ci")
 def test_postgresql_that_does_not_sync(environment: dict[str, str]) -> None:
     with postgres_cluster("fsync = off", "full_page_writes = off") as cluster:
         changes = {"DATABASE_URL": cluster.url}

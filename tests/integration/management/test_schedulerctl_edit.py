@@ -14,7 +14,7 @@ from distcron_app.transfer import editable_text, import_schedules, parse_edited
 from tests.factories import make_invoice_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 AUTHOR = Actor("ratna", user=None, via="cli", reason="")
 
 

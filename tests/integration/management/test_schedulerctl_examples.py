@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import json
 import re
 import shlex
@@ -23,8 +24,6 @@ from distcron_app.transfer import scheduler_tables
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.import_builders import tables_of
 from tests.integration.schedulerctl import ctl, node_that_finishes
-
-pytestmark = pytest.mark.interface
 
 # One follows, the other is a schema itself.
 _WITHOUT_JSON = ("tail", "schema")
@@ -75,6 +74,7 @@ def prepare(verb: str) -> None:
     Path("backup.crontab").write_text("30 2 * * * /srv/bin/backup.sh\n")
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", NAMES)
 def test_the_two_examples_of_the_help_run(
@@ -134,6 +134,7 @@ def test_help_lists_each_subcommand_in_one_group() -> None:
     assert sorted(re.findall(r"^  ([a-z-]+)  ", shown, re.MULTILINE)) == sorted(NAMES)
 
 
+@functools.cache
 def _parser() -> argparse.ArgumentParser:
     return load_command_class("distcron_app", "schedulerctl").create_parser(
         "manage.py", "schedulerctl"

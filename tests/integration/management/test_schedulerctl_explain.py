@@ -20,7 +20,7 @@ from tests.integration.scheduler.members import Member
 from tests.integration.schedulerctl import FAR, ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 CREATED = datetime(2026, 1, 1, tzinfo=UTC)
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)  # before any day on which the tests run

@@ -19,7 +19,7 @@ from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LOG = "INFO shop: begin\nWARNING shop: slow\n  since the disk is full\nINFO shop: end\n"
 

@@ -16,7 +16,7 @@ from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import FAR, ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 RULE = ("30 2 * * *", "--tz", "America/New_York", "--from", "2027-03-13")
 

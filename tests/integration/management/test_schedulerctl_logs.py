@@ -17,7 +17,7 @@ from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def written(run: Run, text: str) -> None:

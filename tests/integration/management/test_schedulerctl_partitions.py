@@ -17,7 +17,7 @@ from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.partitioned import partition_as_if_earlier
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 only_postgresql = pytest.mark.databases("postgresql")
 

@@ -15,16 +15,14 @@ import pytest
 from distcron_app import __version__
 from tests.messages import Terms, has_terms
 
-pytestmark = pytest.mark.interface
+pytestmark = pytest.mark.tier("ci")
 
 ROOT = Path(__file__).resolve().parents[3]
 RULE = ("next", "30 2 * * *", "--tz", "UTC", "--from", "2027-03-13", "-n", "1")
 
 _SETUP = """
 import django; django.setup()
-from django.core.management import call_command
 from distcron_app.models import Schedule
-call_command("migrate", verbosity=0)
 Schedule.objects.all().delete()  # what the demo defines in code
 for key in ("invoice-close", "mail-digest-of-the-whole-company"):
     Schedule(key=key, name=key, job="project.demo.invoice_close", cron="0 2 * * *").save()
@@ -32,9 +30,12 @@ for key in ("invoice-close", "mail-digest-of-the-whole-company"):
 
 
 @pytest.fixture(scope="module")
-def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+def environment(
+    tmp_path_factory: pytest.TempPathFactory, copy_database
+) -> Iterator[dict[str, str]]:
     """Yield the environment of a project with a private database and two schedules."""
     folder = tmp_path_factory.mktemp("ctl")
+    copy_database(folder)
     environ = {
         "PATH": os.environ["PATH"],
         "DJANGO_SETTINGS_MODULE": "project.settings",
@@ -157,7 +158,6 @@ def test_a_database_without_tables_names_the_fix(
     assert "distcron_schedule" in line and "manage.py migrate" in line
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "changes", "has_colour"),
     [
@@ -177,7 +177,6 @@ def test_colour_on_a_terminal(
     assert ("\x1b[" in shown) is has_colour
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "has_colour"),
     [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)],
@@ -215,7 +214,6 @@ def test_a_stream_without_utf8_gets_ascii_symbols(
     assert out.startswith("* active  invoice-close")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("locale", "symbol"),
     [

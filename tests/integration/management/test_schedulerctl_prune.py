@@ -29,7 +29,7 @@ from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ROOT = Path(__file__).parents[3]
 
@@ -237,10 +237,9 @@ print(json.dumps([Run.objects.count(), [entry.after["deleted"] for entry in prun
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> OnTerminal:
+def project(tmp_path: Path, copy_database) -> OnTerminal:
+    copy_database(tmp_path)
     terminal = OnTerminal(tmp_path)
-    words = [sys.executable, "manage.py", "migrate", "-v", "0"]
-    subprocess.run(words, env=terminal.environment, cwd=ROOT, check=True)
     terminal.python(FILL)
     return terminal
 
@@ -263,6 +262,7 @@ def left(project: OnTerminal) -> Any:
     return json.loads(project.python(LEFT))
 
 
+@pytest.mark.tier("ci")
 def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     process, terminal = project.start("--batch", "500")
     os.write(terminal, b"y\n")
@@ -275,6 +275,7 @@ def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     assert left(project) == [0, [2000]]
 
 
+@pytest.mark.tier("ci")
 def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     process, terminal = project.start()
     os.write(terminal, b"n\n")
@@ -284,6 +285,7 @@ def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     assert left(project) == [2000, []]
 
 
+@pytest.mark.tier("ci")
 def test_ctrl_c_ends_between_two_batches_and_is_audited(project: OnTerminal) -> None:
     process, terminal = project.start("--yes", "--batch", "1")
     shown = b""

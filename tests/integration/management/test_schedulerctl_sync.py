@@ -10,7 +10,7 @@ from tests.code import Code
 from tests.factories import make_invoice_schedule, make_user
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "shop-close-books"
 

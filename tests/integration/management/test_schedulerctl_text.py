@@ -13,8 +13,6 @@ from distcron_app.formatting import format_relative
 from distcron_app.management.cli import times, width
 from distcron_app.management.cli.console import Cell, Column, Console, OutputOptions, Stream
 
-pytestmark = pytest.mark.interface
-
 NOW = datetime(2027, 3, 13, 12, 0, tzinfo=UTC)
 
 

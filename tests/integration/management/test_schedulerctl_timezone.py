@@ -11,7 +11,7 @@ from distcron_app.models import Schedule
 from tests.factories import make_invoice_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ADD = ("add", "hello", "project.demo.heartbeat")
 

@@ -15,7 +15,7 @@ from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
 NEW_YORK = ("--tz", "America/New_York")
 

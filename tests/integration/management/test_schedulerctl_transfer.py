@@ -23,7 +23,7 @@ from tests.factories import make_invoice_schedule
 from tests.integration.import_builders import tables_of
 from tests.integration.schedulerctl import Answer, ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 CRONTAB = r"""# nightly
 MAILTO=ops@example.org

@@ -14,11 +14,12 @@ from tests.factories import make_run, make_schedule
 from tests.integration.admin.schedule_pages import typed, url
 from tests.messages import has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEYS = ["digest:42", "a/run", "", "..", "~YQ", " é 日報?#&%2F<b> ", "two\r\nlines", "987654"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("key", KEYS)
 def test_the_schedule_page_and_its_links_work(admin_client, key):
     schedule = make_schedule(key=key)

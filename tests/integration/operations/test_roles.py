@@ -18,7 +18,7 @@ from distcron_app.models import AuditEntry, RunOutput, Schedule
 from distcron_app.operations import roles
 from tests.factories import make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
 MAY = {roles.VIEWER: set(), roles.OPERATOR: {"run", "pause", "resume", "backfill"}}

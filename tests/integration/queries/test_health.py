@@ -139,6 +139,7 @@ def problems():
     return {name: count for name, count in read_health(read_membership()).checks.items() if count}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("cause", "problem"),
     [
@@ -192,6 +193,7 @@ def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
         assert len(admin_client.get(f"/cron/notifications/?event={event}").context["rows"]) == count
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize(("cause", "problem", "text"), STALLS)
 def test_a_stalled_schedule_alerts_once_and_resolves(schedule, cause, problem, text):

@@ -123,6 +123,7 @@ def test_a_fresh_id_lifts_the_fence(node: LiveNode) -> None:
     assert node.heartbeat.may_claim
 
 
+@pytest.mark.tier("ci")
 def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode) -> None:
     def has_expired() -> bool:
         return Node.objects.expired().filter(pk=node.node_id).exists()
@@ -131,6 +132,7 @@ def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode) -> None:
     assert not node.heartbeat.may_claim
 
 
+@pytest.mark.tier("ci")
 def test_without_acknowledged_heartbeats_nothing_is_claimed(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,6 +155,7 @@ def test_without_acknowledged_heartbeats_nothing_is_claimed(
     assert node.heartbeat.database_up_seconds < 5
 
 
+@pytest.mark.tier("ci")
 def test_a_connection_that_breaks_intermittently_is_not_an_outage(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

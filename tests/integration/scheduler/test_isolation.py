@@ -41,7 +41,6 @@ def test_suspects_are_isolated_on_every_node_until_the_culprit_is_known():
     assert isolated(first) == [6] == [row.pk for row in IsolatedSchedule.objects.all()]
 
 
-@pytest.mark.interface
 def test_the_schedule_page_names_the_culprit(admin_client):
     schedule = make_schedule("close")
     row = IsolatedSchedule.objects.create(schedule=schedule, reason="crashed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import collections
 import contextlib
 import os
@@ -326,6 +327,7 @@ def test_user_can_cancel_an_async_job(pool: ProcessPool) -> None:
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
 
 
+@pytest.mark.tier("ci")
 def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool: ProcessPool,
 ) -> None:
@@ -371,7 +373,10 @@ def test_output_through_a_replaced_stream_stays_with_its_run(pool):
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="there is no default event loop")
-def test_each_job_in_a_dedicated_worker_gets_a_default_event_loop(pool):
+def test_each_job_in_a_dedicated_worker_gets_a_default_event_loop(make_pool):
+    # An earlier asyncio.run() in this process leaves it without a default loop.
+    asyncio.set_event_loop_policy(None)
+    pool = make_pool()
     outcomes = []
     for run_id, unset in enumerate([False, True, False]):
         job = limited(run_id, "tests.use_default_loop", unset=unset, dedicated_process=True)
@@ -410,6 +415,7 @@ def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
         wait_for_exit(pid)
 
 
+@pytest.mark.tier("ci")
 def test_sigterm_lets_a_deaf_job_clean_up_at_its_limit(pool: ProcessPool, tmp_path: Path) -> None:
     trace = tmp_path / "trace"
     pool.submit(
@@ -421,6 +427,7 @@ def test_sigterm_lets_a_deaf_job_clean_up_at_its_limit(pool: ProcessPool, tmp_pa
     assert "RunTimedOut" in outcome.error and "SIGTERM" in outcome.error
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("reason", "state"), [("timeout", "failed"), ("cancelled", "cancelled")])
 def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     pool: ProcessPool, reason: str, state: str
@@ -601,6 +608,7 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
     assert outcome_of(pool, 1).result == "through"
 
 
+@pytest.mark.tier("ci")
 def test_a_worker_that_uses_too_much_memory_is_replaced(
     make_pool: Callable[..., ProcessPool],
 ) -> None:

@@ -232,6 +232,7 @@ def test_an_invalid_filter_is_refused_with_the_allowed_values() -> None:
     assert "broken" in answer["error"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_the_examples_of_the_document_work(live_server: Any, settings: Any) -> None:
     for key in ("invoice-close", "greet-team"):

@@ -10,7 +10,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 ACTOR = "audited-user"
 

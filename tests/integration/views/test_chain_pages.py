@@ -21,7 +21,7 @@ from tests.factories import make_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 EDITS = ("distcron.view_schedule", "distcron.change_schedule")
 RUNS = "distcron.run_schedule"

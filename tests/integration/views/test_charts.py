@@ -16,7 +16,7 @@ from distcron_app.queries.statistics import median_duration_seconds
 from distcron_app.views.charting.sparklines import sparkline
 from tests.factories import make_run, make_schedule
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def add_runs(schedule: Schedule, states: str, seconds: float = 2.0) -> list[Run]:

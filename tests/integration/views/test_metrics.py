@@ -86,6 +86,7 @@ def fill() -> Schedule:
     return own
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
 def test_promtool_finds_nothing_to_complain_about(client: Client) -> None:
     fill()

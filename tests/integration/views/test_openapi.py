@@ -16,8 +16,6 @@ from distcron_app.views.api.responses import STATUS_BY_CODE
 from tests.docs import ROOT, code_blocks
 from tests.factories import make_node, make_past_run, make_schedule
 
-pytestmark = pytest.mark.interface
-
 # Not the checks of which input is accepted: a schema cannot express a valid cron expression, and
 # the API also reads "10m" as a number of seconds.
 CHECKS = (
@@ -86,6 +84,7 @@ def test_every_operation_succeeds_with_its_example(client, token):
             ids["backfill_id"] = backfill["id"]
 
 
+@pytest.mark.tier("ci")
 def test_the_how_to_page(live_server, token):
     script = "".join(code_blocks("docs/how-to/http-api.md", "sh"))
     subprocess.run(
@@ -101,11 +100,15 @@ def test_the_how_to_page(live_server, token):
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param("--phases=fuzzing --max-examples=5 --include-tag=runs", id="quick"),
+        pytest.param(
+            "--phases=fuzzing --max-examples=5 --include-tag=runs",
+            id="quick",
+            marks=pytest.mark.tier("ci"),
+        ),
         pytest.param(
             "--phases=examples,coverage,fuzzing --max-examples=25",
             id="full",
-            marks=pytest.mark.slow,
+            marks=pytest.mark.tier("scale"),
         ),
     ],
 )

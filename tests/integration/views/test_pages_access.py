@@ -21,7 +21,7 @@ from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import AuditEntry, Node, Run, RunOutput, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "

@@ -16,7 +16,7 @@ from distcron_app.jobs.registry import get
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 

@@ -17,7 +17,7 @@ from tests.factories import VIEWS, make_past_run, make_user
 from tests.integration.views.backfills import begin, own
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 ASKED = {

@@ -20,7 +20,7 @@ from distcron_app.queries.timeline import TimeRange
 from distcron_app.views import cache
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
 HOUR, MINUTE = timedelta(hours=1), timedelta(minutes=1)
 

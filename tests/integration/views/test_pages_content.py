@@ -17,7 +17,7 @@ from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.messages import has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 HOSTILE = '<script>alert(1)</script>"><img src=x onerror=alert(2)>'
 NO_SCHEDULER = "No scheduler is running."

@@ -15,7 +15,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from tests.factories import make_node, make_past_run, make_schedule
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def explained(client: Client, **asked: Any) -> str:

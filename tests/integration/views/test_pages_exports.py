@@ -12,7 +12,7 @@ from django.test import Client
 from distcron_app.views import exports
 from tests.factories import make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def body(client: Client, path: str) -> str:

@@ -295,6 +295,7 @@ FIRST = {
 }
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", BUDGETS, ids=stable_id)
 def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
     admin_client: Client, path: str

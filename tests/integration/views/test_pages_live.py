@@ -22,7 +22,7 @@ from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make
 from tests.integration.views.run_page import page
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 
 def lines(client: Client, path: str) -> tuple[list[str], str]:

@@ -19,7 +19,7 @@ from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
 from tests.messages import Terms, has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 TOKEN = "a" * 32

@@ -13,7 +13,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 PATH = "/cron/notifications/"
 

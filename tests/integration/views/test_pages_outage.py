@@ -14,7 +14,7 @@ from distcron_app.views import outage_cache, page
 from distcron_app.views.page import CONTENT_SECURITY_POLICY
 from tests.factories import VIEWS, make_node, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEPT = ["/cron/", "/cron/queue/", "/cron/nodes/"]
 
@@ -96,6 +96,7 @@ def test_stale_page_is_not_served_after_permission_is_revoked(client: Client) ->
         assert "Stale data" not in client.get("/cron/").text
 
 
+@pytest.mark.tier("ci")
 def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_hundred(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from distcron_app.models import AuditEntry, Calendar, Run, Schedule
 from distcron_app.operations import batches
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 

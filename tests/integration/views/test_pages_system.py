@@ -22,7 +22,7 @@ from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make
 from tests.integration.lock_rows import NO_REDIS, hold, redis_locks
 from tests.messages import has_terms
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface]
+pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 

@@ -11,7 +11,7 @@ from django.test import Client
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from tests.factories import make_node, make_past_run, make_schedule
 
-pytestmark = [pytest.mark.django_db, pytest.mark.interface, pytest.mark.usefixtures("frozen_clock")]
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
 
 def shown(client: Client, target: Run | Schedule) -> str:

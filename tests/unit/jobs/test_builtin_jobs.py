@@ -166,6 +166,7 @@ def test_program_reads_nothing_from_the_nodes_input():
     assert python("import sys; print(repr(sys.stdin.read()))").output == "''\n"
 
 
+@pytest.mark.tier("ci")
 @allow_python
 def test_fifty_megabytes_of_output_are_cut():
     code = "import sys\nfor _ in range(800): sys.stdout.write('x' * 65535 + '\\n')"
@@ -207,6 +208,7 @@ def test_no_descriptor_is_left_open():
     assert len(os.listdir("/proc/self/fd")) == len(before)
 
 
+@pytest.mark.tier("ci")
 @allow_python
 def test_program_is_terminated_on_timeout():
     outcome = python("import time; print('on', flush=True); time.sleep(600)", timeout_seconds=3)

@@ -89,7 +89,7 @@ def test_text_is_always_storable_and_bounded(parts, limit):
     assert len(encoded) <= limit + len("\n[... 9999 bytes cut, line 99 follows ...]\n")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_fifty_megabytes_stay_within_memory():
     buffer = OutputBuffer(262_144)
     line = "x" * 1023 + "\n"
@@ -103,6 +103,7 @@ def test_fifty_megabytes_stay_within_memory():
     assert buffer.text().count("bytes cut") == 1
 
 
+@pytest.mark.tier("ci")
 def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     buffer = OutputBuffer(262_144)
     text = "y" * 52_428_800
@@ -113,7 +114,7 @@ def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     assert peak < 2_000_000
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_many_tiny_writes_stay_within_memory():
     buffer = OutputBuffer(26_000)
     tracemalloc.start()
@@ -313,7 +314,7 @@ def test_warnings_without_any_logging_setup_still_reach_stderr():
     assert done.stderr == "seen\n"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_resident_memory_stays_flat_for_fifty_megabytes_of_print():
     code = (
         "import resource; from distcron_app.jobs import capture; capture.install()\n"

@@ -226,6 +226,7 @@ def moved_naively(
     return sorted(found)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("zone", "middle"),
     [

@@ -169,6 +169,7 @@ def random_expression(pick):
     return f"{minute} {hour} {day} {month} {weekday}"
 
 
+@pytest.mark.tier("ci")
 def test_occurrences_agree_with_croniter():
     pick = random.Random("croniter")
     for _ in range(600):

@@ -27,7 +27,7 @@ NEARLY = st.lists(
 TEXTS = st.one_of(NEARLY, st.lists(TOKENS, max_size=14).map("".join), st.text(max_size=250))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @settings(
     max_examples=INPUTS,
     deadline=None,

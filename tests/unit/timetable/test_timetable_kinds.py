@@ -270,7 +270,7 @@ class TestUnion:
             union(rules)
         assert "1 to 20" in str(caught.value) and f"not {number}" in str(caught.value)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_count_equals_the_listing_for_any_mix(self) -> None:
         pick = random.Random("union")
         for _ in range(60):

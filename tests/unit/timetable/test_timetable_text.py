@@ -421,7 +421,7 @@ def is_day_described(said: Outline, on: datetime) -> bool:
     }[said.dates]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
     pick = random.Random("outline")
     days = [datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=day) for day in range(1461)]
@@ -437,7 +437,7 @@ def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
             assert described_minutes(said.time) == times, text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_descriptions_of_300_rules_match_a_year_of_runs() -> None:
     pick = random.Random("a year")
     first = datetime(2027, 1, 1, tzinfo=UTC)

@@ -116,7 +116,7 @@ def test_zone_without_changes_has_an_empty_table() -> None:
     assert known.offsets == (25_200,)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_probing_misses_no_change_of_any_zone_since_1970() -> None:
     for name in ["Africa/Casablanca", "America/Argentina/San_Luis", "Asia/Gaza", "Africa/Cairo"]:
         coarse = zones.changes(name, 0, 6)

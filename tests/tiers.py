@@ -1,0 +1,141 @@
+"""A pytest plugin that puts every test in one tier, and selects tests by tier.
+
+A test belongs to the tier of its directory, unless ``@pytest.mark.tier(name)`` moves it.
+Without arguments, pytest runs the quick tier. With paths, it runs all of their tests.
+"""
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from django.db import connection
+
+TESTS = Path(__file__).parent
+QUICK = "quick"
+VENDORS = {"sqlite", "postgresql", "mysql"}
+
+
+@dataclass(frozen=True)
+class Tier:
+    summary: str
+    # The directories whose unmarked tests it has.
+    directories: tuple[str, ...] = ()
+    # The other directories from which a marker may move a test to it.
+    marked_in: tuple[str, ...] = ()
+
+
+_IN_PROCESS = ("unit", "model", "contracts", "integration")
+TIERS = {
+    QUICK: Tier("every feature, on SQLite and Valkey", _IN_PROCESS),
+    "ci": Tier(
+        "mypy, PostgreSQL, MariaDB, MySQL, Redis, Django 6, slower tests and smoke tests",
+        marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
+    ),
+    "matrix": Tier("the integration tests on the other pairs of database and Django version"),
+    "system": Tier("real nodes that are killed, stopped and cut off", ("system",)),
+    "hosts": Tier("the wheel in other projects, and the files in deploy/", ("hosts", "deployment")),
+    "browser": Tier("the dashboard and the admin in Chromium", ("browser",)),
+    "storm": Tier("500 random faults under load", ("storm",)),
+    "scale": Tier(
+        "a million runs, the full protocol model, API fuzzing and the benchmark scripts",
+        marked_in=("model", "integration", "system"),
+    ),
+}
+
+
+def command_of(tier):
+    return "make test" if tier == QUICK else f"make test-{tier}"
+
+
+def tier_of(path, marked=None, vendors=VENDORS):
+    """Return the tier of a test in this file, given the arguments of its markers.
+
+    Raise LookupError if no tier would run it.
+    """
+    directory = _directory_of(path)
+    if not vendors or not VENDORS.issuperset(vendors):
+        raise LookupError(f"databases() takes one or more of {sorted(VENDORS)}, got {vendors}")
+    if marked is not None:
+        allowed = [name for name, tier in TIERS.items() if directory in tier.marked_in]
+        if marked not in allowed:
+            raise LookupError(f"in this directory, tier() takes one of {allowed}, got {marked!r}")
+        return marked
+    for name, tier in TIERS.items():
+        if directory in tier.directories:
+            return "ci" if name == QUICK and "sqlite" not in vendors else name
+    raise LookupError("its directory is not listed in tests/tiers.py")
+
+
+def selected_tiers(options):
+    """Return the names of the tiers that the command line selects."""
+    return set(options.tier or (TIERS if options.file_or_dir else [QUICK]))
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier",
+        action="append",
+        choices=TIERS,
+        help="Run the tests of this tier; may be repeated. Default: quick, unless paths are given.",
+    )
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Leave out the directories of other tiers, whose packages may not be installed."""
+    known, wanted = set(), set()
+    for name, tier in TIERS.items():
+        known.update(tier.directories)
+        if name in selected_tiers(config.option):
+            wanted.update(tier.directories, tier.marked_in)
+    return True if _directory_of(collection_path) in known - wanted else None
+
+
+def pytest_collection_modifyitems(config, items):
+    """Deselect the tests of other tiers and other databases."""
+    tiers = selected_tiers(config.option)
+    selected, deselected = [], []
+    for item in items:
+        tier, vendors = _placement(item)
+        (selected if tier in tiers and connection.vendor in vendors else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
+
+
+def pytest_sessionfinish(session, exitstatus):
+    if exitstatus == pytest.ExitCode.OK and _forbidden_skips(session.config):
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    write = terminalreporter.write_line
+    if skipped := _forbidden_skips(config):
+        write(f"REQUIRE_SERVICES=1: {skipped} tests were skipped.", red=True)
+    if selected_tiers(config.option) == {QUICK} and not config.option.collectonly:
+        write("This was the quick tier. These tiers were left out (make test-all runs them all):")
+        for name, tier in TIERS.items():
+            if name != QUICK:
+                write(f"  {command_of(name):<18} {tier.summary}")
+
+
+def _placement(item):
+    """Return a test's tier and the database vendors that it runs on."""
+    tier, databases = item.get_closest_marker("tier"), item.get_closest_marker("databases")
+    vendors = VENDORS if databases is None else databases.args
+    try:
+        return tier_of(item.path, tier and ", ".join(tier.args), vendors), vendors
+    except LookupError as error:
+        raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
+
+
+def _directory_of(path):
+    parts = path.relative_to(TESTS).parts if path.is_relative_to(TESTS) else ()
+    return parts[0] if parts else ""
+
+
+def _forbidden_skips(config):
+    """Return the number of skipped tests if REQUIRE_SERVICES=1 makes them failures."""
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if reporter is None or os.environ.get("REQUIRE_SERVICES") != "1":
+        return 0
+    return len(reporter.stats.get("skipped", []))

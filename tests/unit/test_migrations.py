@@ -1,0 +1,18 @@
+"""The migrations match the models, and the sample project passes its system checks."""
+
+import io
+
+import pytest
+from django.core import checks
+from django.core.management import call_command
+
+
+@pytest.mark.django_db
+def test_no_migration_is_missing():
+    out = io.StringIO()
+    call_command("makemigrations", "--dry-run", "--no-input", stdout=out)
+    assert out.getvalue() == "No changes detected\n"
+
+
+def test_system_checks_find_no_error():
+    assert [message for message in checks.run_checks() if message.is_serious()] == []

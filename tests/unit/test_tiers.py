@@ -1,0 +1,78 @@
+"""Every test is in a tier, and every tier has a make target.
+
+The plugin checks markers whenever it collects a test. The tests here cover the files that a
+session does not collect.
+"""
+
+import ast
+import re
+
+import pytest
+
+from tests.docs import ROOT
+from tests.tiers import QUICK, TESTS, TIERS, command_of, tier_of
+
+MAKEFILE = (ROOT / "Makefile").read_text()
+
+
+def test_every_test_file_and_tier_marker_is_in_a_tier():
+    found = set()
+    for path in TESTS.rglob("*.py"):
+        if path.name.startswith("test_"):
+            found.add(tier_of(path))
+        for argument in re.findall(r"[@=\[ ]pytest\.mark\.tier\((\".*?\")\)", path.read_text()):
+            found.add(tier_of(path, ast.literal_eval(argument)))
+    # The matrix repeats the integration tests of other tiers.
+    assert found == TIERS.keys() - {"matrix"}
+
+
+def test_no_test_file_is_outside_the_tests_directory():
+    directories = ("benchmarks", "deploy", "distcron_app", "project")
+    paths = [path for name in directories for path in (ROOT / name).rglob("test_*.py")]
+    paths += ROOT.glob("test_*.py")
+    assert [path for path in paths if re.search(r"^def test_", path.read_text(), re.M)] == []
+
+
+@pytest.mark.parametrize(
+    ("path", "markers", "tier"),
+    [
+        ("unit/jobs/test_new.py", {}, "quick"),
+        ("unit/jobs/test_new.py", {"marked": "ci"}, "ci"),
+        ("integration/test_new.py", {"vendors": ("sqlite", "mysql")}, "quick"),
+        ("integration/test_new.py", {"vendors": ("postgresql",)}, "ci"),
+        ("deployment/test_new.py", {}, "hosts"),
+        ("system/test_new.py", {"marked": "scale"}, "scale"),
+    ],
+)
+def test_directory_and_markers_give_the_tier(path, markers, tier):
+    assert tier_of(TESTS / path, **markers) == tier
+
+
+@pytest.mark.parametrize(
+    ("path", "markers"),
+    [
+        ("test_new.py", {}),
+        ("new/test_new.py", {}),
+        ("unit/test_new.py", {"marked": "nightly"}),
+        ("unit/test_new.py", {"marked": "browser"}),
+        ("unit/test_new.py", {"marked": ""}),
+        ("integration/test_new.py", {"vendors": ("mariadb",)}),
+        ("integration/test_new.py", {"vendors": ()}),
+    ],
+)
+def test_a_test_that_no_tier_would_run_is_refused(path, markers):
+    with pytest.raises(LookupError):
+        tier_of(TESTS / path, **markers)
+
+
+def test_the_makefile_runs_every_tier():
+    targets = re.findall(r"^(test[a-z-]*):", MAKEFILE, re.M)
+    assert {f"make {name}" for name in targets} == {"make test-all", *map(command_of, TIERS)}
+    (in_test_all,) = re.findall(r"^TIERS := (.*)", MAKEFILE, re.M)
+    assert {QUICK, *in_test_all.split()} == TIERS.keys()
+    assert set(re.findall(r"--tier (\w+)", MAKEFILE)) == TIERS.keys() - {"matrix"}
+
+
+def test_the_contributing_guide_lists_every_tier():
+    rows = re.findall(r"^\| `(make test[a-z-]*)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.M)
+    assert rows == [command_of(name) for name in TIERS]

@@ -87,6 +87,7 @@ def extracted(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("catalogue", CATALOGUES)
 def test_catalogue_matches_the_messages_in_the_code(catalogue: str, extracted: Path) -> None:
     fresh = extracted / committed(catalogue).relative_to(ROOT)

@@ -95,10 +95,17 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
 def test_health_matches_the_doctor(admin_client: Client) -> None:
     make_schedule("export", job="shop.export")
     shown = words(admin_client, "/cron/health/")
-    for finding in diagnose(latency_seconds=0.01):
-        if finding.level != "ok":
-            assert " ".join(finding.consequence.split()) in shown.replace("&#x27;", "'")
-            assert finding.level in shown
+    # Two measurements of a latency can fall on different sides of its limit.
+    measured = ("redis.latency", "database.answers")
+    findings = [
+        finding
+        for finding in diagnose(latency_seconds=0.01)
+        if finding.level != "ok" and finding.code not in measured
+    ]
+    assert findings
+    for finding in findings:
+        assert " ".join(finding.consequence.split()) in shown.replace("&#x27;", "'")
+        assert finding.level in shown
 
 
 def test_health_prints_commands_as_code_and_breaks_no_name_at_its_hyphen(

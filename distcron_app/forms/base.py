@@ -21,7 +21,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
-from distcron_app.jobs.arguments import json_error
+from distcron_app.jobs.arguments import DuplicateKey, json_error, parse_json
 from distcron_app.jobs.masking import mask_problem, unmasked
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
@@ -74,12 +74,14 @@ class BaseScheduleForm(_ModelForm):
 
     def clean_arguments(self) -> Any:
         try:
-            entered = json.loads(
-                self.cleaned_data["arguments"] or "{}", object_pairs_hook=_unique_pairs
-            )
+            entered = parse_json(self.cleaned_data["arguments"] or "{}")
         except json.JSONDecodeError as error:
             message = _("Invalid JSON: %(problem)s at line %(line)s, column %(column)s.")
             raise ValidationError(message % json_error(error)) from error
+        except DuplicateKey as error:
+            raise ValidationError(_("The key “%s” appears twice.") % error.key) from error
+        except ValueError as error:
+            raise ValidationError(str(error)) from error
         except RecursionError as error:
             raise ValidationError(_("The JSON is nested too deeply.")) from error
         arguments = unmasked(entered, self._stored_arguments)
@@ -147,14 +149,6 @@ class BaseScheduleForm(_ModelForm):
         template = _("{}: saved as “{}”, you entered “{}”")
         items = format_html_join("", f"<li>{template}</li>", rows)
         return format_html("<ul>{}</ul>", items) if rows else SafeString("")
-
-
-def _unique_pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    names = [name for name, _value in pairs]
-    duplicate = next((name for name in names if names.count(name) > 1), None)
-    if duplicate is not None:
-        raise ValidationError(_("The key “%s” appears twice.") % duplicate)
-    return dict(pairs)
 
 
 def _conflict_summary(schedule: Schedule, may_audit: bool) -> str:

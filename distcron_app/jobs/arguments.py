@@ -1,4 +1,4 @@
-"""Check that job arguments are valid JSON within the size and nesting limits."""
+"""Parse job arguments, and check that they are JSON within the size and nesting limits."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import dataclasses
 import json
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -18,7 +18,38 @@ from distcron_app.jobs.masking import masked_data
 SIZE_LIMIT_BYTES = 16_384
 DEPTH_LIMIT = 10
 
+_SHOWN_KEY_LENGTH = 60
 _UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
+
+
+class DuplicateKey(ValueError):
+    """A JSON object has ``key`` twice."""
+
+    def __init__(self, key: str) -> None:
+        self.key = key if len(key) <= _SHOWN_KEY_LENGTH else f"{key[:_SHOWN_KEY_LENGTH]}…"
+        super().__init__(_("must not contain the key %r twice.") % self.key)
+
+
+def parse_json(text: str) -> Any:
+    """Parse the JSON text of arguments, in linear time. Check the result with ``json_problem``.
+
+    Raise JSONDecodeError, DuplicateKey, RecursionError, or ValueError if the text is too large.
+    """
+    # The length of the text proves nothing, because the limit applies to its compact form. That
+    # form keeps every comma and colon.
+    if text.count(",") + text.count(":") > SIZE_LIMIT_BYTES:
+        raise ValueError(_too_large())
+    return json.loads(text, object_pairs_hook=unique_pairs)
+
+
+def unique_pairs(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object, or raise DuplicateKey. This is an ``object_pairs_hook``."""
+    unique: dict[str, Any] = {}
+    for key, value in pairs:
+        if key in unique:
+            raise DuplicateKey(key)
+        unique[key] = value
+    return unique
 
 
 def json_problem(arguments: object) -> str:

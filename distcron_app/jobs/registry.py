@@ -33,7 +33,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf.config import get_setting
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
 from distcron_app.jobs import django_tasks, masking
-from distcron_app.jobs.arguments import json_error, json_problem
+from distcron_app.jobs.arguments import json_error, json_problem, parse_json
 from distcron_app.jobs.conversion import Parameter, short_repr, to_json
 from distcron_app.jobs.definitions import Definition
 from distcron_app.jobs.signature import Signature, read_signature
@@ -136,7 +136,7 @@ class Job:
         Raise InvalidArguments as ``check`` does, and for duplicate keys.
         """
         try:
-            arguments = json.loads(text or "{}", object_pairs_hook=_unique_pairs)
+            arguments = parse_json(text or "{}")
         except json.JSONDecodeError as error:
             message = _("must be JSON: %(problem)s at line %(line)s, column %(column)s.")
             raise InvalidArguments(
@@ -457,12 +457,3 @@ def _name_and_suggestions(name: str) -> tuple[str, tuple[str, ...]]:
     same_suffix = [each for each in names() if each.rpartition(".")[2] == last_part]
     similar = difflib.get_close_matches(short, _jobs, n=3, cutoff=0.8)
     return short, tuple(dict.fromkeys([*same_suffix, *similar]))[:3]
-
-
-def _unique_pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    unique = dict(pairs)
-    if len(unique) < len(pairs):
-        given = [name for name, _value in pairs]
-        duplicate = next(name for name in given if given.count(name) > 1)
-        raise ValueError(_("must not contain the key %r twice.") % duplicate)
-    return unique

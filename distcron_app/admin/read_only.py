@@ -12,6 +12,8 @@ from django.core.paginator import Page, Paginator
 from django.db import models
 from django.http import HttpRequest
 
+from distcron_app.admin.lookups import OfferedChangeList
+
 if TYPE_CHECKING:
     _AnyAdmin = admin.ModelAdmin[Any]
     _Options = admin.options.BaseModelAdmin[Any]
@@ -57,7 +59,7 @@ class CappedPaginator(_Paginator):
         return cast("models.QuerySet[Any]", self.object_list)
 
 
-class CappedChangeList(ChangeList):
+class CappedChangeList(OfferedChangeList):
     """A change list that loads by id even if there is only one page."""
 
     def get_results(self, request: HttpRequest) -> None:

@@ -104,6 +104,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     )
     list_display_links = ("number_shown", "state_shown")
     list_filter = ("state", "trigger", ("reason", ReasonFilter))
+    # The schedule list links to a schedule's failures.
+    linked_lookups = ("schedule__id__exact", "state__in")
     # Only enables the search box; get_search_results() does the search.
     search_fields = ("schedule_name__exact",)
     search_help_text = gettext_lazy("Search by error text, schedule, job or run number (#123).")

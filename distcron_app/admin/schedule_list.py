@@ -26,6 +26,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app import operations
 from distcron_app.admin import actions, base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
+from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.schedule_actions import AdminAction
 from distcron_app.formatting import format_duration
@@ -63,7 +64,7 @@ class _ScheduleListRow:
     dashboard_url: str
 
 
-class ScheduleChangeList(ChangeList):
+class ScheduleChangeList(OfferedChangeList):
     """Loads the recent runs of a page of schedules, in four queries."""
 
     model_admin: ScheduleListAdmin

@@ -18,6 +18,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import to_json
+from distcron_app.jobs.masking import MASK, SHORTEST_MASKED_VALUE
 from distcron_app.jobs.secret_patterns import has_secret_word
 
 MAX_KEY_LENGTH = 200
@@ -42,6 +43,28 @@ def render_key(template: str, job: str, arguments: Mapping[str, Any]) -> str:
     return _truncate(
         "".join(literal + _render_argument(name, arguments, defaults) for literal, name in parts)
     )
+
+
+def masked_key(key: str, job: str, arguments: Any) -> str:
+    """Return a rendered key for display, without the secrets of the arguments or their hashes.
+
+    A hash would let a reader test guesses. A run does not keep its template, so none is needed.
+    """
+    if not key or not isinstance(arguments, Mapping):
+        return key
+    values = _defaults(job) | dict(arguments)
+    shown = registry.masked_arguments(values, job)
+    masks = {
+        _render_argument(name, values, {}): shown[name] if isinstance(value, str) else MASK
+        for name, value in values.items()
+        if shown[name] != value and isinstance(value, str | int | float | list | dict)
+    }
+    if masks and len(key) == MAX_KEY_LENGTH and key[-_HASH_LENGTH - 1] == "…":
+        return MASK
+    for text in sorted(masks, key=len, reverse=True):
+        if len(text) >= SHORTEST_MASKED_VALUE:
+            key = key.replace(text, masks[text])
+    return key
 
 
 def key_problem(template: str, job: registry.Job, arguments: Mapping[str, Any]) -> str:
@@ -114,7 +137,7 @@ def _render_argument(
     value = arguments[name] if name in arguments else defaults[name]
     if isinstance(value, str):
         return value
-    text = json.dumps(value, sort_keys=True, ensure_ascii=False)
+    text = json.dumps(value, sort_keys=True, ensure_ascii=False, default=str)
     return f"#{_hash(text)}" if isinstance(value, list | dict) else text
 
 

@@ -347,10 +347,10 @@ def serialize_locks(report: LockReport) -> dict[str, Any]:
 def serialize_lock(lock: HeldLock) -> dict[str, Any]:
     info = lock.info
     return {
-        "name": lock.name,
+        "name": lock.shown_name,
         "level": lock.level,
         "schedule": lock.schedule and lock.schedule.key,
-        "concurrency_key": lock.concurrency_key,
+        "concurrency_key": lock.shown_key,
         "holder": info and info.note,
         "owner_token": info and info.owner_token,
         "node": lock.node and lock.node.name,
@@ -396,14 +396,22 @@ def serialize_audit_entry(entry: AuditEntry) -> dict[str, Any]:
     }
 
 
+def masked_backfill_arguments(backfill: Backfill) -> dict[str, Any] | None:
+    """Return a backfill's own arguments for display, or None if it uses the schedule's."""
+    if backfill.arguments is None:
+        return None
+    # A backfill does not store its job, and the schedule's may have changed since.
+    for_any_job = masked_arguments(backfill.arguments)
+    return masked_arguments(for_any_job, backfill.schedule.job if backfill.schedule else None)
+
+
 def serialize_backfill(backfill: Backfill, progress: BackfillProgress) -> dict[str, Any]:
-    arguments = backfill.arguments
     return {
         "id": backfill.pk,
         "schedule": backfill.schedule and backfill.schedule.key,
         "first_at": iso(backfill.first_at),
         "last_at": iso(backfill.last_at),
-        "arguments": None if arguments is None else masked_arguments(arguments),
+        "arguments": masked_backfill_arguments(backfill),
         "overlap": backfill.overlap,
         "most_active": backfill.most_active,
         "per_minute": backfill.per_minute,

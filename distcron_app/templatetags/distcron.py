@@ -349,10 +349,7 @@ def _protect_hyphens(text: str) -> SafeString:
 @register.filter
 def masked(arguments: Any, job: str | None = None) -> str:
     """Return arguments as indented JSON with secrets masked, or "" if there are none."""
-    if not arguments:
-        return ""
-    shown = registry.masked_arguments(arguments, job) if isinstance(arguments, dict) else arguments
-    return as_json(shown)
+    return as_json(registry.masked_value(arguments, job)) if arguments else ""
 
 
 @register.filter

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
+from distcron_app.jobs.registry import masked_arguments
 from distcron_app.jobs.shell_environment import HOME
 from distcron_app.models import Schedule
 from distcron_app.timetable.translation import to_debian
@@ -69,6 +70,8 @@ def _command_problem(schedule: Schedule, command: str) -> str:
     for name, value in (schedule.arguments.get("env") or {}).items():
         if is_secret(name, value) or not ASSIGNMENT.fullmatch(f"{name}="):
             return _("the variable %s is secret or has an invalid name") % str(name)
+    if masked_arguments(schedule.arguments, schedule.job) != schedule.arguments:
+        return _("its command contains a secret")
     return ""
 
 

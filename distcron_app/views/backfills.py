@@ -9,6 +9,7 @@ from typing import Any
 from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.queries import run_explanations
 from distcron_app.queries.run_search import run_page
+from distcron_app.queries.serializers import masked_backfill_arguments
 from distcron_app.views.lookups import backfill_or_404, schedule_or_404, zone_name
 from distcron_app.views.page import FAST_POLL_SECONDS, Page
 
@@ -48,6 +49,7 @@ class BackfillPage(Page):
         started = Run.objects.filter(backfill=backfill).exclude(state=Run.State.QUEUED)
         return {
             "backfill": backfill,
+            "arguments": masked_backfill_arguments(backfill),
             "schedule": backfill.schedule,
             "zone": zone_name(backfill.schedule),
             "progress": progress,

@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 from distcron_app import operations
 from distcron_app.errors import ConfigurationError
 from distcron_app.forms.filters import RunFilters
+from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Run
@@ -125,6 +126,7 @@ class RunPage(Page):
             "attempts": attempts,
             "text": text,
             "checkpoint": masked_checkpoint(run),
+            "concurrency_key": masked_key(run.concurrency_key, run.job, run.arguments),
             "explanation": run_explanations.explain_run(
                 run,
                 now,

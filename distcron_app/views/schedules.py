@@ -15,6 +15,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
 from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.forms.filters import ScheduleFilters
+from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Deployment, Notification, Run, Schedule
 from distcron_app.queries import locks, run_explanations
@@ -218,7 +219,7 @@ class SchedulePage(Page):
             "alert_events": [
                 label for event, label in Notification.Event.choices if event in events
             ],
-            "scope": schedule.scope(),
+            "scope": masked_key(schedule.scope(), schedule.job, schedule.arguments),
             "badge": self._signed_url("badge", schedule),
             "feed": self._signed_url("feed", schedule),
             "changes": _changes(schedule, deployments),
@@ -286,7 +287,8 @@ def _overridden(schedule: Schedule) -> list[audit.Difference]:
     """Return the fields in which a schedule differs from its definition in code."""
     in_code = schedule.overridden or {}
     current = {name: getattr(schedule, name) for name in in_code}
-    return audit.differences(audit.masked(in_code), audit.masked(current), schedule_zone(schedule))
+    before, after = (audit.masked(values, schedule.job) for values in (in_code, current))
+    return audit.differences(before, after, schedule_zone(schedule))
 
 
 def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Change]:

@@ -9,6 +9,8 @@ from typing import Protocol
 
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.concurrency_keys import masked_key
+from distcron_app.jobs.masking import MASK
 from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.locks import (
     LockInfo,
@@ -84,6 +86,21 @@ class HeldLock:
     concurrency_key: str = ""
 
     @property
+    def shown_key(self) -> str:
+        """Return the concurrency key with its secrets masked."""
+        source = self.run or self.schedule
+        if source is None or not self.concurrency_key:
+            return self.concurrency_key
+        return masked_key(self.concurrency_key, source.job, source.arguments)
+
+    @property
+    def shown_name(self) -> str:
+        """Return the lock name, masked if it is the hash of a key that contains a secret."""
+        if self.shown_key == self.concurrency_key:
+            return self.name
+        return f"{self.name.partition(':')[0]}:{MASK}"
+
+    @property
     def handle(self) -> str:
         """Return the identifier for the CLI: the schedule key, or else the lock name."""
         return self.name if self.schedule is None else self.schedule.key
@@ -93,7 +110,7 @@ class HeldLock:
         """Return the schedule name, the concurrency key or the name passed to ``lock()``."""
         if self.schedule is not None:
             return self.schedule.name
-        return self.concurrency_key or self.name.removeprefix(NAMED_LOCK_PREFIX)
+        return self.shown_key or self.name.removeprefix(NAMED_LOCK_PREFIX)
 
     @property
     def names(self) -> tuple[str, ...]:

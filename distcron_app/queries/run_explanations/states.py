@@ -15,6 +15,7 @@ from django.utils.dateparse import parse_datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.queries.run_explanations.output import escape_control_characters
@@ -72,7 +73,8 @@ def explain_run(
 
 
 def _describe_concurrency_block(run: Run, schedule: str) -> str:
-    params = {"schedule": schedule, "key": escape_control_characters(run.concurrency_key)}
+    key = masked_key(run.concurrency_key, run.job, run.arguments)
+    params = {"schedule": schedule, "key": escape_control_characters(key)}
     if run.state == Run.State.QUEUED:
         message = _(
             "Waiting for a run of “%(schedule)s” with the same concurrency key (%(key)s) to finish."

@@ -21,8 +21,9 @@ from django.utils.translation import gettext_lazy
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
-from distcron_app.jobs.arguments import DuplicateKey, json_error, parse_json
-from distcron_app.jobs.masking import mask_problem, unmasked
+from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
+from distcron_app.jobs.masking import mask_problem
+from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations import job_permission
@@ -67,7 +68,8 @@ class BaseScheduleForm(_ModelForm):
         super().__init__(*args, **options)
         # Taken before validation writes the submitted values into the instance.
         self.before = audit.snapshot(self.instance) if self.instance.pk else {}
-        self._stored_arguments = (self.source or self.instance).arguments
+        stored = self.source or self.instance
+        self._stored_job, self._stored_arguments = stored.job, stored.arguments
 
     def is_valid(self) -> bool:
         return super().is_valid() and not self.is_preview
@@ -84,25 +86,33 @@ class BaseScheduleForm(_ModelForm):
             raise ValidationError(str(error)) from error
         except RecursionError as error:
             raise ValidationError(_("The JSON is nested too deeply.")) from error
-        arguments = unmasked(entered, self._stored_arguments)
-        if problem := mask_problem(arguments, self._stored_arguments):
+        job, stored = self.cleaned_data.get("job", self._stored_job), self._stored_arguments
+        try:
+            arguments = registry.restore_secrets(entered, job, stored, self._stored_job)
+        except ExposedSecret as error:
+            raise ValidationError(str(error), code="masked_secret") from error
+        if problem := json_problem(arguments) or mask_problem(arguments, stored):
             raise ValidationError(problem)
         return arguments
 
     def clean(self) -> dict[str, Any]:
         cleaned: dict[str, Any] = super().clean() or self.cleaned_data
         if self.instance.pk:
+            if "arguments" not in cleaned:
+                # Another job must not validate the stored arguments: its errors could quote them.
+                cleaned.pop("job", None)
             seen = cleaned.get("seen_version")
             if self.instance.version not in (seen, cleaned.get("overwrite")):
                 raise ValidationError(self._conflict_message(), code="stale")
         return cleaned
 
     def check_job(self, name: str) -> None:
-        """Raise ValidationError if the user lacks the job's permission."""
-        permission = job_permission(name)
-        if permission and self.user is not None and not self.user.has_perm(permission):
-            message = _("You need the permission %(permission)s to schedule the job “%(job)s”.")
-            raise ValidationError(message % {"job": name, "permission": permission})
+        """Raise ValidationError if the user lacks the permission of the job or the stored one."""
+        message = _("You need the permission %(permission)s to schedule the job “%(job)s”.")
+        for job in (name, self._stored_job):
+            permission = job_permission(job)
+            if permission and self.user is not None and not self.user.has_perm(permission):
+                raise ValidationError(message % {"job": job, "permission": permission})
 
     def _prepare_arguments(self) -> None:
         value = self.initial.get("arguments", {})

@@ -1,7 +1,8 @@
 """Mask secrets for display, and restore them when masked arguments are submitted again.
 
 ``declared`` maps parameter names to whether they are secret and overrides recognition.
-``registry.declared_secrets`` looks it up by job.
+``registry.declared_secrets`` looks it up by job. User input is restored through
+``restoring.restore_secrets()``, which also checks that the secrets stay masked.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from urllib.parse import quote, quote_plus, unquote
 
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.conversion import short_repr
 from distcron_app.jobs.secret_patterns import SecretSpan, find_in_list, find_in_text, is_secret_name
 
 MASK = "••••"
@@ -38,11 +40,11 @@ def masker(arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> Ca
     It also finds their repr, JSON and URL forms, but not values shorter than 4 characters
     or values that the job transformed in another way.
     """
-    forms = {form for value in _secrets(arguments, declared) for form in _written_forms(value)}
+    forms = {form for value in find_secrets(arguments, declared) for form in _written_forms(value)}
     if not forms:
         return str
     pattern = re.compile("|".join(map(re.escape, sorted(forms, key=len, reverse=True))))
-    return lambda text: pattern.sub(MASK, text)
+    return lambda text: _hidden(text, _matches(pattern, text))
 
 
 def mask(text: str, arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> str:
@@ -53,6 +55,37 @@ def mask(text: str, arguments: Mapping[str, Any], declared: Declared = _UNDECLAR
 def masked_data(data: Any, arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> Any:
     """Mask JSON that a job produced: its own secrets, and those of the job's arguments."""
     return _replaced(_masked(data, declared), masker(arguments, declared))
+
+
+def masked_problems(
+    problems: Mapping[str, str], arguments: Mapping[str, Any], declared: Declared
+) -> dict[str, str]:
+    """Mask errors by parameter, which quote a shortened form of the value or of a part of it."""
+    shown, replace = masked_arguments(arguments, declared), masker(arguments, declared)
+    return {
+        name: replace(_requoted(message, arguments.get(name), shown.get(name)))
+        for name, message in problems.items()
+    }
+
+
+def find_secrets(
+    value: Any, declared: Declared = _UNDECLARED, *, is_secret: bool = False
+) -> Iterator[str]:
+    """Yield the text of each secret in a JSON value. With ``is_secret``, all of it is secret."""
+    if isinstance(value, Mapping):
+        for name, item in value.items():
+            if declared.get(name) is not False:
+                by_name = name in declared or is_secret_name(str(name))
+                yield from find_secrets(item, is_secret=is_secret or by_name)
+    elif isinstance(value, list):
+        for item, spans in zip(value, find_in_list(value), strict=True):
+            yield from (item[span.start : span.end] for span in spans)
+            yield from find_secrets(item, is_secret=is_secret)
+    elif value is not None and not isinstance(value, bool):
+        text = str(value)
+        yield from (text[span.start : span.end] for span in find_in_text(text))
+        if is_secret:
+            yield text
 
 
 def unmasked(typed: Any, stored: Any) -> Any:
@@ -79,7 +112,7 @@ def unmasked(typed: Any, stored: Any) -> Any:
 def mask_problem(restored: Any, stored: Any) -> str:
     """Return an error if saving the result of ``unmasked`` would replace a secret by a mask."""
     has_new_mask = str(restored).count(MASK) > str(stored).count(MASK)
-    if has_new_mask and set(_secrets(stored)) - set(_secrets(restored)):
+    if has_new_mask and set(find_secrets(stored)) - set(find_secrets(restored)):
         return _("A masked secret was moved or renamed. Enter its value in place of %s.") % MASK
     return ""
 
@@ -102,9 +135,32 @@ def _masked_entry(name: str, value: Any, declared: Declared) -> Any:
 
 
 def _hidden(text: str, spans: Iterable[SecretSpan]) -> str:
-    for span in reversed(_merged(spans)):
-        text = text[: span.start] + MASK + text[span.end :]
-    return text
+    visible, position = [], 0
+    for span in _merged(spans):
+        visible.append(text[position : span.start])
+        position = span.end
+    return MASK.join([*visible, text[position:]])
+
+
+def _matches(pattern: re.Pattern[str], text: str) -> Iterator[SecretSpan]:
+    """Yield overlapping matches too, or a secret that covers the start of another would hide it."""
+    position = 0
+    while match := pattern.search(text, position):
+        yield SecretSpan(*match.span(), "")
+        position = match.start() + 1
+
+
+def _requoted(message: str, value: Any, shown: Any, *, is_part: bool = False) -> str:
+    if value == shown:
+        return message
+    # A bare number would also match the position of an item.
+    if not is_part or isinstance(value, str | list | dict):
+        message = message.replace(short_repr(value), short_repr(shown))
+    keys = range(len(value)) if isinstance(value, list) else value
+    for key in keys if isinstance(value, list | dict) else ():
+        part = MASK if shown == MASK else shown[key]
+        message = _requoted(message, value[key], part, is_part=True)
+    return message
 
 
 def _merged(spans: Iterable[SecretSpan]) -> list[SecretSpan]:
@@ -115,25 +171,6 @@ def _merged(spans: Iterable[SecretSpan]) -> list[SecretSpan]:
         else:
             merged.append(span)
     return merged
-
-
-def _secrets(
-    value: Any, declared: Declared = _UNDECLARED, *, is_secret: bool = False
-) -> Iterator[str]:
-    if isinstance(value, Mapping):
-        for name, item in value.items():
-            if declared.get(name) is not False:
-                by_name = name in declared or is_secret_name(str(name))
-                yield from _secrets(item, is_secret=is_secret or by_name)
-    elif isinstance(value, list):
-        for item, spans in zip(value, find_in_list(value), strict=True):
-            yield from (item[span.start : span.end] for span in spans)
-            yield from _secrets(item, is_secret=is_secret)
-    elif value is not None and not isinstance(value, bool):
-        text = str(value)
-        yield from (text[span.start : span.end] for span in find_in_text(text))
-        if is_secret:
-            yield text
 
 
 def _written_forms(value: str) -> Iterator[str]:
@@ -185,6 +222,7 @@ def _labelled(text: str, spans: Iterable[SecretSpan]) -> list[tuple[str, str]]:
 def _restored(typed: str, secrets: list[tuple[str, str]], before: str = "") -> str:
     text, *parts = typed.split(MASK)
     for part in parts:
-        values = {value for label, value in secrets if (before + text).endswith(label)}
+        preceding = before + text
+        values = {value for label, value in secrets if preceding.endswith(label)}
         text += (values.pop() if len(values) == 1 else MASK) + part
     return text

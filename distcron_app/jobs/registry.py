@@ -32,9 +32,9 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.config import get_setting
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
-from distcron_app.jobs import django_tasks, masking
+from distcron_app.jobs import django_tasks, masking, restoring
 from distcron_app.jobs.arguments import json_error, json_problem, parse_json
-from distcron_app.jobs.conversion import Parameter, short_repr, to_json
+from distcron_app.jobs.conversion import Parameter, to_json
 from distcron_app.jobs.definitions import Definition
 from distcron_app.jobs.signature import Signature, read_signature
 
@@ -113,7 +113,8 @@ class Job:
                 problems[name] = str(error)
         problems = problems or self._run_validator(values)
         if problems:
-            raise InvalidArguments(self.name, self._masked_problems(problems, arguments))
+            masked = masking.masked_problems(problems, arguments, self.declared_secrets)
+            raise InvalidArguments(self.name, masked)
         return values
 
     def dump(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -136,7 +137,7 @@ class Job:
         Raise InvalidArguments as ``check`` does, and for duplicate keys.
         """
         try:
-            arguments = parse_json(text or "{}")
+            arguments = restore_secrets(parse_json(text or "{}"), self.name, stored, self.name)
         except json.JSONDecodeError as error:
             message = _("must be JSON: %(problem)s at line %(line)s, column %(column)s.")
             raise InvalidArguments(
@@ -144,24 +145,10 @@ class Job:
             ) from error
         except (ValueError, RecursionError) as error:
             raise InvalidArguments(self.name, {ALL_ARGUMENTS: str(error)}) from error
-        arguments = masking.unmasked(arguments, stored)
-        if problem := masking.mask_problem(arguments, stored):
+        if problem := json_problem(arguments) or masking.mask_problem(arguments, stored):
             raise InvalidArguments(self.name, {ALL_ARGUMENTS: problem})
         self.check(arguments)
         return dict(arguments)
-
-    def _masked_problems(
-        self, problems: dict[str, str], arguments: dict[str, Any]
-    ) -> dict[str, str]:
-        """Mask secrets in messages, which quote a shortened form of the invalid value."""
-        masked = masking.masked_arguments(arguments, self.declared_secrets)
-        mask = masking.masker(arguments, self.declared_secrets)
-        return {
-            name: mask(
-                message.replace(short_repr(arguments.get(name)), short_repr(masked.get(name)))
-            )
-            for name, message in problems.items()
-        }
 
     def _missing(self, arguments: dict[str, Any]) -> dict[str, str]:
         return {
@@ -303,6 +290,26 @@ def masked_value(arguments: Any, job: str | None = None) -> Any:
     """Like ``masked_arguments()``, but keep the shape of a value that is not an object."""
     masked = masked_arguments(arguments, job)
     return masked if isinstance(arguments, Mapping) else masked["*"]
+
+
+def restore_secrets(typed: Any, job: str, stored: Any, stored_job: str) -> Any:
+    """Return the arguments ``typed`` for ``job``, with each mask replaced by the stored secret.
+
+    Raise ExposedSecret if one of them would no longer be masked. To keep the stored arguments for
+    another job, pass them masked.
+    """
+    if not (isinstance(typed, dict) and isinstance(stored, Mapping)):
+        return typed
+    before = declared_secrets(stored_job, stored)
+    entry = _jobs.get(job)
+    return restoring.restore_secrets(
+        typed,
+        stored,
+        declared_before=before,
+        # Validation rejects an unknown job.
+        declared=entry.declared_secrets if entry else before,
+        parameters=entry.parameters if entry else (),
+    )
 
 
 def suggest_for_command(command: str) -> Job | None:

@@ -288,6 +288,9 @@ def _insert(
     locked = Schedule.objects.select_for_update().filter(pk=schedule.pk).first()
     if locked is None:
         raise BackfillMovedOn(schedule.key, _("the schedule was deleted."))
+    if locked.job != schedule.job:
+        # The arguments, their secrets and the permissions were checked for the other job.
+        raise BackfillMovedOn(schedule.key, _("the schedule's job has changed. Review it again."))
     plan = plan_backfill(locked, request)
     if expected is not None and plan.count != expected:
         message = _("the backfill now has %(count)d runs instead of %(expected)d. Review it again.")

@@ -42,8 +42,11 @@ class BriefRun(NamedTuple):
 
 
 def run_arguments(run_id: int, schedule: Schedule) -> dict[str, Any] | None:
-    """Return the arguments of one of the schedule's runs, or None if there is no such run."""
-    runs = Run.objects.filter(pk=run_id, schedule=schedule.pk)
+    """Return the arguments of a run of the schedule and its present job, or None.
+
+    Another job's secrets would not be masked by the declarations of this one.
+    """
+    runs = Run.objects.filter(pk=run_id, schedule=schedule.pk, job=schedule.job)
     return runs.values_list("arguments", flat=True).first()
 
 

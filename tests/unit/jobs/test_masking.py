@@ -1,6 +1,7 @@
 """Recognizing, declaring, masking and restoring secrets."""
 
 import json
+from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -10,7 +11,8 @@ from distcron_app import job
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import key_problem
-from distcron_app.jobs.masking import MASK, mask, mask_problem, masked_arguments, unmasked
+from distcron_app.jobs.masking import MASK, mask, mask_problem, masked_arguments
+from distcron_app.jobs.restoring import ExposedSecret
 from tests.cost import within
 
 SECRET = "hunter2"
@@ -96,7 +98,7 @@ def test_embedded_secrets_are_masked_and_restored(value):
     shown = masked_arguments(arguments)
     assert shown == json.loads(json.dumps(arguments).replace(SECRET, MASK))
     assert masked_arguments(shown) == shown
-    assert unmasked(shown, arguments) == arguments
+    assert registry.restore_secrets(shown, "", arguments, "") == arguments
     assert mask(f"login with {SECRET} failed", arguments) == f"login with {MASK} failed"
 
 
@@ -130,7 +132,32 @@ def test_similar_text_is_shown(value):
     ],
 )
 def test_editing_around_a_mask_keeps_the_secret(stored, edited):
-    assert unmasked(masked_arguments({"value": edited}), {"value": stored}) == {"value": edited}
+    typed = masked_arguments({"value": edited})
+    assert registry.restore_secrets(typed, "", {"value": stored}, "") == {"value": edited}
+
+
+@pytest.mark.parametrize(
+    ("stored", "typed"),
+    [
+        ("postgres://app:hunter2@db/app", "postgres://app:••••"),
+        ("postgres://app:hunter2@db/app", "postgres://app:••••x@db/app"),
+        ("password='a hunter2'", "password='••••"),
+        ("--password hunter2", "--no---password ••••"),
+        ("Bearer hunter2hunter2", "xBearer ••••"),
+        (["mysql", "-phunter2"], ["-p••••"]),
+        (["--token", "hunter2"], ["--token", "•••• x", "--pwd=hunter2"]),
+        (["--token", "hunter2"], ["-v", "--token ••••", "x--token ••••"]),
+    ],
+    ids=str,
+)
+def test_an_edit_that_would_expose_a_secret_is_refused(stored, typed):
+    with pytest.raises(ExposedSecret, match="'value' would no longer be masked"):
+        registry.restore_secrets({"value": typed}, "", {"value": stored}, "")
+
+
+def test_a_secret_that_overlaps_another_leaves_no_part_of_it():
+    arguments = {"password": SECRET, "token": "with h"}
+    assert mask(f"login with {SECRET} failed", arguments) == f"login {MASK} failed"
 
 
 def test_bullets_typed_by_a_user_are_text():
@@ -144,7 +171,8 @@ TEXTS = st.lists(st.sampled_from(PIECES), max_size=8).map("".join)
 @settings(derandomize=True)
 @given(TEXTS | st.lists(TEXTS, max_size=4))
 def test_submitting_masked_arguments_unchanged_changes_nothing(value):
-    assert unmasked(masked_arguments({"value": value}), {"value": value}) == {"value": value}
+    stored = {"value": value}
+    assert registry.restore_secrets(masked_arguments(stored), "", stored, "") == stored
 
 
 @pytest.mark.parametrize("piece", ["a", "A", "a-", "://a:", "pwd=", 'pwd="', "-u ", "@"])
@@ -183,6 +211,22 @@ class TestDeclarations:
         with pytest.raises(InvalidArguments) as caught:
             declared.check({"pin": SECRET * 20})
         assert SECRET not in str(caught.value)
+
+    def test_validation_error_does_not_quote_a_part_that_holds_a_secret(self, declared):
+        @job(name="test.numbers")
+        def numbers(items: list[int]): ...
+
+        with pytest.raises(InvalidArguments, match="item 2") as caught:
+            registry.get("test.numbers").check({"items": [1, f"--password={SECRET * 20}"]})
+        assert SECRET not in str(caught.value)
+
+    def test_conversion_must_not_expose_a_secret(self, declared):
+        @job(name="test.path")
+        def path(dsn: Path): ...
+
+        typed, stored = {"dsn": "db://ada:••••@db"}, {"dsn": "db://ada:hunter2@db"}
+        with pytest.raises(ExposedSecret):
+            registry.restore_secrets(typed, "test.path", stored, "test.pay")
 
     def test_mask_is_never_saved_in_place_of_a_secret(self, declared):
         with pytest.raises(InvalidArguments, match="Enter its value"):

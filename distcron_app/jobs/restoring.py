@@ -1,0 +1,89 @@
+"""Restore the secrets that a user left masked, provided that they stay masked.
+
+A secret is recognized by its name, by the text around it or by its job's declaration, and an edit
+can change each of these.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.utils.translation import gettext as _
+
+from distcron_app.jobs.arguments import json_problem
+from distcron_app.jobs.conversion import Parameter, ValueType, to_json
+from distcron_app.jobs.masking import MASK, Declared, find_secrets, masked_arguments, unmasked
+
+
+class ExposedSecret(ValueError):
+    """A stored secret would no longer be masked."""
+
+    def __init__(self, name: str) -> None:
+        message = _(
+            "The secret in %(name).60r would no longer be masked. Enter its value again, in place "
+            "of %(mask)s, or remove it."
+        )
+        super().__init__(message % {"name": name, "mask": MASK})
+
+
+def restore_secrets(
+    typed: Any,
+    stored: Any,
+    *,
+    declared_before: Declared,
+    declared: Declared,
+    parameters: Sequence[Parameter],
+) -> Any:
+    """Return ``typed`` with the secrets of ``stored`` in place of their masks.
+
+    ``declared`` and ``parameters`` are those of the job that will get the result. Raise
+    ExposedSecret. Arguments that cannot be stored are left for validation to reject.
+    """
+    if not isinstance(stored, Mapping) or json_problem(typed) or MASK not in str(typed):
+        return typed
+    restored = unmasked(typed, stored)
+    if json_problem(restored):
+        return restored
+    # Masks that stand for public values are resolved, and those of secrets are not.
+    public = unmasked(typed, masked_arguments(stored, declared_before))
+    types = {parameter.name: parameter.type for parameter in parameters}
+    for name in restored:
+        if restored[name] == public[name]:
+            continue
+        secrets = set(find_secrets({name: stored[name]}, declared_before))
+        type_ = types.get(name, ValueType())
+        if not _stays_masked(name, restored[name], public[name], secrets, type_, declared):
+            raise ExposedSecret(name)
+    return restored
+
+
+def _stays_masked(
+    name: str, restored: Any, public: Any, secrets: set[str], type_: ValueType, declared: Declared
+) -> bool:
+    # 1. Pages must show only what the user could already see.
+    shown = masked_arguments({name: restored}, declared)
+    if shown != masked_arguments({name: public}, declared):
+        return False
+    # 2. Each secret must still be found exactly, so that it is masked in output. Saving converts
+    # the value, which can change the text around a secret: a Path drops the second slash of a URL.
+    saved = restored
+    if shown[name] != MASK:
+        with contextlib.suppress(ValueError):  # Validation reports it.
+            saved = to_json(type_.convert(restored))
+    # Counting, unlike a search, gives the same answer if the user's text contains a right guess.
+    found = Counter(find_secrets({name: saved}, declared))
+    found.subtract(find_secrets({name: public}, declared))
+    with_secrets, without = (json.dumps(each, ensure_ascii=False) for each in (restored, public))
+    return all(
+        found[secret] > 0
+        for secret in filter(None, secrets)
+        if _count(secret, with_secrets) > _count(secret, without)
+    )
+
+
+def _count(secret: str, document: str) -> int:
+    return document.count(json.dumps(secret, ensure_ascii=False)[1:-1])

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 from django.contrib import admin, messages
 from django.contrib.admin.utils import flatten_fieldsets
 from django.core.exceptions import PermissionDenied
-from django.db import IntegrityError, models, transaction
+from django.db import IntegrityError, models
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase, HttpResponseRedirect
 from django.urls import URLPattern, path
@@ -27,9 +27,9 @@ from distcron_app.errors import TimetableError
 from distcron_app.forms import SET_BUTTON, OverrideForm, ScheduleForm
 from distcron_app.forms.timing import CRONTAB_COMMAND
 from distcron_app.lifecycle import audit
-from distcron_app.locks import wakeup
-from distcron_app.models import Run, Schedule
-from distcron_app.operations.actor import audit_key, entries_with_key
+from distcron_app.models import DEFINED_FIELDS, Run, Schedule
+from distcron_app.operations.actor import Actor, audit_key, entries_with_key
+from distcron_app.operations.saving import write_schedule
 from distcron_app.queries import run_explanations
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.runs import last_outcome_id, newest_runs
@@ -290,31 +290,20 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def save_model(self, request: HttpRequest, obj: Schedule, form: Any, change: bool) -> None:
         self._warn_about_cron(request, obj, form)
-        _before, changes = audit.changes(form.before, audit.snapshot(obj))
-        is_inactive = obj.state in (Schedule.State.INVALID, Schedule.State.EXHAUSTED)
-        if change and not changes and not is_inactive:
-            return
-        if obj.left_code_at is not None:
-            # Editing a schedule that was removed from the code makes it user-managed.
-            obj.detach_from_code()
-        user = cast("AbstractUser", request.user)
+        author = _author(request)
         if not change and "_paused" in request.POST:
             obj.state, obj.state_reason = Schedule.State.PAUSED, _("New. Resume it to begin.")
-            obj.state_by, obj.state_at = user.get_username()[:150], database_now()
-        obj.save()
-        # Compare again, because saving may have reactivated or finished the schedule.
-        before, after = audit.changes(form.before, audit.snapshot(obj))
-        audit.record(
-            actor=user.get_username(),
-            user=user,
-            via="admin",
-            verb="change" if change else "add",
-            target=obj,
-            before=before if change else None,
-            after=after,
+            obj.state_by, obj.state_at = author.name, database_now()
+        write_schedule(
+            obj,
+            form.before if change else None,
+            author,
+            granted="model",
+            exclude=DEFINED_FIELDS - form.fields.keys(),
             idempotency_key=_save_key(request),
+            # Saving reactivates these, even without a change.
+            skip_unchanged=obj.state not in (Schedule.State.INVALID, Schedule.State.EXHAUSTED),
         )
-        transaction.on_commit(wakeup.wake_nodes)
 
     def _warn_about_cron(self, request: HttpRequest, obj: Schedule, form: Any) -> None:
         if obj.kind != Schedule.Kind.CRON:
@@ -331,18 +320,10 @@ class ScheduleAdmin(ScheduleListAdmin):
         before = operations.links_text(schedule)
         super().save_related(request, form, formsets, change)
         after = operations.links_text(schedule)
-        if before == after:
-            return
-        user = cast("AbstractUser", request.user)
-        audit.record(
-            actor=user.get_username(),
-            user=user,
-            via="admin",
-            verb="change",
-            target=schedule,
-            before={"links": before},
-            after={"links": after},
-        )
+        if before != after:
+            _author(request).record(
+                "change", schedule, before={"links": before}, after={"links": after}
+            )
 
     def response_add(
         self, request: HttpRequest, obj: Schedule, post_url_continue: str | None = None
@@ -452,6 +433,11 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not schedule.may_view_runs:
             return state
         return display.link(run, state, site=self.admin_site.name)
+
+
+def _author(request: HttpRequest) -> Actor:
+    user = cast("AbstractUser", request.user)
+    return Actor(user.get_username(), user, "admin", "")
 
 
 def _save_key(request: HttpRequest) -> str | None:

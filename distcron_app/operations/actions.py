@@ -12,7 +12,6 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from django.core.exceptions import PermissionDenied
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
@@ -36,19 +35,11 @@ from distcron_app.operations import (
     runs,
 )
 from distcron_app.operations.actor import InvalidInput as InvalidInput
+from distcron_app.operations.permissions import MissingPermission as MissingPermission
 
 P = ParamSpec("P")
 R = TypeVar("R")
 Options = Mapping[str, Any]
-
-
-class MissingPermission(PermissionDenied):
-    """The user lacks a permission that the action requires."""
-
-    def __init__(self, username: str, permission: str) -> None:
-        message = _("%(user)s lacks the permission %(permission)s.")
-        super().__init__(message % {"user": username, "permission": permission})
-        self.permission = permission
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
@@ -104,6 +95,15 @@ def _job_permissions(targets: Iterable[Schedule | Run], _options: Options) -> li
     return permissions.job_permissions(target.job for target in targets)
 
 
+def _run_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
+    return permissions.run_permissions(schedules, options.get("arguments"))
+
+
+def _backfill_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
+    request = options.get("request")
+    return permissions.run_permissions(schedules, request and request.arguments)
+
+
 def _catch_up_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
     if options.get("missed") not in Schedule.CatchUp.values:
         return []
@@ -111,10 +111,10 @@ def _catch_up_permissions(schedules: Iterable[Schedule], options: Options) -> li
 
 
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
-    """Require access to the audit log, and to the job that the schedule will run afterwards."""
+    """Require access to the audit log, and to the schedule's job before and after."""
     entry = options.get("entry")
     restored_job = entry and (entry.before or {}).get("job")
-    jobs = (restored_job or schedule.job for schedule in schedules)
+    jobs = [job for schedule in schedules for job in (schedule.job, restored_job) if job]
     return [audit.VIEW_PERMISSION, *permissions.job_permissions(jobs)]
 
 
@@ -123,7 +123,7 @@ RUN_NOW = Action(
     label=_("Run now"),
     operation=runs.run_now,
     permission=permissions.RUN_SCHEDULE,
-    extra_permissions=_job_permissions,
+    extra_permissions=_run_permissions,
 )
 PAUSE = Action(
     label=_("Pause"),
@@ -143,7 +143,7 @@ BACKFILL = Action(
     label=_("Backfill"),
     operation=backfills.backfill,
     permission=permissions.BACKFILL_SCHEDULE,
-    extra_permissions=_job_permissions,
+    extra_permissions=_backfill_permissions,
     applies_to=lambda schedule: schedule.has_timetable,
 )
 DUPLICATE = Action(

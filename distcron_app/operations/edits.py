@@ -15,6 +15,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.pauses import StateChange, change_each
+from distcron_app.operations.saving import write_schedule
 from distcron_app.queries.schedules import read_chains
 from distcron_app.timetable import check_timezone
 
@@ -55,9 +56,16 @@ def duplicate(
         copied.state = Schedule.State.PAUSED
         copied.state_reason = _("A copy of “%s”. Change it, then resume it.") % schedule.key
         copied.state_by, copied.state_at = author.name, database_now()
-        copied.save()
-        after = audit.snapshot(copied) | {"copy_of": schedule.key}
-        author.record("add", copied, after=after, idempotency_key=key)
+        write_schedule(
+            copied,
+            None,
+            author,
+            granted="all",
+            # An invalid schedule can be copied, in order to repair the copy.
+            exclude=DEFINED_FIELDS,
+            details={"copy_of": schedule.key},
+            idempotency_key=key,
+        )
         return copied
 
     return idempotent(key, _copy_from_audit, make)
@@ -94,9 +102,9 @@ def move_to_zone(
             return False
         before = audit.snapshot(schedule)
         schedule.timezone = timezone
-        schedule.save(update_fields=["timezone"])
-        old, new = audit.changes(before, audit.snapshot(schedule))
-        author.record("change", schedule, before=old, after=new, idempotency_key=key)
+        write_schedule(
+            schedule, before, author, granted="all", fields=["timezone"], idempotency_key=key
+        )
         return True
 
     return change_each(schedules, "move_to_zone", move, idempotency_key)

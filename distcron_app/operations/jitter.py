@@ -10,6 +10,7 @@ from django.db import transaction
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.operations.actor import Actor, audit_key, entries_with_key
+from distcron_app.operations.saving import write_schedule
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -45,8 +46,13 @@ def spread(
                 continue
             before = audit.snapshot(schedule)
             schedule.spread_seconds = seconds
-            schedule.save(update_fields={"spread_seconds"})
-            old, new = audit.changes(before, audit.snapshot(schedule))
-            author.record("change", schedule, before=old, after=new, idempotency_key=key)
+            write_schedule(
+                schedule,
+                before,
+                author,
+                granted="all",
+                fields=["spread_seconds"],
+                idempotency_key=key,
+            )
             count += 1
     return count

@@ -24,6 +24,7 @@ from distcron_app.operations.actor import (
     require_reason,
 )
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
+from distcron_app.operations.saving import write_schedule
 from distcron_app.timetable import Span, span
 
 if TYPE_CHECKING:
@@ -192,8 +193,14 @@ def _change_state(
     if not change(schedule):
         return False
     schedule.state_by, schedule.state_at = author.name, database_now()
-    schedule.save(update_fields=_STATE_FIELDS)
+    write_schedule(
+        schedule,
+        before,
+        author,
+        granted="all",
+        fields=_STATE_FIELDS,
+        verb=verb,
+        idempotency_key=key,
+    )
     schedule.on_resume = before["on_resume"]
-    old, new = audit.changes(before, audit.snapshot(schedule))
-    author.record(verb, schedule, before=old, after=new, idempotency_key=key)
     return True

@@ -1,12 +1,18 @@
-"""Permission names, and the permissions that jobs require."""
+"""Permission names, and the permissions that jobs and their arguments require."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import PermissionDenied
+from django.utils.translation import gettext as _
 
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
+from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
+from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.jobs.conversion import to_json
 from distcron_app.models import Schedule
 
 if TYPE_CHECKING:
@@ -29,6 +35,25 @@ FORCE_RELEASE_LOCK = "distcron.force_release_lock"
 SILENCE_FAILURE = "distcron.silence_failure"
 PRUNE_RUNS = "distcron.delete_run"
 
+# The argument with which each built-in job chooses what it runs.
+_TARGET_ARGUMENTS = {MANAGEMENT_COMMAND: "command", SHELL_COMMAND: "argv", CELERY_TASK: "task"}
+
+
+class MissingPermission(PermissionDenied):
+    """The user lacks a permission that the action requires."""
+
+    def __init__(self, username: str, permission: str) -> None:
+        message = _("%(user)s lacks the permission %(permission)s.")
+        super().__init__(message % {"user": username, "permission": permission})
+        self.permission = permission
+
+
+def require(user: Any, required: Iterable[str]) -> None:
+    """Raise MissingPermission for the first one that the user lacks. None may do anything."""
+    for permission in () if user is None else required:
+        if not user.has_perm(permission):
+            raise MissingPermission(user.get_username(), permission)
+
 
 def job_permission(job: str) -> str | None:
     """Return the permission that a job requires, or None if it has none or is unknown."""
@@ -43,6 +68,18 @@ def job_permissions(jobs: Iterable[str]) -> list[str]:
     return sorted(set(filter(None, map(job_permission, set(jobs)))))
 
 
+def run_permissions(schedules: Iterable[Schedule], arguments: Any) -> list[str]:
+    """Return the further permissions needed to run schedules with ``arguments``, or their own.
+
+    Choosing the command, program or task of a built-in job counts as editing the schedule.
+    """
+    batch = list(schedules)
+    is_edit = arguments is not None and any(
+        _target(each.job, arguments) != _target(each.job, each.arguments) for each in batch
+    )
+    return [*job_permissions(each.job for each in batch), *([MANAGE_SCHEDULES] if is_edit else [])]
+
+
 def catch_up_permissions(schedules: Iterable[Schedule]) -> list[str]:
     """Return the permissions needed to backfill the runs that these schedules missed."""
     return [BACKFILL_SCHEDULE, *job_permissions(schedule.job for schedule in schedules)]
@@ -51,3 +88,10 @@ def catch_up_permissions(schedules: Iterable[Schedule]) -> list[str]:
 def may_catch_up(user: AbstractUser | AnonymousUser, schedules: Iterable[Schedule]) -> bool:
     """Return whether the user may backfill the runs that these schedules missed."""
     return user.has_perms(catch_up_permissions(schedules))
+
+
+def _target(job: str, arguments: Any) -> Any:
+    if job not in _TARGET_ARGUMENTS or not isinstance(arguments, Mapping):
+        return None
+    value = to_json(arguments.get(_TARGET_ARGUMENTS[job]))
+    return value[:1] if isinstance(value, list) else value

@@ -9,10 +9,13 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import CannotRevert, StaleVersion
-from distcron_app.jobs.masking import MASK, unmasked
+from distcron_app.jobs import registry
+from distcron_app.jobs.masking import MASK
+from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent
+from distcron_app.operations.saving import keep_arguments, write_schedule
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -41,8 +44,10 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
         message = _("The schedule is defined in code, in %s. Change it there.")
         raise CannotRevert(message % schedule.defined_in)
     current, code_values = audit.snapshot(schedule), schedule.code_values
-    for name, value in replaced.items():
-        setattr(schedule, name, _field_value(schedule, name, value))
+    values = {name: _field_value(name, value) for name, value in replaced.items()}
+    values["arguments"] = _arguments(schedule, replaced)
+    for name, value in values.items():
+        setattr(schedule, name, value)
     try:
         schedule.full_clean()
     except ValidationError as error:
@@ -75,18 +80,33 @@ def revert_change(
     def edit() -> Schedule:
         if schedule.version != seen_version:
             raise StaleVersion(schedule.key, seen_version)
-        before, after = plan_revert(schedule, entry)
-        if schedule.left_code_at is not None:
-            # Editing a schedule that was removed from code makes it an ordinary one.
-            schedule.detach_from_code()
-        schedule.save()
-        author.record("change", schedule, before=before, after=after, idempotency_key=key)
+        before = audit.snapshot(schedule)
+        plan_revert(schedule, entry)
+        write_schedule(schedule, before, author, granted="all", idempotency_key=key)
         return schedule
 
     return idempotent(key, lambda _after: schedule, edit, StaleVersion)
 
 
-def _field_value(schedule: Schedule, name: str, value: Any) -> Any:
+def _arguments(schedule: Schedule, replaced: dict[str, Any]) -> Any:
+    """Return the arguments after the revert, with the secrets that the schedule has now."""
+    job = replaced.get("job", schedule.job)
+    try:
+        if "arguments" not in replaced:
+            return keep_arguments(schedule, job)
+        arguments = registry.restore_secrets(
+            replaced["arguments"], job, schedule.arguments, schedule.job
+        )
+    except ExposedSecret as error:
+        message = _("A secret would no longer be masked. Edit the schedule instead.")
+        raise CannotRevert(message) from error
+    if MASK in json.dumps(arguments, ensure_ascii=False):
+        message = _("The audit log does not store secret values. Edit the schedule instead.")
+        raise CannotRevert(message)
+    return arguments
+
+
+def _field_value(name: str, value: Any) -> Any:
     """Convert a value from the audit log back to a field value."""
     if name == "calendar":
         if value in (None, "None"):
@@ -95,10 +115,4 @@ def _field_value(schedule: Schedule, name: str, value: Any) -> Any:
         if calendar is None:
             raise CannotRevert(_("The holiday calendar “%s” no longer exists.") % value)
         return calendar
-    if name == "arguments":
-        arguments = unmasked(value, schedule.arguments)
-        if MASK in json.dumps(arguments, ensure_ascii=False):
-            message = _("The audit log does not store secret values. Edit the schedule instead.")
-            raise CannotRevert(message)
-        return arguments
     return Schedule._meta.get_field(name).to_python(value)  # type: ignore[union-attr]

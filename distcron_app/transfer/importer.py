@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import dataclasses
-import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import UTC, tzinfo
 from typing import Any, Literal, cast
 
@@ -16,7 +15,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
 from distcron_app.errors import StaleVersion, TimetableError
-from distcron_app.jobs.masking import MASK, unmasked
+from distcron_app.jobs import registry
+from distcron_app.jobs.arguments import json_problem
+from distcron_app.jobs.masking import MASK
+from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     DEFINED_FIELDS,
@@ -26,6 +28,7 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.operations.actor import Actor
+from distcron_app.operations.saving import Granted, keep_arguments, write_schedule
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.links import Links, link_problems, replace_links, stored_links
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
@@ -117,7 +120,7 @@ def import_schedules(
 
     ``goes_on`` receives the count after each entry and returns False to stop. For a schedule
     defined in code, only OVERRIDABLE_FIELDS may change. A dry run assumes that ``coming_calendars``
-    exist. Raise StaleVersion if a schedule was edited concurrently.
+    exist. Permissions are not checked. Raise StaleVersion if a schedule was edited concurrently.
     """
     results: list[ImportResult] = []
     seen: set[str] = set()
@@ -148,7 +151,9 @@ def _import_entry(
         stored = (rows if dry_run else rows.select_for_update()).first()
         if entry.version is not None and (stored is None or stored.version != entry.version):
             raise StaleVersion(entry.key, entry.version)
-        result = apply_entry(entry, stored, author, coming_calendars, dry_run=dry_run)
+        result = apply_entry(
+            entry, stored, author, coming_calendars, granted="all", dry_run=dry_run
+        )
         if result.is_here and entry.imported_from is not None and not dry_run:
             rows.update(imported_from=entry.imported_from)
     return result
@@ -160,9 +165,10 @@ def apply_entry(
     author: Actor,
     coming_calendars: Collection[str] = (),
     *,
+    granted: Granted,
     dry_run: bool = False,
 ) -> ImportResult:
-    """Validate, save and audit an entry, without its links. The caller has locked ``stored``."""
+    """Read an entry and save it, without its links. The caller has locked ``stored``."""
     if stored is not None and stored.is_in_code:
         fixed = [name for name in entry.columns if name not in OVERRIDABLE_FIELDS]
         if fixed := fixed + (["starts"] if entry.starts else []):
@@ -171,7 +177,13 @@ def apply_entry(
             return ImportResult(wanted=entry, outcome="refused", problems=(problem,), errors=errors)
         entry = _as_override(entry, stored)
     row = Schedule(key=entry.key, name=entry.key) if stored is None else copy.copy(stored)
-    if errors := tuple(_fill(row, entry, stored, coming_calendars)):
+    errors, changed = tuple(_fill(row, entry, stored, coming_calendars)), set()
+    if not errors:
+        try:
+            changed = _save(row, entry, stored, author, granted=granted, dry_run=dry_run)
+        except ValidationError as error:
+            errors = _field_errors(error)
+    if errors:
         return ImportResult(
             wanted=entry,
             outcome="refused",
@@ -180,23 +192,14 @@ def apply_entry(
             words=_describe_timing(entry),
             before=stored,
         )
-    if stored is not None and stored.is_in_code:
-        row.compare_with_code(stored.code_values)
-    elif row.left_code_at is not None:
-        row.detach_from_code()
-    before = None if stored is None else audit.snapshot(stored)
-    after = audit.snapshot(row)
-    if row.calendar is None:
+    if row.calendar is None and field_value(COLUMNS["calendar"], entry.columns.get("calendar")):
         # A row cannot refer to one of the ``coming_calendars`` yet, but that is a change too.
-        after["calendar"] = field_value(COLUMNS["calendar"], entry.columns.get("calendar"))
-    changed = tuple(name for name in COLUMNS if before is None or before[name] != after[name])
-    outcome: Outcome = "created" if before is None else "changed" if changed else "unchanged"
-    if changed and not dry_run:
-        _save(row, entry, author, before)
+        changed.add("calendar")
+    columns = tuple(name for name in COLUMNS if name in changed)
     return ImportResult(
         wanted=entry,
-        outcome=outcome,
-        changed=() if before is None else changed,
+        outcome="created" if stored is None else "changed" if columns else "unchanged",
+        changed=() if stored is None else columns,
         words=row.in_words(),
         before=stored,
         after=row,
@@ -229,7 +232,7 @@ def _describe_timing(entry: ImportEntry) -> str:
 def _fill(
     row: Schedule, entry: ImportEntry, stored: Schedule | None, coming_calendars: Collection[str]
 ) -> list[FieldError]:
-    """Assign the entry's values to the schedule, validate it and return the errors."""
+    """Assign the entry's values to the schedule, and return the errors in reading them."""
     values, problems = _convert_values(entry, row)
     if entry.is_whole:
         # Keep the stored anchor, so that an import does not restart the interval.
@@ -246,21 +249,25 @@ def _fill(
             problems.append(FieldError("calendar", "does_not_exist", message))
     elif "calendar" in entry.columns or entry.is_whole:
         row.calendar = None
-    values["arguments"] = unmasked(
-        values.get("arguments", row.arguments), stored.arguments if stored else {}
-    )
-    if MASK in json.dumps(values["arguments"], ensure_ascii=False, default=str):
-        message = _("a secret is masked. Replace %s with its value.") % MASK
-        problems.append(FieldError("arguments", "masked_secret", message))
     for name, value in values.items():
         setattr(row, name, value)
-    problems = problems or _validation_errors(row, is_exported=entry.is_exported)
-    if stored and stored.kind == Schedule.Kind.INTERVAL and "interval_anchor" not in values:
-        # Validation fills an empty anchor, which would move the runs of an existing schedule.
-        row.interval_anchor = stored.interval_anchor
-    elif entry.is_exported and not values.get("interval_anchor"):
-        row.interval_anchor = None
-    return problems
+    return problems + _restore_secrets(row, stored, is_given="arguments" in values)
+
+
+def _restore_secrets(row: Schedule, stored: Schedule | None, *, is_given: bool) -> list[FieldError]:
+    try:
+        if stored and is_given:
+            row.arguments = registry.restore_secrets(
+                row.arguments, row.job, stored.arguments, stored.job
+            )
+        elif stored:
+            row.arguments = keep_arguments(stored, row.job)
+    except ExposedSecret as error:
+        return [FieldError("arguments", "masked_secret", str(error))]
+    if not json_problem(row.arguments) and MASK in str(row.arguments):
+        message = _("a secret is masked. Replace %s with its value.") % MASK
+        return [FieldError("arguments", "masked_secret", message)]
+    return []
 
 
 def _calendar_name(given: str, coming_calendars: Collection[str]) -> str:
@@ -297,60 +304,55 @@ def _convert_values(entry: ImportEntry, row: Schedule) -> tuple[dict[str, Any], 
     return values, problems
 
 
-def _validation_errors(row: Schedule, *, is_exported: bool) -> list[FieldError]:
-    exclude = set()
-    if is_exported:
-        # Application code can store any key that fits the column, and omit the name.
-        if len(row.key) <= (Schedule._meta.get_field("key").max_length or 0):
-            exclude.add("key")
-        if not row.name:
-            exclude.add("name")
-    try:
-        row.clean_fields(exclude)
-        row.clean()
-    except ValidationError as error:
-        return [
-            FieldError(field, _error_code(error.error_dict[field][0]), " ".join(texts))
-            for field, texts in error.message_dict.items()
-        ]
-    return []
+def _save(
+    row: Schedule,
+    entry: ImportEntry,
+    stored: Schedule | None,
+    author: Actor,
+    *,
+    granted: Granted,
+    dry_run: bool,
+) -> set[str]:
+    """Save the filled schedule and return the changed fields."""
+    if stored is None and entry.paused and not dry_run:
+        row.state, row.state_reason = Schedule.State.PAUSED, entry.paused[:500]
+        row.state_by, row.state_at = author.name, database_now()
+    if stored is not None and stored.is_in_code:
+        row.compare_with_code(stored.code_values)
+    changed = write_schedule(
+        row,
+        None if stored is None else audit.snapshot(stored),
+        author,
+        granted=granted,
+        exclude=set(_verbatim_fields(row, entry, stored)),
+        skip_unchanged=True,
+        dry_run=dry_run,
+    )
+    return set(changed)
+
+
+def _verbatim_fields(row: Schedule, entry: ImportEntry, stored: Schedule | None) -> Iterator[str]:
+    # Validation fills an empty anchor, which would move the runs of an existing schedule.
+    is_interval = stored is not None and stored.kind == Schedule.Kind.INTERVAL
+    is_kept = is_interval and "interval_anchor" not in entry.columns
+    if row.interval_anchor is None and (is_kept or entry.is_exported):
+        yield "interval_anchor"
+    # Application code can store any key that fits the column, and omit the name.
+    if entry.is_exported and len(row.key) <= (Schedule._meta.get_field("key").max_length or 0):
+        yield "key"
+    if entry.is_exported and not row.name:
+        yield "name"
+
+
+def _field_errors(error: ValidationError) -> tuple[FieldError, ...]:
+    return tuple(
+        FieldError(field, _error_code(error.error_dict[field][0]), " ".join(texts))
+        for field, texts in error.message_dict.items()
+    )
 
 
 def _error_code(error: ValidationError) -> str:
     return "required" if error.code in ("blank", "null") else "invalid"
-
-
-def _save(
-    row: Schedule, entry: ImportEntry, author: Actor, before: Mapping[str, Any] | None
-) -> None:
-    if before is None and entry.paused:
-        row.state, row.state_reason = Schedule.State.PAUSED, entry.paused[:500]
-        row.state_by, row.state_at = author.name, database_now()
-    if before is None:
-        row.save()
-        _record(row, author, "add", None, audit.snapshot(row))
-    else:
-        row.save()
-        _record(row, author, "change", *audit.changes(before, audit.snapshot(row)))
-
-
-def _record(
-    row: Schedule,
-    author: Actor,
-    verb: str,
-    before: Mapping[str, Any] | None,
-    after: Mapping[str, Any],
-) -> None:
-    audit.record(
-        actor=author.name,
-        user=author.user,
-        via=author.via,
-        verb=verb,
-        target=row,
-        reason=author.reason,
-        before=before,
-        after=after,
-    )
 
 
 def update_links(
@@ -370,7 +372,7 @@ def update_links(
         for key in () if dry_run else sorted(changed.keys() - problems.keys()):
             row = Schedule.objects.get(key=key)
             replace_links(row, stored[key], changed[key])
-            _record(row, author, "change", _audited(stored[key]), _audited(changed[key]))
+            author.record("change", row, before=_audited(stored[key]), after=_audited(changed[key]))
     return [
         _with_new_links(each, problems.get(each.wanted.key, ()))
         if each.is_here and each.wanted.key in changed

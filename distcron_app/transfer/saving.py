@@ -16,8 +16,8 @@ from distcron_app.errors import StaleVersion
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule
 from distcron_app.operations import permissions
-from distcron_app.operations.actions import MissingPermission
 from distcron_app.operations.actor import Actor, InvalidInput
+from distcron_app.operations.saving import save_permissions
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
     COLUMNS,
@@ -124,7 +124,7 @@ def _save(entry: ImportEntry, author: Actor, mode: Mode, version: int | None) ->
         raise validation_error([FieldError("key", "unique", message)])
     if version is not None and (stored is None or stored.version != version):
         raise StaleVersion(entry.key, version)
-    result = apply_entry(entry, stored, author)
+    result = apply_entry(entry, stored, author, granted="none")
     schedule = result.after
     if schedule is None:
         raise validation_error(result.errors)
@@ -151,19 +151,20 @@ def _lock(key: str) -> Schedule | None:
 def _check_permissions(
     user: Any, entry: ImportEntry, stored: Schedule | None, *, is_new: bool
 ) -> None:
-    """Require the permissions of the jobs that the schedule will run or newly start."""
-    jobs = [stored.job] if stored else []
+    """Require the permissions of the jobs that the schedule runs, will run or will newly start.
+
+    This comes before the input is read, so that errors reveal nothing to other users.
+    """
+    jobs = [stored.job] if stored and not is_new else []
     if "job" in entry.columns:
         with contextlib.suppress(ValueError):  # Reported with the field.
-            jobs = [field_value(COLUMNS["job"], entry.columns["job"])]
-    required = [permissions.ADD_SCHEDULES if is_new else permissions.MANAGE_SCHEDULES]
+            jobs.append(field_value(COLUMNS["job"], entry.columns["job"]))
+    required = save_permissions(jobs, is_new=is_new)
     links = set(entry.starts or ())
     if links and stored:
         links -= set(stored.links.values_list("event", "follower__key"))
     if links:
-        required.append(permissions.RUN_SCHEDULE)
         followers = Schedule.objects.filter(key__in={key for _event, key in links})
-        jobs += followers.values_list("job", flat=True)
-    for permission in (*required, *permissions.job_permissions(jobs)):
-        if not user.has_perm(permission):
-            raise MissingPermission(user.get_username(), permission)
+        required.append(permissions.RUN_SCHEDULE)
+        required += permissions.job_permissions(followers.values_list("job", flat=True))
+    permissions.require(user, required)

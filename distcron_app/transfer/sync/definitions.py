@@ -21,6 +21,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.definitions import default_key, default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, Schedule
+from distcron_app.operations.saving import validate_schedule
 from distcron_app.timetable import build
 
 if TYPE_CHECKING:
@@ -190,8 +191,7 @@ def _row_problems(row: Schedule) -> dict[str, object]:
     """Validate and normalize the schedule, and return its errors by field."""
     try:
         # Calendars were already looked up, in one query.
-        row.clean_fields(exclude={"calendar"})
-        row.clean()
+        validate_schedule(row, exclude={"calendar"})
     except ValidationError as error:
         return {field: " ".join(texts) for field, texts in error.message_dict.items()}
     return {}

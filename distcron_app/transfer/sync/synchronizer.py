@@ -15,8 +15,11 @@ from django.utils.translation import gettext as _
 from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments
+from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
+from distcron_app.operations.actor import Actor
+from distcron_app.operations.saving import keep_arguments, write_schedule
 from distcron_app.transfer.sync.definitions import COLUMNS, CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
@@ -128,7 +131,7 @@ class _Synchronizer:
             outcome, changed = self._write(definition)
         problems = tuple(f"{field}: {problem}" for field, problem in definition.problems)
         if outcome == "refused":
-            problems = (_key_conflict_message(definition.key),)
+            problems = (_exposure(definition, snapshot) or _key_conflict_message(definition.key),)
         elif error := _override_error(definition, snapshot):
             problems = (error,)
         return SyncResult(
@@ -160,6 +163,8 @@ class _Synchronizer:
         changed = _changed_fields(stored, definition.row)
         if not stored.defined_in:
             return ("adopted", changed) if definition.key in self.adopt else ("refused", ())
+        if _exposure(definition, stored):
+            return "refused", ()
         if stored.left_code_at is not None:
             return "returned", changed
         # The definition is valid, so replanning repairs an invalid schedule.
@@ -191,8 +196,7 @@ class _Synchronizer:
         row = definition.row
         assert row is not None  # noqa: S101 - invalid definitions are not written
         row.defined_in = definition.job.source
-        row.save()
-        self._record(row, "add", None, audit.snapshot(row), _("Defined in %s") % row.defined_in)
+        self._save(row, None)
 
     def _change(self, stored: Schedule, definition: CodeSchedule, changed: Sequence[str]) -> None:
         before = audit.snapshot(stored)
@@ -203,9 +207,7 @@ class _Synchronizer:
         code_values = {name: getattr(definition.row, name) for name in OVERRIDABLE_FIELDS}
         stored.compare_with_code(code_values)
         stored.defined_in, stored.left_code_at = definition.job.source, None
-        stored.save(update_fields=_FIELDS)
-        old, new = audit.changes(before, audit.snapshot(stored))
-        self._record(stored, "change", old, new, _("Defined in %s") % stored.defined_in)
+        self._save(stored, before)
         if should_resume:
             reason = _("Defined in code again, in %s") % stored.defined_in
             operations.resume([stored], reason=reason, via="code", **self._actor_kwargs())
@@ -227,25 +229,21 @@ class _Synchronizer:
         Schedule.objects.filter(pk=row.pk).mark_removed_from_code(left_at)
         if not result.changed:
             after = {"left_code_at": audit.json_value(left_at)}
-            self._record(row, "change", {"left_code_at": None}, after, reason)
+            self._actor(reason).record("change", row, before={"left_code_at": None}, after=after)
 
-    def _record(
-        self,
-        row: Schedule,
-        verb: str,
-        before: Mapping[str, Any] | None,
-        after: Mapping[str, Any],
-        reason: str,
-    ) -> None:
-        audit.record(
-            via="code",
-            verb=verb,
-            target=row,
-            reason=reason,
-            before=before,
-            after=after,
-            **self._actor_kwargs(),
+    def _save(self, row: Schedule, before: Mapping[str, Any] | None) -> None:
+        write_schedule(
+            row,
+            before,
+            self._actor(_("Defined in %s") % row.defined_in),
+            granted="all",
+            fields=_FIELDS,
+            # The definition was validated when it was read. An invalid override must not block it.
+            exclude=DEFINED_FIELDS,
         )
+
+    def _actor(self, reason: str) -> Actor:
+        return Actor(self.author.actor, self.author.user, "code", reason)
 
     def _actor_kwargs(self) -> dict[str, Any]:
         return {"actor": self.author.actor, "user": self.author.user}
@@ -284,6 +282,21 @@ def _override_error(definition: CodeSchedule, stored: Schedule | None) -> str:
     except InvalidArguments as error:
         message = _("the job does not accept the overridden values: %s Edit the schedule.")
         return f"arguments: {message % error}"
+    return ""
+
+
+def _exposure(definition: CodeSchedule, stored: Schedule | None) -> str:
+    """Return an error if another job would unmask a secret in the overridden arguments, or ""."""
+    if stored is None or "arguments" not in _overridden(definition, stored):
+        return ""
+    try:
+        keep_arguments(stored, definition.job.name)
+    except ExposedSecret:
+        message = _(
+            "the new job would show a secret in the overridden values. Declare it as secret, or "
+            "reset the arguments in the admin."
+        )
+        return f"arguments: {message}"
     return ""
 
 

@@ -36,6 +36,7 @@ class BackfillSchedule(SingleScheduleActionView):
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         if "change" in self.request.POST:
             return self.render_form(form)
+        self.action.check(self.request.user, self.target, **options)
         if options["expected"] is None:
             return self._preview(form, options["request"])
         try:

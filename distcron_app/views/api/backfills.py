@@ -27,6 +27,7 @@ class BackfillSchedule(ActionEndpoint):
         self.action.check(request.user, schedule)
         options = self.valid_options(BackfillBody, [schedule])
         dry_run = options.pop("dry_run")
+        self.action.check(request.user, schedule, **options)
         try:
             plan = operations.plan_backfill(schedule, options["request"])
         except InvalidBackfill as error:

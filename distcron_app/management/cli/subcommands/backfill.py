@@ -118,6 +118,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     schedule = find_schedule(options["key"])
     user = authorize(options, actions.BACKFILL, schedule)
     request = _request(schedule, options)
+    actions.BACKFILL.check(user, schedule, request=request)
     plan = operations.plan_backfill(schedule, request)
     if options["dry_run"] or not plan.instants:
         _show_result(console, schedule, plan, None, dry_run=options["dry_run"])

@@ -1,0 +1,59 @@
+"""The function through which every interface saves a schedule."""
+
+import pytest
+from django.core.exceptions import ValidationError
+
+from distcron_app.lifecycle import audit
+from distcron_app.models import AuditEntry, Schedule
+from distcron_app.operations.actor import Actor
+from distcron_app.operations.permissions import MissingPermission
+from distcron_app.operations.saving import write_schedule
+from tests.factories import make_schedule, make_user
+
+pytestmark = pytest.mark.django_db
+
+RESTRICTED = {"job": "tests.call_api", "arguments": {"api_key": "hunter2"}}
+
+
+def edit(schedule, values, user=None, **options):
+    before = audit.snapshot(schedule)
+    for name, value in values.items():
+        setattr(schedule, name, value)
+    return write_schedule(schedule, before, Actor("ops", user, "api", "why"), **options)
+
+
+def test_a_change_is_normalized_stored_and_audited():
+    schedule = make_schedule()
+    assert edit(schedule, {"timezone": "europe/riga"}) == ("timezone",)
+    assert Schedule.objects.get().timezone == "Europe/Riga"
+    entry = AuditEntry.objects.get()
+    assert (entry.verb, entry.reason, entry.after) == ("change", "why", {"timezone": "Europe/Riga"})
+
+
+@pytest.mark.parametrize(
+    ("permissions", "granted", "missing"),
+    [
+        ((), "none", "distcron.change_schedule"),
+        (("change_schedule",), "none", "auth.view_group"),
+        ((), "model", "auth.view_group"),
+    ],
+)
+def test_the_model_and_the_former_job_need_permission(permissions, granted, missing):
+    schedule, values = make_schedule(**RESTRICTED), {"job": "project.demo.heartbeat"}
+    with pytest.raises(MissingPermission, match=missing):
+        edit(schedule, values, make_user(*permissions), granted=granted)
+    assert Schedule.objects.get().job == "tests.call_api"
+
+
+def test_an_invalid_value_writes_nothing():
+    with pytest.raises(ValidationError) as caught:
+        edit(make_schedule(), {"cron": "61 * * * *"})
+    assert list(caught.value.error_dict) == ["cron"]
+    assert (Schedule.objects.get().cron, AuditEntry.objects.count()) == ("30 2 * * *", 0)
+
+
+def test_errors_of_other_fields_do_not_block_a_partial_update():
+    schedule = make_schedule(job="gone")
+    edit(schedule, {"spread_seconds": 30, "notes": "not written"}, fields=["spread_seconds"])
+    assert Schedule.objects.values_list("spread_seconds", "notes").get() == (30, "")
+    assert AuditEntry.objects.get().after == {"spread_seconds": 30}

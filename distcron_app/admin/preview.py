@@ -36,7 +36,8 @@ from distcron_app.forms import (
 )
 from distcron_app.forms.commands import job_name
 from distcron_app.jobs import registry
-from distcron_app.jobs.concurrency_keys import key_problem, render_key
+from distcron_app.jobs.arguments import json_problem, parse_json
+from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, render_key
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.run_explanations import escape_control_characters
 from distcron_app.queries.statistics import p95_duration
@@ -384,11 +385,11 @@ def _concurrency_key_notes(data: Mapping[str, Any], schedule: Schedule) -> list[
     """Return the concurrency key with the entered arguments filled in, if there is one."""
     template = data.get("concurrency_key", "").strip()
     try:
-        arguments = json.loads(data.get("arguments", "") or "{}")
+        arguments = parse_json(data.get("arguments", "") or "{}")
         found = registry.get(job_name(data.get("job", "")) or schedule.job)
     except (ValueError, RecursionError, UnknownJob):
         return []
-    if not template or not isinstance(arguments, dict):
+    if not 0 < len(template) <= MAX_KEY_LENGTH or json_problem(arguments):
         return []
     if problem := key_problem(template, found, arguments):
         return [_("Concurrency key: %s") % problem]

@@ -22,6 +22,13 @@ from django.utils.translation import gettext_lazy
 from distcron_app.errors import UnknownJob
 from distcron_app.forms import commands
 from distcron_app.jobs import registry
+from distcron_app.jobs.arguments import (
+    SIZE_LIMIT_BYTES,
+    has_too_many_values,
+    is_too_deep,
+    parse_json,
+    too_large_message,
+)
 from distcron_app.jobs.celery_tasks import CELERY_TASK, allowed_tasks
 from distcron_app.jobs.command_parser import describe_command
 from distcron_app.jobs.conversion import Parameter, ValueType, to_json
@@ -35,6 +42,9 @@ _CHECKED = "arguments_checked"  # sent after a save attempt, to report missing v
 _INPUT_PREFIX = "argument."  # followed by the parameter name
 _COMMAND_LINE = f"{_INPUT_PREFIX}args"
 _YES = "true"
+_MAX_ITEMS = SIZE_LIMIT_BYTES // 2  # each takes at least a digit and a comma
+# Longer JSON is not copied into the inputs. The largest valid arguments fit, with indentation.
+_MAX_DISPLAYED_LENGTH = 30 * SIZE_LIMIT_BYTES
 _KINDS = {
     "int": gettext_lazy("whole number"),
     "float": gettext_lazy("number"),
@@ -82,8 +92,8 @@ class ArgumentsPanel:
 
 
 def format_json(arguments: object) -> str:
-    """Return arguments as indented JSON."""
-    return json.dumps(arguments, ensure_ascii=False, indent=2)
+    """Return arguments as JSON, indented unless their depth would multiply the size."""
+    return json.dumps(arguments, ensure_ascii=False, indent=None if is_too_deep(arguments) else 2)
 
 
 def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
@@ -161,7 +171,6 @@ def _task_input(text_input: ArgumentInput) -> ArgumentInput:
 
 def _command_line_input(args: Any, usage: str) -> ArgumentInput:
     line = commands.join_args(args)
-    is_complete = commands.split_args(line) is not None
     return ArgumentInput(
         name=_COMMAND_LINE,
         label="args",
@@ -173,10 +182,16 @@ def _command_line_input(args: Any, usage: str) -> ArgumentInput:
         default="",
         is_required=False,
         is_secret=False,
-        problem=""
-        if is_complete
-        else _("Close the quotation mark, or remove the final backslash."),
+        problem=_command_line_problem(line),
     )
+
+
+def _command_line_problem(line: str) -> str:
+    if len(line) > commands.MAX_LINE_LENGTH:
+        return too_large_message()
+    if commands.split_args(line) is None:
+        return _("Close the quotation mark, or remove the final backslash.")
+    return ""
 
 
 def _read_command_line(arguments: dict[str, Any], data: QueryDict) -> None:
@@ -198,8 +213,10 @@ def _find_job(name: Any) -> Job | None:
 
 
 def _parse_object(text: str) -> dict[str, Any] | None:
+    if len(text) > _MAX_DISPLAYED_LENGTH:
+        return None
     try:
-        value = json.loads(text)
+        value = parse_json(text)
     except (ValueError, RecursionError):
         return None
     return value if isinstance(value, dict) else None
@@ -368,7 +385,7 @@ def _format_value(type_: ValueType, value: Any) -> str:
 
 def _reads_as_json(type_: ValueType, text: str) -> bool:
     """Return whether the unquoted text would be parsed as another JSON type."""
-    if type_.kind in _TEXT_KINDS:
+    if type_.kind in _TEXT_KINDS or has_too_many_values(text):
         return False
     try:
         json.loads(text)
@@ -386,15 +403,15 @@ def _parse_value(type_: ValueType, text: str, zone: tzinfo) -> Any:
             return text
     if (scalar := parse_argument(type_.kind, text, zone)) is not None:
         return scalar
-    if type_.kind in _TEXT_KINDS or text == MASK:
+    if type_.kind in _TEXT_KINDS or text == MASK or has_too_many_values(text):
         return text
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):
         value = text
     if type_.kind == "list" and not isinstance(value, list):
-        item = type_.item or ValueType()
-        return [
-            _parse_value(item, line.strip(), zone) for line in text.splitlines() if line.strip()
-        ]
+        lines = list(filter(None, map(str.strip, text.splitlines())))
+        if len(lines) > _MAX_ITEMS:
+            return text
+        return [_parse_value(type_.item or ValueType(), line, zone) for line in lines]
     return value

@@ -10,8 +10,11 @@ import shlex
 from typing import Any
 
 from distcron_app.conf import get_config
+from distcron_app.jobs.arguments import SIZE_LIMIT_BYTES
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 
+# shlex takes quadratic time for a long word. Quoting turns one character into at most five.
+MAX_LINE_LENGTH = 5 * SIZE_LIMIT_BYTES
 _PREFIX = "manage.py "
 
 
@@ -44,7 +47,12 @@ def join_args(args: Any) -> str:
 
 
 def split_args(line: str) -> list[str] | None:
-    """Split a command line like a shell, without expansion. Return None if it is incomplete."""
+    """Split a command line like a shell, without expansion.
+
+    Return None if it is incomplete or too long.
+    """
+    if len(line) > MAX_LINE_LENGTH:
+        return None
     try:
         return shlex.split(line)
     except ValueError:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from datetime import datetime, time, tzinfo
 from typing import TYPE_CHECKING, Any, cast
-from urllib.parse import parse_qs
 
 from django import forms
 from django.conf import settings
@@ -192,7 +191,8 @@ class TimingForm(_ModelForm):
     def normalize_data(cls, data: QueryDict) -> QueryDict:
         """Return a copy of the POST data with the pressed button and derived values applied."""
         data = data.copy()
-        for name, values in parse_qs(data.get(SET_BUTTON, ""), keep_blank_values=True).items():
+        # QueryDict applies the project's limit on the number of fields.
+        for name, values in QueryDict(data.get(SET_BUTTON, ""), encoding="utf-8").lists():
             data.setlist(name, [value for value in values if value])
         rule, command = split_typed(data.get("cron", ""))
         if command:

@@ -35,15 +35,20 @@ def parse_json(text: str) -> Any:
 
     Raise JSONDecodeError, DuplicateKey, RecursionError, or ValueError if the text is too large.
     """
-    # The length of the text proves nothing, because the limit applies to its compact form. That
-    # form keeps every comma and colon.
-    if text.count(",") + text.count(":") > SIZE_LIMIT_BYTES:
-        raise ValueError(_too_large())
-    return json.loads(text, object_pairs_hook=unique_pairs)
+    if has_too_many_values(text):
+        raise ValueError(too_large_message())
+    return json.loads(text, object_pairs_hook=_unique_pairs)
 
 
-def unique_pairs(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
-    """Build a JSON object, or raise DuplicateKey. This is an ``object_pairs_hook``."""
+def has_too_many_values(text: str) -> bool:
+    """Return whether the punctuation of a text is enough to exceed the size limit.
+
+    Its length proves nothing, because the limit applies to JSON without indentation and escapes.
+    """
+    return sum(map(text.count, ",:]}")) > SIZE_LIMIT_BYTES
+
+
+def _unique_pairs(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     unique: dict[str, Any] = {}
     for key, value in pairs:
         if key in unique:
@@ -67,11 +72,17 @@ def json_problem(arguments: object) -> str:
         if depth > DEPTH_LIMIT:
             return _("must be nested at most %s levels deep.") % DEPTH_LIMIT
         # Each value takes at least a byte. Stopping early bounds the cost of shared references.
-        if visited > SIZE_LIMIT_BYTES:
-            return _too_large()
+        length = len(value) if isinstance(value, dict | list) else 0
+        if max(visited, length) > SIZE_LIMIT_BYTES:
+            return too_large_message()
         if problem := _scalar_problem(value):
             return problem
-    return "" if _json_size(arguments) <= SIZE_LIMIT_BYTES else _too_large()
+    return "" if _json_size(arguments) <= SIZE_LIMIT_BYTES else too_large_message()
+
+
+def is_too_deep(arguments: object) -> bool:
+    """Return whether a JSON value is nested beyond the limit."""
+    return any(depth > DEPTH_LIMIT for _value, depth in _walk(arguments))
 
 
 def _walk(root: object) -> Iterator[tuple[object, int]]:
@@ -120,7 +131,8 @@ def _json_size(arguments: object) -> float:
     return len(text.encode())
 
 
-def _too_large() -> str:
+def too_large_message() -> str:
+    """Return the error for arguments beyond the size limit."""
     return _("must be at most %s bytes of JSON.") % SIZE_LIMIT_BYTES
 
 

@@ -11,9 +11,9 @@ from django.utils.translation import gettext as _
 
 from distcron_app.parsing.date_lists import read_date_list
 from distcron_app.parsing.dates import DateOrder
-from distcron_app.parsing.text import decode_text
+from distcron_app.parsing.text import decode_text, wide_encoding
 from distcron_app.timetable.events import Listing
-from distcron_app.timetable.ical_source import MAX_FILE
+from distcron_app.timetable.ical_source import MAX_FILE, check_size
 
 _ICAL = re.compile(r"BEGIN:V(?:CALENDAR|EVENT)", re.IGNORECASE)
 # Some programs fold a long line in the middle of a UTF-8 character.
@@ -27,6 +27,8 @@ def read_file(data: bytes, *, timezone: str, order: DateOrder | None = None) -> 
         raise ValueError(_("The file is larger than %d MB. Split it.") % (MAX_FILE // 10**6))
     if data.startswith(_WORKBOOKS):
         raise ValueError(_("The file is a workbook or an archive. Save it as CSV, or unpack it."))
+    if not wide_encoding(data):
+        check_size(len(data), max(map(data.rstrip().count, (b"\n", b"\r"))))
     text = decode_text(_SPLIT_CHARACTER.sub(rb"\2\1", data))
     return read_text(text, timezone=timezone, order=order)
 

@@ -31,7 +31,7 @@ MAX_SIZE = 2_000_000  # characters
 MAX_SKIPPED = 200  # lines without a date; with more, the text is something else
 _MAX_NOTES = 10
 
-_MONTH = rf"\b(?=[a-z])(?:{'|'.join(MONTH_NAMES)})\b"
+_MONTH = rf"\b(?=[a-z]{{3}})(?:{'|'.join(MONTH_NAMES)})\b"
 _TO = r"(?:-|\.\.|/|to|until|through|s/d|s\.d\.?|sampai|hingga)"
 _RANGE = re.compile(rf" ?{_TO} ?", re.I)
 _DAY_RANGE = re.compile(rf"(\d\d?) ?{_TO} ?(\d\d?)( {_MONTH}\.? \d{{4}})", re.I)
@@ -40,6 +40,7 @@ _COMMA_IN_DATE = re.compile(
 )
 _DAY_LIST = re.compile(rf"^(?:\d\d?,? |dan |and )+\d\d? {_MONTH}", re.I)
 _BULLET = re.compile(rf"^(?:[-*\u2022] |'|\d{{1,3}}[.)] (?!{_MONTH}\.? \d{{4}}))", re.I)
+_DIGIT = re.compile(r"\d")
 _NAME_FIRST = re.compile(r"(.+?)(?::| -) (.+)")
 _FULL_DATE = re.compile(
     rf"\d[-/.]\d\d?[-/.]\d|\b\d\d? {_MONTH} \d{{4}}|{_MONTH} \d\d? \d{{4}}", re.I
@@ -135,7 +136,7 @@ def _rows(text: str) -> Iterator[_Row]:
     number = 1
     try:
         for cells in reader:
-            if any(_FULL_DATE.search(cell.partition("\n")[2]) for cell in cells):
+            if any(_FULL_DATE.search(cell.partition("\n")[2]) for cell in cells if "\n" in cell):
                 raise csv.Error
             if any(cells := [plain_text(cell) for cell in cells]):
                 yield _Row(number, cells)
@@ -217,6 +218,8 @@ def _by_content(cells: list[str], order: DateOrder | None) -> list[Event]:
 
 def _read_cell(cell: str, order: DateOrder | None) -> Event | None:
     """Return the day or range in a cell, with the text before or after it as its name."""
+    if not _DIGIT.search(cell):
+        return None
     text, name = _BULLET.sub("", cell), ""
     if days := _DAY_RANGE.match(text):
         text = days.expand(r"\1\3 to \2\3") + text[days.end() :]

@@ -120,10 +120,15 @@ def _begin(source: Source, path: list[str], line: SourceLine) -> None:
             line.refuse(_("the file has more than %d events. Split it.") % MAX_EVENTS)
 
 
-def _lines(text: str) -> Iterator[SourceLine]:
-    if len(text) > MAX_FILE or max(text.count("\n"), text.count("\r")) > MAX_LINES:
+def check_size(length: int, line_count: int) -> None:
+    """Raise TimetableError if a file has too many characters or lines."""
+    if length > MAX_FILE or line_count > MAX_LINES:
         message = _("The file has more than %(size)d characters or %(lines)d lines. Split it.")
         raise TimetableError("ical", message % {"size": MAX_FILE, "lines": MAX_LINES})
+
+
+def _lines(text: str) -> Iterator[SourceLine]:
+    check_size(len(text), max(text.count("\n"), text.count("\r")))
     folded: list[tuple[int, list[str]]] = []
     for number, part in enumerate(re.split(r"\r?\n|\r", text.replace("\ufeff", "")), start=1):
         if part[:1] in (" ", "\t") and folded:

@@ -15,6 +15,7 @@ from distcron_app.timetable.ical_source import SourceLine
 from distcron_app.timetable.zones import parse_zone, zone, zone_names
 
 _MAX_DEFINITIONS, _MAX_RULES, _MAX_LINES = 20, 20, 1000
+_FIRST_RULE_YEAR = "1804"  # a leap year before any real zone changed its offset
 _PROPERTIES = {"BEGIN", "END", "DTSTART", "RRULE", "RDATE", "TZOFFSETFROM", "TZOFFSETTO"}
 # One change a year, as in real zones; other rules could take unbounded time to evaluate.
 _YEARLY = re.compile(
@@ -57,8 +58,18 @@ def _defined(lines: list[SourceLine]) -> tzinfo | None:
     rules = [line.value for line in lines if line.name == "RRULE"]
     if len(lines) > _MAX_LINES or len(rules) > _MAX_RULES or not all(map(_YEARLY.fullmatch, rules)):
         return None
-    kept = [f"{line.name}:{line.value}" for line in lines if line.name in _PROPERTIES]
+    kept = [f"{line.name}:{_value(line)}" for line in lines if line.name in _PROPERTIES]
     found: tzinfo | None = None
     with contextlib.suppress(ValueError, OverflowError):
         found = tz.tzical(io.StringIO("\n".join([*kept[:1], "TZID:file", *kept[1:]]))).get()
     return found
+
+
+def _value(line: SourceLine) -> str:
+    """Return the value, with a start long before any event moved forward.
+
+    dateutil walks through each year of each rule for every time that it converts.
+    """
+    if line.name == "DTSTART" and "0001" <= line.value[:4] < _FIRST_RULE_YEAR:
+        return _FIRST_RULE_YEAR + line.value[4:]
+    return line.value

@@ -34,6 +34,8 @@ def link_problems(
     problems: dict[str, list[str]] = defaultdict(list)
     for key, links in changed.items():
         for event, follower in sorted(links):
+            if len(problems.get(key, ())) >= _MAX_PROBLEMS:
+                break
             if event not in events:
                 message = _("starts: unknown event %(event)r. Choose one of %(allowed)s.")
                 problems[key].append(message % {"event": event, "allowed": ", ".join(events)})
@@ -61,9 +63,12 @@ def _find_cycle(graph: Mapping[str, Links]) -> list[str]:
 
 def replace_links(schedule: Schedule, before: Links, after: Links) -> None:
     """Write checked links. The caller holds ``ChainGraph.lock()``."""
-    for event, key in set(before) - set(after):
-        schedule.links.filter(event=event, follower__key=key).delete()
+    removed, added = set(before) - set(after), sorted(set(after) - set(before))
+    for event in {event for event, _key in removed}:
+        keys = [key for each, key in removed if each == event]
+        schedule.links.filter(event=event, follower__key__in=keys).delete()
+    followers = Schedule.objects.filter(key__in={key for _event, key in added})
+    ids = dict(followers.values_list("key", "pk"))
     ChainLink.objects.bulk_create(
-        ChainLink(schedule=schedule, event=event, follower=Schedule.objects.get(key=key))
-        for event, key in sorted(set(after) - set(before))
+        ChainLink(schedule=schedule, event=event, follower_id=ids[key]) for event, key in added
     )

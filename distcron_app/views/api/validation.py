@@ -14,19 +14,23 @@ from django.core.exceptions import RequestDataTooBig, ValidationError
 from django.http import HttpRequest, UnreadablePostError
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.arguments import json_problem
 from distcron_app.transfer import COLUMNS
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 
 _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+# The closing quotation mark is optional, so that an unclosed string is scanned only once.
+_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
 # Deeper than job arguments may be, and far from the recursion limit.
 _MAX_DEPTH = 32
+# Room for the largest arguments and thousands of chain links, and quick to validate.
+_MAX_VALUES = 25_000
 
 
 def read_body(request: HttpRequest) -> dict[str, Any]:
     """Return the JSON object in the body, whatever its Content-Type, or raise ApiError."""
     try:
-        text = _body_bytes(request).strip()
-        data = json.loads(text) if text else {}
+        data = _parse(_body_bytes(request).strip() or b"{}")
     except RequestDataTooBig:
         message = _("The request body is larger than %d bytes.")
         raise ApiError("body_too_large", message % settings.DATA_UPLOAD_MAX_MEMORY_SIZE) from None
@@ -36,6 +40,7 @@ def read_body(request: HttpRequest) -> dict[str, Any]:
         ) from error
     if not isinstance(data, dict):
         raise ApiError("invalid_json", _("The request body must be a JSON object, such as {}."))
+    _check_size(data)
     problems = [
         Problem(name, "invalid", reason)
         for name, value in data.items()
@@ -65,6 +70,33 @@ def _body_bytes(request: HttpRequest) -> bytes:
     if limit is not None and len(body) > limit:
         raise RequestDataTooBig
     return body
+
+
+def _parse(body: bytes) -> Any:
+    text = body.decode(json.detect_encoding(body), "surrogatepass")
+    # The parser is fast, except for the garbage collections that many lists and objects cause.
+    if sum(map(_STRING.sub("", text).count, "]}")) > _MAX_VALUES:
+        raise ApiError("invalid_json", _too_many_values())
+    return json.loads(text)
+
+
+def _check_size(data: Mapping[str, Any]) -> None:
+    """Raise ApiError, naming the field at which the body has too many values to validate."""
+    remaining = _MAX_VALUES - len(data)
+    for name, value in data.items():
+        pending = [value]
+        while pending and remaining >= 0:
+            item = pending.pop()
+            if isinstance(item, dict | list):
+                remaining -= len(item)
+                pending.extend(item.values() if isinstance(item, dict) else item)
+        if remaining < 0:
+            problem = json_problem(value) if name == "arguments" else ""
+            raise invalid_input([Problem(name, "invalid", problem or _too_many_values())])
+
+
+def _too_many_values() -> str:
+    return _("The request body has more than %d values.") % _MAX_VALUES
 
 
 def _storage_problem(value: Any, depth: int = 0) -> str:

@@ -270,8 +270,10 @@ def declared_secrets(job: str | None, arguments: Mapping[str, Any]) -> masking.D
     votes: dict[str, set[bool | None]] = {name: set() for name in arguments}
     for each in list(_jobs.values()):
         known = {parameter.name for parameter in each.parameters} | set(each.declared_secrets)
-        if each.accepts_extra or known.issuperset(arguments):
-            for name in known.intersection(arguments):
+        is_accepted = each.accepts_extra or known.issuperset(arguments)
+        for name in known.intersection(arguments):
+            # A renamed job may also have lost a parameter.
+            if is_accepted or (job and each.declared_secrets.get(name)):
                 votes[name].add(each.declared_secrets.get(name))
     return {name: True in vote for name, vote in votes.items() if True in vote or vote == {False}}
 

@@ -82,8 +82,9 @@ def editable_text(schedule: Schedule) -> str:
     the values from code as comments.
     """
     if schedule.is_in_code:
-        values = audit.masked({name: getattr(schedule, name) for name in OVERRIDABLE_FIELDS})
-        return _commented(values, audit.masked(schedule.overridden or {}))
+        values = {name: getattr(schedule, name) for name in OVERRIDABLE_FIELDS}
+        in_code = audit.masked(schedule.overridden or {}, schedule.job)
+        return _commented(audit.masked(values, schedule.job), in_code)
     (row,) = export_document([schedule], with_secrets=False)["schedules"]
     # Neither can be changed here.
     row = {name: value for name, value in row.items() if name not in ("key", "paused")}

@@ -197,6 +197,10 @@ class TestDeclarations:
         assert shown == {"pin": MASK, "page_token": "next"}
         assert [parameter.is_secret for parameter in declared.parameters] == [True, False, False]
 
+    def test_a_renamed_job_that_lost_a_parameter_keeps_its_secrets(self, declared):
+        shown = registry.masked_arguments({"pin": 4711, "gone": 1}, "test.former_name")
+        assert shown == {"pin": MASK, "gone": 1}
+
     def test_other_jobs_are_unaffected(self, declared):
         job(name="test.other")(lambda pin, page_token: None)
         arguments = {"pin": 7, "page_token": "next"}

@@ -272,7 +272,7 @@ def _row(lock: HeldLock) -> list[Cell | str]:
     info = lock.info
     return [
         lock.handle,
-        lock.name,
+        lock.shown_name,
         lock.level,
         _holder_text(lock),
         _node_text(lock),
@@ -290,7 +290,7 @@ def _row(lock: HeldLock) -> list[Cell | str]:
 def _details(lock: HeldLock) -> list[tuple[str, str]]:
     verdict = f"{_VERDICTS[lock.verdict]}. {lock.why}" if lock.verdict else _("not found")
     return [
-        (_("lock"), f"{lock.handle} ({lock.name})" if lock.schedule else lock.name),
+        (_("lock"), f"{lock.handle} ({lock.shown_name})" if lock.schedule else lock.name),
         (_("level"), lock.level),
         (_("holder"), _holder_text(lock)),
         (_("node"), _node_text(lock)),

@@ -19,8 +19,6 @@ from django.db import (
     InterfaceError,
     connection,
 )
-from django.db.migrations.executor import MigrationExecutor
-from django.utils import formats
 from django.utils.translation import gettext as _
 
 import distcron_app
@@ -29,24 +27,21 @@ from distcron_app.conf import Config, clean_queues, consistency_errors, get_conf
 from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failures import describe_failure
-from distcron_app.database.instants import database_now
 from distcron_app.database.limits import limit_connections
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.formatting import format_relative
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.locks import (
-    LockBackend,
     close_backends,
     get_backend,
     get_level,
     level_problem,
     pooling_problem,
 )
-from distcron_app.management.cli import reloader, times
+from distcron_app.management.cli import reloader
 from distcron_app.management.cli.arguments import duration
+from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
-from distcron_app.management.cli.exits import database_exit_code
-from distcron_app.management.cli.width import encodable, printable
+from distcron_app.management.cli.width import encodable
 from distcron_app.models import Schedule
 from distcron_app.scheduler.console import JsonConsole, TextConsole
 from distcron_app.scheduler.loop import Scheduler
@@ -58,7 +53,6 @@ from distcron_app.scheduler.workers.startup import start_workers
 
 EXIT_USAGE = 2
 EXIT_DEPENDENCY_DOWN = 6
-_MAX_INVALID_SHOWN = 5  # the banner also shows their total
 
 EXAMPLES = """
   python manage.py runscheduler
@@ -182,7 +176,7 @@ class Command(BaseCommand):
             limit_connections()
             if reloader.is_child():
                 reloader.prepare_node()
-            self._print_banner(console, config, get_backend(config))
+            print_banner(console, config, get_backend(config))
             _check_lock_database(console, config)
             _tune_gc()
             _use_persistent_connections()
@@ -214,64 +208,6 @@ class Command(BaseCommand):
             transliterate=lambda text: encodable(text, encoding),
         )
 
-    def _print_banner(
-        self, console: TextConsole | JsonConsole, config: Config, backend: LockBackend
-    ) -> None:
-        """Print the startup banner. Raise CommandError if migrations are missing."""
-        clock = Clock()
-        try:
-            before = clock.monotonic()
-            connection.ensure_connection()
-            executor = MigrationExecutor(connection)
-            connect_ms = (clock.monotonic() - before) * 1000
-            targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == "distcron"]
-            if executor.migration_plan(targets):
-                raise CommandError(
-                    _("distcron has unapplied migrations. Run: python manage.py migrate"),
-                    returncode=EXIT_DEPENDENCY_DOWN,
-                )
-            counts = {
-                state: Schedule.objects.filter(state=state).count() for state in Schedule.State
-            }
-        except (DatabaseError, InterfaceError) as error:
-            raise CommandError(
-                describe_failure(error),
-                returncode=database_exit_code(error),
-            ) from error
-        locks = _describe_locks(backend)
-        if isinstance(console, JsonConsole):
-            console(
-                "ready",
-                database=connection.vendor,
-                locks=locks,
-                schedules=counts,
-                queues=list(config.queues),
-            )
-            return
-        console.write_line(
-            f"  {connection.display_name} {_version()} · {connect_ms:.0f} ms · "
-            + _("locks: %s") % locks
-        )
-        console.write_line(
-            "  "
-            + _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid")
-            % {state.value: count for state, count in counts.items()}
-            + " · "
-            + _("processes: %(processes)d, threads per process: %(threads)d")
-            % {"processes": config.processes, "threads": config.threads}
-            + f" · {settings.TIME_ZONE}"
-        )
-        if config.queues:
-            console.write_line("  " + _("queues: %s") % ", ".join(config.queues))
-        if connection.vendor == "sqlite":
-            console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
-        _print_schedules(console)
-        console.write_line(
-            "  "
-            + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
-            % config.drain_seconds
-        )
-
 
 def _tune_gc() -> None:
     """Exclude the loaded project from garbage collections, and make them less frequent.
@@ -291,23 +227,6 @@ def _use_persistent_connections() -> None:
     """
     if not connection.settings_dict["OPTIONS"].get("pool"):
         connection.settings_dict["CONN_MAX_AGE"] = None
-
-
-def _print_schedules(console: TextConsole) -> None:
-    """Print the invalid schedules with their errors, and the next schedule to run."""
-    invalid = Schedule.objects.filter(state=Schedule.State.INVALID).order_by("key")
-    for schedule in invalid[:_MAX_INVALID_SHOWN]:
-        console.write_line(f"  ! {schedule.key}: {printable(schedule.state_reason)}")
-    planned = Schedule.objects.filter(state=Schedule.State.ACTIVE, next_run_at__isnull=False)
-    upcoming = planned.order_by("next_run_at").first()
-    if upcoming is not None and upcoming.next_run_at is not None:
-        at, now = upcoming.next_run_at, database_now()
-        values = {
-            "key": upcoming.key,
-            "time": times.format_short_datetime(at, settings.TIME_ZONE, now),
-            "distance": format_relative(at, now),
-        }
-        console.write_line("  " + _("next: %(key)s, %(time)s (%(distance)s)") % values)
 
 
 def _start_workers(
@@ -435,18 +354,3 @@ def _config(options: dict[str, Any]) -> Config:
         # This node's options may conflict with settings that are valid for other nodes.
         raise CommandError(str(error), returncode=EXIT_USAGE)
     return config
-
-
-def _describe_locks(backend: LockBackend) -> str:
-    try:
-        seconds = backend.ping()
-    except LockUnavailable as error:
-        return _("%(backend)s unavailable (%(cause)s), falling back to the database") % {
-            "backend": backend.name,
-            "cause": error.cause,
-        }
-    return f"{backend.name} {formats.number_format(seconds * 1000, 1)} ms"
-
-
-def _version() -> str:
-    return ".".join(str(part) for part in connection.get_database_version())

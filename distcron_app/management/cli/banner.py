@@ -1,0 +1,112 @@
+"""The banner that a node prints when it starts."""
+
+from __future__ import annotations
+
+from django.conf import settings
+from django.core.management.base import CommandError
+from django.db import DatabaseError, InterfaceError, connection
+from django.db.migrations.executor import MigrationExecutor
+from django.utils import formats
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.database.failures import describe_failure
+from distcron_app.database.instants import database_now
+from distcron_app.errors import LockUnavailable
+from distcron_app.formatting import format_relative
+from distcron_app.locks import LockBackend
+from distcron_app.management.cli import times
+from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
+from distcron_app.management.cli.width import printable
+from distcron_app.models import Schedule
+from distcron_app.scheduler.console import JsonConsole, TextConsole
+
+_MAX_INVALID_SHOWN = 5  # the banner also shows their total
+
+
+def print_banner(console: TextConsole | JsonConsole, config: Config, backend: LockBackend) -> None:
+    """Print the startup banner. Raise CommandError if migrations are missing."""
+    clock = Clock()
+    try:
+        before = clock.monotonic()
+        connection.ensure_connection()
+        executor = MigrationExecutor(connection)
+        connect_ms = (clock.monotonic() - before) * 1000
+        targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == "distcron"]
+        if executor.migration_plan(targets):
+            raise CommandError(
+                _("distcron has unapplied migrations. Run: python manage.py migrate"),
+                returncode=DEPENDENCY_DOWN,
+            )
+        counts = {state: Schedule.objects.filter(state=state).count() for state in Schedule.State}
+    except (DatabaseError, InterfaceError) as error:
+        raise CommandError(
+            describe_failure(error),
+            returncode=database_exit_code(error),
+        ) from error
+    locks = _describe_locks(backend)
+    if isinstance(console, JsonConsole):
+        console(
+            "ready",
+            database=connection.vendor,
+            locks=locks,
+            schedules=counts,
+            queues=list(config.queues),
+        )
+        return
+    console.write_line(
+        f"  {connection.display_name} {_version()} · {connect_ms:.0f} ms · "
+        + _("locks: %s") % locks
+    )
+    console.write_line(
+        "  "
+        + _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid")
+        % {state.value: count for state, count in counts.items()}
+        + " · "
+        + _("processes: %(processes)d, threads per process: %(threads)d")
+        % {"processes": config.processes, "threads": config.threads}
+        + f" · {settings.TIME_ZONE}"
+    )
+    if config.queues:
+        console.write_line("  " + _("queues: %s") % ", ".join(config.queues))
+    if connection.vendor == "sqlite":
+        console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
+    _print_schedules(console)
+    console.write_line(
+        "  "
+        + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
+        % config.drain_seconds
+    )
+
+
+def _print_schedules(console: TextConsole) -> None:
+    """Print the invalid schedules with their errors, and the next schedule to run."""
+    invalid = Schedule.objects.filter(state=Schedule.State.INVALID).order_by("key")
+    for schedule in invalid[:_MAX_INVALID_SHOWN]:
+        console.write_line(f"  ! {schedule.key}: {printable(schedule.state_reason)}")
+    planned = Schedule.objects.filter(state=Schedule.State.ACTIVE, next_run_at__isnull=False)
+    upcoming = planned.order_by("next_run_at").first()
+    if upcoming is not None and upcoming.next_run_at is not None:
+        at, now = upcoming.next_run_at, database_now()
+        values = {
+            "key": upcoming.key,
+            "time": times.format_short_datetime(at, settings.TIME_ZONE, now),
+            "distance": format_relative(at, now),
+        }
+        console.write_line("  " + _("next: %(key)s, %(time)s (%(distance)s)") % values)
+
+
+def _describe_locks(backend: LockBackend) -> str:
+    try:
+        seconds = backend.ping()
+    except LockUnavailable as error:
+        return _("%(backend)s unavailable (%(cause)s), falling back to the database") % {
+            "backend": backend.name,
+            "cause": error.cause,
+        }
+    return f"{backend.name} {formats.number_format(seconds * 1000, 1)} ms"
+
+
+def _version() -> str:
+    return ".".join(str(part) for part in connection.get_database_version())

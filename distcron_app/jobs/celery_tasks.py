@@ -17,6 +17,7 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs.celery_app import broker_connection, project_app
+from distcron_app.jobs.celery_messages import message_problems
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.registry import job
 from distcron_app.jobs.sent_tasks import SentTask, TaskOutcome, UnreadableOutcome, is_allowed
@@ -33,8 +34,6 @@ EXTRA_OPTIONS: dict[str, tuple[type, ...]] = {
 _TIMEOUT_SECONDS = 10
 _MAX_SECONDS = 10**9
 _MAX_PRIORITY = 255
-# Celery merges custom headers into its own. These would bypass the allowlist or break tracking.
-_RESERVED_HEADERS = frozenset({"task", "id", "ignore_result"})
 
 gettext_noop("Send a Celery task to its workers.")
 
@@ -77,8 +76,8 @@ def _option_problems(values: dict[str, Any]) -> Iterator[tuple[str, str]]:
     for name, low, high in (("priority", 0, _MAX_PRIORITY), ("expire_seconds", 1, _MAX_SECONDS)):
         if values.get(name) is not None and not low <= values[name] <= high:
             yield name, _("must be from %(low)d to %(high)d.") % {"low": low, "high": high}
-    if reserved := _RESERVED_HEADERS.intersection(values.get("headers") or ()):
-        yield "headers", _("%r is set by Celery. Remove it.") % min(reserved)
+    if (app := project_app()) is not None:
+        yield from message_problems(app, values)
     for name, value in (values.get("options") or {}).items():
         if type(value) not in EXTRA_OPTIONS.get(name, ()) or not 0 <= value <= _MAX_SECONDS:
             message = _(

@@ -33,6 +33,10 @@ STANDARD = Environment(
     ("PyMySQL", "sentry-sdk", "opentelemetry-sdk", "opentelemetry-instrumentation-django"),
     extras=("postgres", "server"),
 )
+# The Redis transport of kombu 5.6 imports packaging, which is not always installed with it.
+BEAT = Environment(
+    "beat", ("django-celery-beat", "django-celery-results", "packaging"), ("postgres",)
+)
 
 
 class Installer:

@@ -11,14 +11,10 @@ from itertools import pairwise
 import pytest
 
 from tests.docs import code_blocks, example
-from tests.hosts.environments import Environment
+from tests.hosts.environments import BEAT
 from tests.services import RabbitServer, redis_server
 
 PAGE = "docs/how-to/migrate-from-celery-beat.md"
-# The Redis transport of kombu 5.6 imports packaging, which is not always installed with it.
-BEAT = Environment(
-    "beat", ("django-celery-beat", "django-celery-results", "packaging"), ("postgres",)
-)
 SETTINGS = """
 INSTALLED_APPS += ["django_celery_beat", "django_celery_results"]
 CELERY_RESULT_BACKEND = "django-db"

@@ -1,11 +1,18 @@
 """Sending, tracking and importing Celery tasks, with Celery's in-memory broker and backend."""
 
+import inspect
+import re
 import uuid
 from datetime import timedelta
 
 import pytest
 from celery import Celery, _state
+from celery.app import trace
+from celery.app.task import Context
 from celery.schedules import crontab
+from celery.worker import strategy
+from celery.worker.request import Request
+from kombu.message import Message
 
 from distcron_app import lifecycle
 from distcron_app.errors import InvalidArguments
@@ -20,6 +27,7 @@ from tests.docs import example, schedulerctl_calls
 from tests.integration.import_builders import outcomes, report, run_import
 from tests.integration.scheduler.running_job import RunningJob
 from tests.integration.schedulerctl import ctl
+from tests.services import HOST, free_port
 
 pytestmark = pytest.mark.django_db
 PAGE = "docs/how-to/celery-tasks.md"
@@ -175,6 +183,16 @@ def test_a_backend_outage_is_not_a_timeout(monkeypatch):
         {"priority": 256},
         {"expire_seconds": 0},
         {"headers": {"task": "other"}},
+        {"headers": {"a": [{"__type__": "other", "__value__": 1}]}},
+        {"headers": {"a": {"__type__": "decimal", "__value__": "x"}}},
+        {"headers": {"__type__": "other", "__value__": 1}},
+        {"exchange": "celeryev"},
+        {"exchange": "celery.pidbox"},
+        {"queue": "celery@host.celery.pidbox"},
+        {"queue": "celeryev.1"},
+        {"queue": "unacked_index"},
+        {"queue": "_kombu.binding.celery"},
+        {"queue": "celery-task-meta-1"},
         {"options": {"link": "other"}},
         {"options": {"countdown": "5"}},
     ],
@@ -184,6 +202,58 @@ def test_invalid_arguments_name_the_field(invalid):
     with pytest.raises(InvalidArguments) as caught:
         registry.get(CELERY_TASK).check({"task": "shop.total"} | invalid)
     assert caught.value.problems.keys() == invalid.keys()
+
+
+def is_accepted(**arguments):
+    try:
+        registry.get(CELERY_TASK).check({"task": "shop.total"} | arguments)
+    except InvalidArguments:
+        return False
+    return True
+
+
+def test_no_header_that_celery_writes_or_reads_is_accepted(app):
+    app.conf.task_compression = "gzip"
+    app.tasks["shop.total"].apply_async()
+    source = "".join(map(inspect.getsource, (Request, strategy, trace, Message)))
+    read = re.findall(r"(?:request_dict|task_request|headers)(?:\.get\(|\[)'(\w+)'", source)
+    names = {*read, *messages(app)[0].headers, *dir(Context), "compression"}
+    assert {"timelimit", "shadow"} <= set(read)
+    # Request.groups returns this header, but nothing in Celery uses it.
+    assert {name for name in names if is_accepted(headers={name: "a"})} == {"groups"}
+
+
+def test_ordinary_headers_are_sent(app):
+    headers = {"tenant": {"task": ["a", 1]}, "Task": "b", "x-request-id": None, "name": 2**70}
+    Sent({"headers": headers})
+    assert headers.items() <= messages(app)[0].headers.items()
+
+
+@pytest.mark.parametrize("headers", [{"CC": ["a"]}, {"a": [2**63]}, {"é" * 128: 1}], ids=range(3))
+def test_the_limits_of_amqp_apply_only_to_amqp(app, headers):
+    assert is_accepted(headers=headers)
+    app.conf.broker_write_url = f"amqp://{HOST}:{free_port()}"
+    assert not is_accepted(headers=headers)
+    app.conf.broker_write_url = None
+
+
+@pytest.mark.parametrize("eager", [False, True])
+def test_a_stored_reserved_header_fails_the_attempt(app, eager):
+    assignment = Sent().assignment._replace(
+        arguments={"task": "shop.total", "headers": {"headers": {"task": "other"}}}, attempt=2
+    )
+    messages(app)
+    app.conf.task_always_eager = eager
+    outcome = execute(assignment, context=assignment.context(), output_limit_bytes=1000)
+    assert (outcome.state, outcome.reason, messages(app)) == ("failed", "invalid_arguments", [])
+
+
+def test_a_beat_entry_with_a_reserved_header_is_refused(app):
+    entry = {"task": "shop.total", "schedule": 30, "options": {"headers": {"timelimit": 60}}}
+    app.conf.beat_schedule = {"limited": entry}
+    answer = run_import("import-celery-beat")
+    assert [outcome for outcome, _key in outcomes(answer)] == ["refused"]
+    assert "timelimit" in report(answer)
 
 
 def test_beat_schedule_is_imported_without_tables(app, settings):

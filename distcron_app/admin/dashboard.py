@@ -8,6 +8,7 @@ from django.contrib import admin
 from django.http import HttpRequest
 from django.urls import URLPattern, URLResolver, include, path
 
+from distcron_app.admin.tenants import PublicSchemaMixin
 from distcron_app.models import Dashboard
 from distcron_app.views.access import in_admin
 from distcron_app.views.overview import OverviewPage
@@ -19,7 +20,7 @@ else:
 
 
 @admin.register(Dashboard)
-class DashboardAdmin(_DashboardAdmin):
+class DashboardAdmin(PublicSchemaMixin, _DashboardAdmin):
     """A link in the admin index for users with ``view_dashboard``."""
 
     def get_urls(self) -> list[URLPattern | URLResolver]:  # type: ignore[override]

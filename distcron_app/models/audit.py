@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.conf import settings
 from django.db import models
 from django.utils.translation import gettext_lazy as _
@@ -9,7 +11,9 @@ from django.utils.translation import pgettext_lazy
 
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
+from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.models.base import PrimaryModel
+from distcron_app.models.users import UserKey
 
 
 class AuditEntry(PrimaryModel):
@@ -44,7 +48,7 @@ class AuditEntry(PrimaryModel):
         TEST_ALERT = "test_alert", _("send test alert")
 
     at = InstantField(_("at"), default=utc_now)
-    user = models.ForeignKey(
+    user = UserKey(
         settings.AUTH_USER_MODEL,
         on_delete=models.SET_NULL,
         null=True,
@@ -72,3 +76,9 @@ class AuditEntry(PrimaryModel):
 
     def __str__(self) -> str:
         return f"{self.actor}: {self.get_verb_display()} {self.object_label}"
+
+    def save(self, *args: Any, **options: Any) -> None:
+        """Refuse a tenant's user, which also rolls back the change that the entry describes."""
+        if self.user_id is not None:
+            refuse_tenant_user()
+        super().save(*args, **options)

@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import PrimaryModel
+from distcron_app.models.users import UserKey
 
 
 class ApiToken(PrimaryModel):
@@ -20,7 +21,7 @@ class ApiToken(PrimaryModel):
     a record.
     """
 
-    user = models.ForeignKey(
+    user = UserKey(
         settings.AUTH_USER_MODEL, on_delete=models.CASCADE, related_name="+", verbose_name=_("user")
     )
     name = models.CharField(

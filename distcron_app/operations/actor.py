@@ -11,6 +11,7 @@ from django.db import IntegrityError, transaction
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
+from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.lifecycle import audit
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry
@@ -37,12 +38,15 @@ class InvalidInput(ValueError):
 class Actor:
     """The user or process that performs an operation, with the reason given.
 
-    Raise InvalidInput if the reason is too long for the audit log.
+    Raise InvalidInput if the reason is too long for the audit log, and PermissionDenied for a
+    tenant's user.
     """
 
     def __init__(
         self, name: str, user: AbstractBaseUser | None, via: audit.Via, reason: str
     ) -> None:
+        if user is not None:
+            refuse_tenant_user()
         self.name = name[:150]
         self.user = user
         self.via = via

@@ -12,6 +12,7 @@ from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
+from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_user
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.operations.actor import Actor
@@ -38,8 +39,10 @@ def create_token(
     """Create a token with the permissions of ``owner``. Return it and its secret.
 
     Only a hash is stored, so the secret cannot be shown later. ``expires_at`` is aware, or None for
-    no expiry. Raise ValueError for an invalid name or an expiry in the past.
+    no expiry. Raise ValueError for an invalid name or an expiry in the past, and PermissionDenied
+    for a tenant's user.
     """
+    refuse_tenant_user()
     length = ApiToken._meta.get_field("name").max_length
     if not name.strip():
         raise ValueError(_("Enter a name, such as that of the program that uses the token."))
@@ -82,6 +85,9 @@ def revoke_token(
 
 def authenticate_token(text: str) -> ApiToken | None:
     """Return the token, or None if it is unknown or expired or its user is inactive."""
+    # The token's user ID would resolve to a tenant's user.
+    if has_tenant_permissions():
+        return None
     now = utc_now()
     # Looking up the hash leaks nothing about the secret through timing.
     token = ApiToken.objects.select_related("user").filter(digest=_digest(text)).first()

@@ -6,6 +6,7 @@ from typing import Any
 
 from django import template
 
+from distcron_app.database.tenants import has_tenant_permissions
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.overview import overview
 
@@ -16,10 +17,10 @@ register = template.Library()
 def cron_tile(context: template.Context) -> dict[str, Any]:
     """Render a status tile for the admin index, using about ten queries.
 
-    Renders nothing without the ``view_dashboard`` permission.
+    Renders nothing without the ``view_dashboard`` permission, or for a tenant's user.
     """
     perms = context["perms"]["distcron"]
-    if not perms["view_dashboard"]:
+    if not perms["view_dashboard"] or has_tenant_permissions():
         return {}
     members = read_membership()
     summary = overview(members)

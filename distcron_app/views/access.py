@@ -15,6 +15,7 @@ from django.urls import get_script_prefix, is_valid_path, reverse, reverse_lazy
 from django.utils.translation import get_language
 
 from distcron_app.conf.routes import admin_url
+from distcron_app.database.tenants import refuse_tenant_user
 
 if TYPE_CHECKING:
     from django.contrib.admin import AdminSite
@@ -66,7 +67,9 @@ def required_login(request: HttpRequest) -> str | None:
     """Return the URL at which the user must first sign in, or None if they may proceed.
 
     A page mounted in an admin site follows that site's rule, which may require a second factor.
+    Raise PermissionDenied on a tenant's domain, where signing in would not help.
     """
+    refuse_tenant_user()
     admin_site = getattr(request, "distcron_admin_site", None)
     if admin_site is None:
         return None if request.user.is_authenticated else login_url()

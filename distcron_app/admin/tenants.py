@@ -1,0 +1,61 @@
+"""Hide the shared scheduler from the admin of a django-tenants tenant."""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any
+
+from django.contrib import admin
+from django.http import HttpRequest
+from django.urls import URLPattern
+
+from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_user
+
+if TYPE_CHECKING:
+    _AnyAdmin = admin.ModelAdmin[Any]
+else:
+    _AnyAdmin = object
+
+
+class PublicSchemaMixin(_AnyAdmin):
+    """Refuses a tenant's users, for whom ``has_perm()`` may well be true."""
+
+    @property
+    def urls(self) -> list[Any]:
+        """Guard every view, including those that a subclass adds in ``get_urls()``."""
+        # The dashboard's included views check for themselves.
+        return [_guarded(each) if isinstance(each, URLPattern) else each for each in super().urls]
+
+    # The site's own views ask these: the index, autocomplete, and other models' pages.
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        return _is_admitted(request) and super().has_module_permission(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return _is_admitted(request) and super().has_view_permission(request, obj)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return _is_admitted(request) and super().has_add_permission(request)
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return _is_admitted(request) and super().has_change_permission(request, obj)
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return _is_admitted(request) and super().has_delete_permission(request, obj)
+
+
+def _guarded(route: URLPattern) -> URLPattern:
+    @functools.wraps(route.callback)
+    def view(*args: Any, **kwargs: Any) -> Any:
+        refuse_tenant_user()
+        return route.callback(*args, **kwargs)
+
+    return URLPattern(route.pattern, view, route.default_args, route.name)
+
+
+def _is_admitted(request: HttpRequest) -> bool:
+    # Every admin page asks once per model, and in a tenant the answer takes a query.
+    cache = vars(request)
+    if "distcron_is_admitted" not in cache:
+        cache["distcron_is_admitted"] = not has_tenant_permissions()
+    return bool(cache["distcron_is_admitted"])

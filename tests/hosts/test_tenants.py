@@ -1,0 +1,257 @@
+"""django-tenants: the users of a tenant cannot reach the scheduler in the public schema."""
+
+from textwrap import dedent
+
+import pytest
+
+from tests.docs import example
+from tests.hosts.environments import Environment
+
+TENANTS = Environment("tenants", ("django-tenants",), ("postgres",))
+SETTINGS = """
+ALLOWED_HOSTS = ["*"]
+DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
+DATABASE_ROUTERS = ["django_tenants.routers.TenantSyncRouter"]
+MIDDLEWARE.insert(0, "django_tenants.middleware.main.TenantMainMiddleware")
+PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
+TEMPLATES[0]["DIRS"] = [BASE_DIR / "templates"]
+TENANT_MODEL, TENANT_DOMAIN_MODEL = "shop.Client", "shop.Domain"
+DISTCRON["MANAGEMENT_COMMANDS"] = ["clearsessions"]
+{lists}
+SHARED_APPS += ["shop", "django.contrib.messages", "django.contrib.staticfiles"]
+{changes}
+INSTALLED_APPS = list(dict.fromkeys(SHARED_APPS + TENANT_APPS))
+"""
+MODELS = """
+from django_tenants.models import DomainMixin, TenantMixin
+
+class Client(TenantMixin):
+    pass
+
+class Domain(DomainMixin):
+    pass
+"""
+URLS = """
+from django.apps import apps
+
+second = admin.AdminSite(name="second")
+for model in apps.get_app_config("distcron").get_models():
+    if admin.site.is_registered(model):
+        second.register(model, type(admin.site.get_model_admin(model)))
+urlpatterns += [path("second/", second.urls)]
+"""
+INDEX = """
+{% extends "admin/index.html" %}{% load distcron_admin %}
+{% block content %}{% cron_tile %}{{ block.super }}{% endblock %}
+"""
+PRELUDE = """
+import re
+from django.contrib.auth import get_user_model
+from django.core.exceptions import PermissionDenied
+from django.db import connection, transaction
+from django.test import Client
+from distcron_app import cron, operations, schedules
+from distcron_app.models import ApiToken, AuditEntry, Schedule
+
+User = get_user_model()
+
+def sign_in(schema, name):
+    connection.set_schema(schema)
+    client = Client(headers={"host": f"{schema}.test"})
+    client.force_login(User.objects.get(username=name))
+    return client
+
+def add(key, **options):
+    arguments = {"command": "clearsessions"}
+    job = "distcron.management_command"
+    return schedules.create_or_update(key, job, cron("@daily"), arguments=arguments, **options)
+"""
+ROWS = """
+from shop.models import Client as Tenant, Domain
+
+for schema in ("public", "acme"):
+    tenant = Tenant(schema_name=schema)
+    tenant.save(verbosity=0)
+    Domain.objects.create(tenant=tenant, domain=f"{schema}.test")
+connection.set_schema_to_public()
+root = User.objects.create_superuser("root", password="root")
+add("payroll", user=root)
+operations.run_now(Schedule.objects.get(), actor="tests", via="cli")
+open("token", "w").write(operations.create_token(root, "deploy", actor="tests", via="cli")[1])
+connection.set_schema("acme")
+for name in ("first", "second"):
+    User.objects.create_superuser(name, password=name)
+"""
+API = """
+headers = {"authorization": "Bearer " + open("token").read()}
+for schema in ("public", "acme"):
+    headers["host"] = f"{schema}.test"
+    print(Client().get("/cron/api/schedules", headers=headers).status_code)
+"""
+
+
+def tenant_host(make, changes="", models=""):
+    lists = example("docs/reference/host-projects.md", "settings.py with django-tenants")
+    host = make(
+        TENANTS,
+        database="postgresql",
+        settings=SETTINGS.format(lists=lists, changes=changes),
+        urls=URLS,
+        files={"shop/models.py": MODELS + models, "templates/admin/index.html": INDEX},
+    )
+    shell(host, ROWS)
+    return host
+
+
+def shell(host, code):
+    """Run the code and return the words that it prints."""
+    return host.shell(PRELUDE + dedent(code)).split()
+
+
+def undone(host, code):
+    """Run the code in a transaction that is rolled back."""
+    return shell(host, f"transaction.set_autocommit(False)\n{dedent(code)}")
+
+
+@pytest.fixture(scope="module")
+def host(make_module_host):
+    return tenant_host(make_module_host)
+
+
+def test_every_page_refuses_a_tenants_superuser(host):
+    code = """
+        from django.urls import get_resolver
+
+        def paths(routes, prefix=""):
+            for route in routes:
+                path = prefix + str(route.pattern)
+                if hasattr(route, "url_patterns"):
+                    yield from paths(route.url_patterns, path)
+                elif re.match("cron/|(admin|second)/distcron/", path):
+                    path = re.sub("<uuid:.*?>", "00000000-0000-0000-0000-000000000000", path)
+                    yield "/" + re.sub("<.*?>", "1", path)
+
+        client = sign_in("acme", "first")
+        for path in paths(get_resolver().url_patterns):
+            for method in (client.get, client.post):
+                if method(path).status_code not in (401, 403, 404, 405):
+                    print(path)
+    """
+    answered = {path.rstrip("/").rpartition("/")[2] for path in undone(host, code)}
+    assert answered == {"live", "ready", "display", "openapi.json"}
+
+
+@pytest.mark.parametrize(("schema", "user"), [("public", "root"), ("acme", "first")])
+def test_only_the_public_admin_offers_the_scheduler(host, schema, user):
+    code = f"""
+        client = sign_in({schema!r}, {user!r})
+        index = client.get("/admin/").text
+        print("distcron-tile" in index, "/distcron/" in index, "payroll" in index)
+        print("/distcron/" in client.get("/second/").text)
+        search = dict(app_label="distcron", model_name="run", field_name="schedule")
+        print("payroll" in client.get("/admin/autocomplete/", search).text)
+        for path in ("/admin/distcron/", "/admin/distcron/schedule/", "/cron/schedules/"):
+            print(client.get(path).status_code == 200)
+    """
+    assert shell(host, code) == [str(schema == "public")] * 8
+
+
+def test_a_token_is_valid_only_on_the_public_domain(host):
+    assert shell(host, API) == ["200", "401"]
+
+
+@pytest.mark.parametrize(
+    "deletion",
+    [
+        "User.objects.get(username='first').delete()",
+        "User.objects.all().delete()",
+        "assert client.post('/admin/auth/user/1/delete/', {'post': 'yes'}).status_code == 302",
+    ],
+)
+def test_deleting_a_tenants_user_keeps_the_public_users_rows(host, deletion):
+    code = f"""
+        client = sign_in("acme", "second")
+        print("deploy" in client.get("/admin/auth/user/1/delete/").text)
+        {deletion}
+        print(User.objects.filter(pk=1).exists())
+        connection.set_schema_to_public()
+        print(ApiToken.objects.count(), AuditEntry.objects.filter(user=1).count())
+    """
+    assert undone(host, code) == ["False", "False", "1", "1"]
+
+
+def test_deleting_a_public_user_deletes_the_token(host):
+    code = """
+        User.objects.get().delete()
+        print(ApiToken.objects.count(), AuditEntry.objects.exclude(user=None).count())
+    """
+    assert undone(host, code) == ["0", "0"]
+
+
+def test_code_in_a_tenant_can_act_but_not_as_its_user(host):
+    code = """
+        connection.set_schema("acme")
+        user = User.objects.get(username="first")
+        for call in (
+            lambda: add("other", user=user),
+            lambda: schedules.pause("payroll", reason="test", user=user),
+            lambda: operations.create_token(user, "stolen", actor="tests", via="cli"),
+        ):
+            try:
+                call()
+            except PermissionDenied:
+                print("refused")
+        add("allowed", actor="first")
+        print(*sorted(each.key for each in Schedule.objects.filter(state="active")))
+    """
+    assert undone(host, code) == ["refused"] * 3 + ["allowed", "payroll"]
+
+
+def test_schedulerctl_refuses_a_tenants_user(host):
+    command = "tenant_command schedulerctl pause payroll --reason=test --user=first --schema=acme"
+    result = host.manage(*command.split(), check=False)
+    assert result.returncode and "public schema" in result.stderr
+    assert host.query("SELECT state FROM distcron_schedule") == [{"state": "active"}]
+
+
+def test_the_models_need_no_migration(host):
+    host.manage("makemigrations", "distcron", "--check", "--dry-run")
+
+
+def test_users_that_exist_only_in_the_public_schema_keep_their_access(make_host):
+    host = tenant_host(make_host, 'TENANT_APPS = ["django.contrib.sessions"]')
+    assert shell(host, API) == ["200", "200"]
+    code = """
+        print(sign_in("acme", "root").get("/admin/distcron/schedule/").status_code)
+        User.objects.all().delete()
+        print(ApiToken.objects.count())
+    """
+    assert shell(host, code) == ["200", "0"]
+
+
+def test_shared_users_with_permissions_per_tenant_are_refused(make_host):
+    user = "from django.contrib.auth.models import AbstractUser\nclass User(AbstractUser): pass\n"
+    host = tenant_host(make_host, 'AUTH_USER_MODEL = "shop.User"', user)
+    code = """
+        print(sign_in("acme", "root").get("/admin/distcron/schedule/").status_code)
+        User.objects.all().delete()
+        print(ApiToken.objects.count())
+    """
+    assert undone(host, code) == ["403", "0"]
+
+
+def test_a_tenant_with_its_own_tables_keeps_its_own_scheduler(make_host):
+    host = tenant_host(make_host, 'TENANT_APPS += ["distcron_app"]')
+    code = """
+        client = sign_in("acme", "first")
+        user = User.objects.get(username="first")
+        add("invoices", user=user)
+        operations.create_token(user, "own", actor="tests", via="cli")
+        page = client.get("/admin/distcron/schedule/").text
+        print("invoices" in page, "payroll" in page)
+        user.delete()
+        print(ApiToken.objects.count())
+        connection.set_schema_to_public()
+        print(ApiToken.objects.count())
+    """
+    assert shell(host, code) == ["True", "False", "0", "1"]

@@ -116,7 +116,8 @@ def run_once(
     """Schedule one run, at a time or after a delay.
 
     Another call with the same ``key`` moves the run; without a key, each call adds one. A time
-    that is too far in the past to run is an error of the field ``run_at``.
+    that is too far in the past to run is an error of the field ``run_at``. Unless ``overlap`` is
+    given, the run waits for an active run of the same key, so a job can schedule its next step.
     """
     with _operation():
         name = find_job(job).name
@@ -237,7 +238,18 @@ def _save(
     }
     if "arguments" in fields:
         fields["arguments"] = _clean("arguments", fields["arguments"], _json_arguments)
+    if "overlap" in fields:
+        fields = _queue_limit(key, fields) | fields
     return save_schedule(key, fields, mode=mode, version=version, **author)
+
+
+def _queue_limit(key: str, fields: Mapping[str, Any]) -> dict[str, int]:
+    """Return the ``max_queued`` that records a one-off's choice of "skip", or that revokes it."""
+    stored = Schedule.objects.filter(key=_clean("key", key, as_text)).first() or Schedule()
+    if fields["overlap"] == Schedule.Overlap.SKIP:
+        return Schedule.explicit_skip(fields.get("kind", stored.kind), fields)
+    was_chosen = (stored.overlap, stored.max_queued) == (Schedule.Overlap.SKIP, 0)
+    return {"max_queued": Schedule().max_queued} if was_chosen else {}
 
 
 def _timing(when: object, key: str) -> dict[str, Any]:

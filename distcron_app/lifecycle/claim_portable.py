@@ -40,7 +40,7 @@ from distcron_app.models import ChainLink, Node, Run, Schedule
 
 _GUARD_COLUMNS = ("state", "version", "next_run_at")
 _COUNTER_COLUMNS = ("fencing_token", "runs_planned", "max_runs", "state_reason")
-_POLICY_COLUMNS = ("overlap", "max_active", "max_queued")
+_POLICY_COLUMNS = ("kind", "overlap", "max_active", "max_queued")
 _SNAPSHOT_COLUMNS = ("id", "key", "name", *ScheduleSnapshot._fields[3:])
 _ADVANCED_FIELDS = ("fencing_token", "runs_planned", "next_run_at", "state", "state_reason")
 
@@ -124,7 +124,7 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     ):
         state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
-        overlap, max_active, max_queued, *row = row
+        kind, overlap, max_active, max_queued, *row = row
         pk, key, name, job, arguments, *others = row
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
@@ -132,7 +132,7 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
             claims[pk] = _Claim(
                 decision=decision,
                 schedule=ScheduleSnapshot(pk, key, name, job, json.loads(arguments), *others),
-                policy=_overlap_policy(overlap, max_active, max_queued),
+                policy=_overlap_policy(kind, overlap, max_active, max_queued),
                 fencing_token=fencing_token + 1,
                 runs_planned=runs_planned,
                 max_runs=max_runs,
@@ -142,9 +142,9 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
 
 
 @functools.lru_cache
-def _overlap_policy(overlap: str, max_active: int | None, max_queued: int) -> Schedule:
+def _overlap_policy(kind: str, overlap: str, max_active: int | None, max_queued: int) -> Schedule:
     """Return an unsaved schedule with the fields that ``overlap_action`` reads."""
-    return Schedule(overlap=overlap, max_active=max_active, max_queued=max_queued)
+    return Schedule(kind=kind, overlap=overlap, max_active=max_active, max_queued=max_queued)
 
 
 def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:

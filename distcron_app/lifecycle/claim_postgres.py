@@ -253,15 +253,18 @@ WITH scopes AS (
   SELECT s.id, o.blocked_by, coalesce(o.waiting, 0) AS waiting, coalesce(o.active, 0) AS active,
          CASE WHEN s.max_active IS NULL AND s.overlap = 'allow' THEN 'start'
               WHEN coalesce(o.active, 0) < coalesce(s.max_active, 1)
-                   AND (coalesce(o.waiting, 0) = 0 OR s.overlap NOT IN ('queue_one', 'queue_all'))
+                   AND (coalesce(o.waiting, 0) = 0 OR e.overlap NOT IN ('queue_one', 'queue_all'))
               THEN 'start'
               WHEN s.overlap = 'replace' THEN 'queue'
               WHEN s.overlap = 'queue_one' AND coalesce(o.waiting, 0) < 1 THEN 'queue'
-              WHEN s.overlap = 'queue_all' AND coalesce(o.waiting, 0) < s.max_queued THEN 'queue'
+              WHEN e.overlap = 'queue_all' AND coalesce(o.waiting, 0) < s.max_queued THEN 'queue'
               WHEN o.active - o.backfilling < coalesce(s.max_active, 1) AND o.waiting < 1
               THEN 'queue'
               ELSE 'skip' END AS action
   FROM distcron_schedule s LEFT JOIN run_counts o ON o.schedule_id = s.id
+  -- Must match Schedule.effective_overlap.
+  CROSS JOIN LATERAL (SELECT CASE WHEN s.kind = 'once' AND s.overlap = 'skip' AND s.max_queued > 0
+                                  THEN 'queue_all' ELSE s.overlap END AS overlap) e
   WHERE s.id = ANY(%(ids)s)
 ), p AS (
   SELECT p.id, s.runs_planned + p.counts AS runs_planned,

@@ -74,8 +74,8 @@ def overlap_action(
     unlike one that ``was_queued``. If only backfill runs are blocking, one occurrence may wait
     under any policy, so that a backfill does not displace scheduled runs.
     """
-    limit = schedule.active_limit
-    overtakes = bool(runs.waiting) and schedule.overlap in _FIFO_POLICIES and not was_queued
+    limit, policy = schedule.active_limit, schedule.effective_overlap
+    overtakes = bool(runs.waiting) and policy in _FIFO_POLICIES and not was_queued
     blocking = runs.executing if has_begun else runs.active
     if limit is None or (blocking < limit and not overtakes):
         return "start"
@@ -85,7 +85,7 @@ def overlap_action(
         # Always has room, because it replaces the waiting runs.
         Schedule.Overlap.REPLACE: runs.waiting + 1,
     }
-    queue_limit = queue_limits.get(schedule.overlap, 0)
+    queue_limit = queue_limits.get(policy, 0)
     if runs.active - runs.backfilling - has_begun < limit:
         queue_limit = max(queue_limit, 1)
     return "queue" if runs.waiting < queue_limit else "skip"

@@ -392,6 +392,22 @@ class Schedule(Policies):
         return self.kind != self.Kind.MANUAL
 
     @property
+    def effective_overlap(self) -> str:
+        """Return the overlap policy that applies to its runs.
+
+        A one-off has no later run to take the place of a skipped one, so under the default policy
+        it waits. With ``max_queued=0`` it is skipped.
+        """
+        waits = self.kind == self.Kind.ONCE and self.overlap == self.Overlap.SKIP
+        return self.Overlap.QUEUE_ALL if waits and self.max_queued else self.overlap
+
+    @classmethod
+    def explicit_skip(cls, kind: str, options: Mapping[str, Any]) -> dict[str, int]:
+        """Return the values that tell a one-off's chosen "skip" from the default, if needed."""
+        skips = kind == cls.Kind.ONCE and options.get("overlap") == cls.Overlap.SKIP
+        return {"max_queued": 0} if skips else {}
+
+    @property
     def is_in_code(self) -> bool:
         """Return whether the schedule is currently defined in code."""
         return bool(self.defined_in) and self.left_code_at is None

@@ -39,6 +39,12 @@ _LATE_REASONS = (
     Run.Reason.EXPIRED,
     Run.Reason.CHAIN_DEPTH,
 )
+# A one-off that was skipped although no user asked for it. It alerts as failed.
+_DROPPED = Q(kind=Schedule.Kind.ONCE, runs__state=Run.State.SKIPPED) & (
+    Q(runs__reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
+    # Its queue was full, or the node was of a release in which one-offs do not wait.
+    | Q(runs__reason=Run.Reason.OVERLAP, overlap=Schedule.Overlap.SKIP, max_queued__gt=0)
+)
 # The value of Schedule.state_by for an automatic pause.
 _ACTOR = "distcron"
 # Rows written before the clock was set back would otherwise hide everything that follows.
@@ -115,12 +121,14 @@ def _failures(
 
     ``recovered_at`` maps schedules that have just recovered to the time of recovery.
     """
-    failed = subscribed.filter(
-        runs__trigger__in=Run.AUTOMATIC_TRIGGERS,
-        runs__state__in=Run.BROKEN_STATES,
-        runs__finished_at__range=(since, _PRESENT),
-    ).values_list("pk", "runs__fingerprint", "runs__state", "runs__finished_at", "runs__pk")
-    rows = list(failed)
+    ended = Q(runs__trigger__in=Run.AUTOMATIC_TRIGGERS, runs__finished_at__range=(since, _PRESENT))
+    failed, dropped = (
+        subscribed.filter(ended & condition).values_list(
+            "pk", "runs__fingerprint", "runs__state", "runs__finished_at", "runs__pk"
+        )
+        for condition in (Q(runs__state__in=Run.BROKEN_STATES), _DROPPED)
+    )
+    rows = list(failed.union(dropped, all=True).order_by())
     if not rows:
         return []
     silences = FailureSilence.objects.filter(until__gt=DatabaseNow())
@@ -128,8 +136,9 @@ def _failures(
     newest: dict[tuple[int, str], tuple[datetime, int]] = {}
     for schedule_id, fingerprint, state, *end in rows:
         if (schedule_id, fingerprint) not in silenced:
-            known = newest.get((schedule_id, state))
-            newest[schedule_id, state] = max(filter(None, (known, tuple(end))))
+            event = state if state in Run.BROKEN_STATES else Event.FAILED.value
+            known = newest.get((schedule_id, event))
+            newest[schedule_id, event] = max(filter(None, (known, tuple(end))))
     history = _past_notifications({schedule_id for schedule_id, _state in newest}, remind_after)
     return [
         DetectedEvent(

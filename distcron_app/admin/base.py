@@ -12,6 +12,11 @@ from typing import TYPE_CHECKING, Any
 import django
 from django import forms
 from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import TooManyFieldsSent
+
+from distcron_app.admin.lookups import OfferedLookupsMixin
+from distcron_app.admin.tenants import PublicSchemaMixin
 
 if TYPE_CHECKING:
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
@@ -21,12 +26,17 @@ else:
 
 # Django 6.1 made the breadcrumbs of the admin a list.
 BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
+_INPUTS_PER_ROW = 4  # at least: two values, the id and the parent
 
 _options: Any = import_module(
     "unfold.admin" if apps.is_installed("unfold") else "django.contrib.admin"
 )
 # An en dash, as in the custom columns, instead of Django's hyphen.
-ModelAdmin: Any = type("ModelAdmin", (_options.ModelAdmin,), {"empty_value_display": "–"})
+ModelAdmin: Any = type(
+    "ModelAdmin",
+    (PublicSchemaMixin, OfferedLookupsMixin, _options.ModelAdmin),
+    {"empty_value_display": "–"},
+)
 TabularInline: Any = _options.TabularInline
 
 
@@ -35,6 +45,13 @@ class LabelledFormSet(_FormSet):
 
     Django relies on the table header, which does not serve screen readers or narrow screens.
     """
+
+    def total_form_count(self) -> int:
+        """Refuse more rows than a browser could post: Django would build up to 2,000 of them."""
+        count, limit = super().total_form_count(), settings.DATA_UPLOAD_MAX_NUMBER_FIELDS
+        if self.is_bound and limit is not None and count * _INPUTS_PER_ROW > limit:
+            raise TooManyFieldsSent("The rows exceed settings.DATA_UPLOAD_MAX_NUMBER_FIELDS.")
+        return count
 
     def add_fields(self, form: Any, index: int | None) -> None:
         super().add_fields(form, index)

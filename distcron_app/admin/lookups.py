@@ -13,6 +13,7 @@ from django.contrib import admin
 from django.contrib.admin.utils import get_fields_from_path
 from django.contrib.admin.views.main import ChangeList
 from django.contrib.admin.widgets import url_params_from_lookup_dict
+from django.core.exceptions import BadRequest
 from django.http import HttpRequest
 
 if TYPE_CHECKING:
@@ -20,9 +21,17 @@ if TYPE_CHECKING:
 else:
     _AnyAdmin = object
 
+_MAX_VALUE_LENGTH = 500
+
 
 class OfferedChangeList(ChangeList):
     """Ignores ``?o=`` for columns outside ``sortable_by``, for which Django only hides the link."""
+
+    def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
+        # Each search word adds conditions, and each link on the page repeats the query.
+        if any(len("".join(values)) > _MAX_VALUE_LENGTH for _name, values in request.GET.lists()):
+            raise BadRequest(f"A query parameter is longer than {_MAX_VALUE_LENGTH} characters.")
+        super().__init__(request, *args, **kwargs)
 
     def get_ordering_field(self, field_name: Any) -> Any:
         is_offered = self.sortable_by is None or field_name in self.sortable_by

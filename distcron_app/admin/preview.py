@@ -37,7 +37,7 @@ from distcron_app.forms import (
 from distcron_app.forms.commands import job_name
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
-from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, render_key
+from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.run_explanations import escape_control_characters
 from distcron_app.queries.statistics import p95_duration
@@ -393,7 +393,7 @@ def _concurrency_key_notes(data: Mapping[str, Any], schedule: Schedule) -> list[
         return []
     if problem := key_problem(template, found, arguments):
         return [_("Concurrency key: %s") % problem]
-    key = render_key(template, found.name, arguments)
+    key = masked_key(render_key(template, found.name, arguments), found.name, arguments)
     return [_("Concurrency key: %s") % escape_control_characters(key)]
 
 

@@ -74,9 +74,9 @@ def first_batch(
 
 
 def parse_ids(text: str) -> list[int]:
-    """Parse comma-separated ids, ignoring invalid ones."""
+    """Parse comma-separated ids, ignoring invalid and repeated ones."""
     # A longer id could exceed the column's range, which is an error on some databases.
-    return [int(part) for part in text.split(",") if re.fullmatch("[0-9]{1,18}", part)]
+    return list(map(int, dict.fromkeys(re.findall("(?<![^,])[0-9]{1,18}(?![^,])", text))))
 
 
 def _as_text(ids: Sequence[int]) -> str:

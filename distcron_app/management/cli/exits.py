@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from django.core.exceptions import PermissionDenied
 from django.core.management.base import CommandError
 from django.db import InterfaceError, InternalError, OperationalError, ProgrammingError
 from django.utils.translation import gettext as _
@@ -31,7 +32,7 @@ from distcron_app.errors import (
     UnknownJob,
 )
 from distcron_app.jobs.registry import ALL_ARGUMENTS
-from distcron_app.operations.actions import InvalidInput, MissingPermission
+from distcron_app.operations.actions import InvalidInput
 
 FAILED = 1  # the run failed, or the system is unhealthy
 USAGE = 2
@@ -93,7 +94,7 @@ _EXITS: dict[type[Exception], tuple[int, Callable[[Any], str]]] = {
     InvalidArguments: (USAGE, _arguments_text),
     InvalidBackfill: (USAGE, str),
     InvalidInput: (USAGE, lambda error: f"--{error.field}: {error.problem}"),
-    MissingPermission: (REFUSED, str),
+    PermissionDenied: (REFUSED, str),
     UnknownJob: (NOT_FOUND, str),
     ScheduleBusy: (REFUSED, busy_message),
     RunMovedOn: (REFUSED, str),

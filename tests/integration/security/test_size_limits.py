@@ -11,6 +11,7 @@ from distcron_app import job, operations
 from distcron_app.forms import commands
 from distcron_app.forms.arguments import format_json
 from distcron_app.models import Schedule
+from distcron_app.operations.batches import parse_ids
 from distcron_app.parsing.calendars import read_file
 from distcron_app.timetable.ical_source import split_source
 from distcron_app.timetable.ical_zones import Zones
@@ -185,3 +186,17 @@ def test_zone_rules_of_a_calendar_file_are_not_expanded_from_the_year_one():
         "+0200",
         "+0200",
     ]
+
+
+def test_a_formset_with_more_rows_than_a_browser_can_post_is_refused(admin_client):
+    rows = {"links-TOTAL_FORMS": 1000, "links-INITIAL_FORMS": 0}
+    assert admin_client.post(ADD, FORM | rows).status_code == 400
+
+
+@pytest.mark.parametrize("name", ["q", "o"])
+def test_a_long_parameter_of_an_admin_list_is_refused(admin_client, name):
+    assert admin_client.get("/admin/distcron/schedule/", {name: "1 " * 500}).status_code == 400
+
+
+def test_repeated_and_invalid_ids_are_dropped_before_any_query():
+    assert parse_ids(f"7,x,3,{'9' * 19},-1,{'7,' * 1000}") == [7, 3]

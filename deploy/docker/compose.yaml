@@ -43,7 +43,7 @@ services:
     environment:
       <<: *environment
       DISTCRON_ALIVE_FILE: /tmp/alive
-    # Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 2 s for interrupted jobs to exit.
+    # Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 15 s to stop the remaining jobs.
     stop_grace_period: 45s
     healthcheck:
       # The node's main loop touches this file every second.

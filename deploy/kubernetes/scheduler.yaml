@@ -10,7 +10,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: distcron, app.kubernetes.io/component: scheduler}
     spec:
-      # SIGTERM starts a drain. Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 2 s for interrupted
+      # SIGTERM starts a drain. Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 15 s for interrupted
       # jobs to exit; the default of 30 s leaves little margin.
       terminationGracePeriodSeconds: 45
       automountServiceAccountToken: false

@@ -29,6 +29,7 @@ PROGRESS_MESSAGE_LENGTH = 200
 # Checkpoints are stored in the run's row, so they have to be small.
 CHECKPOINT_LIMIT_BYTES = 65_536
 LEASE_LOST = "lease_lost"
+SHUTDOWN = "shutdown"
 TIMEOUT = "timeout"
 WORKER_DIED = "worker_died"
 _STOP_EXCEPTIONS: dict[str, type[RunStopped]] = {LEASE_LOST: LeaseLost, TIMEOUT: RunTimedOut}

@@ -36,7 +36,7 @@ from distcron_app.errors import (
     RunTimedOut,
     UnknownJob,
 )
-from distcron_app.jobs import memory, registry
+from distcron_app.jobs import memory, registry, stop_signal
 from distcron_app.jobs.capture import OutputBuffer, captured, clean_text
 from distcron_app.jobs.connections import (
     clean_up_connections,
@@ -44,6 +44,7 @@ from distcron_app.jobs.connections import (
     repairing_connections,
 )
 from distcron_app.jobs.context import (
+    SHUTDOWN,
     TIMEOUT,
     WORKER_DIED,
     EarlierAttempt,
@@ -428,6 +429,9 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
             "error": _("MemoryError: the process exceeded its limit of %d MB") % limit_mb
         }
     except BaseException as error:  # noqa: BLE001 - whatever a job raises ends this run only
+        if not context.cancel_reason and stop_signal.ended_program(error):
+            # Not in error_fields(), which must not block a shared event loop.
+            stop_signal.has_reached_node(within_seconds=stop_signal.SPREAD_SECONDS)
         fields = error_fields(error, assignment, context)
         in_thread = threading.current_thread() is not threading.main_thread()
         if (
@@ -450,6 +454,9 @@ def error_fields(
         return {"state": "succeeded"}
     if isinstance(error, RunStopped):
         return _stopped(error, assignment, context)
+    is_own_stop = context.cancel_reason not in ("", SHUTDOWN)
+    if stop_signal.has_reached_node() and stop_signal.ended_program(error) and not is_own_stop:
+        return _failure(SHUTDOWN, error, assignment) | {"state": "cancelled"}
     has_exit_code = isinstance(error, SystemExit | subprocess.CalledProcessError)
     reason = "exit_code" if has_exit_code else "error"
     return _failure(reason, error, assignment, with_traceback=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Sequence
 
 from django.db import DatabaseError, InterfaceError
@@ -15,10 +16,12 @@ from distcron_app.scheduler.health import NodeHealth
 from distcron_app.scheduler.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.supervisor import RunSupervisor
-from distcron_app.scheduler.watchdog import EXIT_INTERRUPTED
+from distcron_app.scheduler.watchdog import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.workers import ProcessPool
 
-EXIT_DRAIN_TIMEOUT = 3
+# After the drain period, a node has this long to stop its jobs and to record that. With the default
+# drain period, it is gone 5 s before the stop timeout in the deployment files.
+_EXIT_SECONDS = 15.0
 
 
 class Shutdown:
@@ -40,6 +43,12 @@ class Shutdown:
         self._health = health
         self._on_drain = on_drain
         self._deadline: float | None = None
+        self._signalled_at: float | None = None
+
+    @property
+    def longest_seconds(self) -> float:
+        """Return how long after a stop signal the process must have exited."""
+        return self._session.config.drain_seconds + _EXIT_SECONDS
 
     @property
     def is_draining(self) -> bool:
@@ -49,6 +58,16 @@ class Shutdown:
     def seconds_left(self) -> float | None:
         """Return the rest of the drain period, or None if the node is not draining."""
         return None if self._deadline is None else self._deadline - self._clock.monotonic()
+
+    def time_drain(self) -> None:
+        """Start the drain period at a stop signal, and cancel the jobs at its end.
+
+        Call it in another thread: the main loop may be waiting for the database all that time.
+        """
+        self._signalled_at = self._clock.monotonic()
+        self._pool.announce_stop_signal()
+        self._clock.wait(threading.Event(), self._session.config.drain_seconds)
+        self._cancel_jobs()
 
     def handle_signals(self, count: int) -> int | None:
         """Drain after one stop signal. After two, stop immediately and return the exit code."""
@@ -62,11 +81,12 @@ class Shutdown:
     def begin_drain(self) -> None:
         """Stop claiming and requeue the runs that have not started. Running jobs may finish."""
         session, seconds = self._session, self._session.config.drain_seconds
-        self._deadline = self._clock.monotonic() + seconds
+        now = self._clock.monotonic()
+        self._deadline = (self._signalled_at or now) + seconds
         session.log("draining", running=self._pool.in_flight, seconds=seconds)
         self._on_drain()
         try:
-            nodes.drain(session.node_id, within_seconds=seconds)
+            nodes.drain(session.node_id, within_seconds=max(0.0, self._deadline - now))
             self._supervisor.requeue_waiting()
         except (DatabaseError, InterfaceError) as error:
             # Other nodes recover the claims when this node's lease expires.
@@ -113,8 +133,7 @@ class Shutdown:
 
     def _interrupt_jobs(self) -> int:
         """Cancel the jobs, wait for a grace period and kill the rest; return the exit code."""
-        causes = dict.fromkeys(self._session.runs.ids, "the node is stopping")
-        self._pool.cancel(causes, reason=Run.Reason.SHUTDOWN, within=CANCEL_GRACE_SECONDS)
+        self._cancel_jobs()
         deadline = self._clock.monotonic() + CANCEL_GRACE_SECONDS
         while self._pool.in_flight and self._clock.monotonic() < deadline:
             self._supervisor.handle_events(self._pool.poll(FLUSH_SECONDS))
@@ -123,6 +142,10 @@ class Shutdown:
             Run.Reason.SHUTDOWN, Run.State.LOST, "killed at the end of the drain period"
         )
         return 0 if all_stopped and is_written else EXIT_DRAIN_TIMEOUT
+
+    def _cancel_jobs(self) -> None:
+        causes = dict.fromkeys(self._pool.run_ids, "the node is stopping")
+        self._pool.cancel(causes, reason=Run.Reason.SHUTDOWN, within=CANCEL_GRACE_SECONDS)
 
     def _recover_all(self, reason: str, final_state: str, detail: str) -> bool:
         session = self._session

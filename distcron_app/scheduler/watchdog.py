@@ -8,6 +8,7 @@ fork server kills the workers, and other nodes recover the runs.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import socket
@@ -21,6 +22,7 @@ from distcron_app.clock import Clock
 from distcron_app.scheduler.console import EventLog
 
 EXIT_BROKEN = 1
+EXIT_DRAIN_TIMEOUT = 3
 EXIT_INTERRUPTED = 130
 
 HANG_SECONDS = 50.0
@@ -45,6 +47,8 @@ class Watchdog:
         self._wake = wake
         self._stalled_seconds = 0.0
         self._stopping_seconds = 0.0
+        self._on_stop: Callable[[], None] = lambda: None
+        self._seconds_to_exit = math.inf
         self.stop_signals = 0
 
     def __enter__(self) -> Self:
@@ -63,8 +67,14 @@ class Watchdog:
         self._writer.shutdown(socket.SHUT_WR)
         self._writer.close()
 
-    def catch_stop_signals(self) -> None:
-        """Count SIGTERM and SIGINT from now on, instead of exiting on them."""
+    def catch_stop_signals(
+        self, on_stop: Callable[[], None] = lambda: None, exit_seconds: float = math.inf
+    ) -> None:
+        """Count SIGTERM and SIGINT from now on, instead of exiting on them.
+
+        The first one calls ``on_stop`` in a new thread, and leaves the process ``exit_seconds``.
+        """
+        self._on_stop, self._seconds_to_exit = on_stop, exit_seconds
         for signum in _STOP_SIGNALS:
             signal.signal(signum, lambda _signum, _frame: None)
 
@@ -87,12 +97,20 @@ class Watchdog:
             received = self._reader.recv(64)
             if not received:
                 return False
-            self.stop_signals += sum(signum in _STOP_SIGNALS for signum in received)
+            count = sum(signum in _STOP_SIGNALS for signum in received)
+            if count and not self.stop_signals:
+                with contextlib.suppress(RuntimeError):  # the interpreter is already exiting
+                    threading.Thread(target=self._on_stop, name="drain", daemon=True).start()
+            self.stop_signals += count
             self._wake()
         return True
 
     def _check(self, elapsed: float) -> None:
         self._stalled_seconds += elapsed
+        if self.stop_signals:
+            self._seconds_to_exit -= elapsed
+        if self._seconds_to_exit <= 0:
+            self._exit(EXIT_DRAIN_TIMEOUT, seconds=round(self._stalled_seconds, 1))
         if self.stop_signals >= 2:
             self._stopping_seconds += elapsed
         if self._stopping_seconds >= STOP_SECONDS:

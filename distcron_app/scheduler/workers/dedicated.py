@@ -1,8 +1,9 @@
 """A worker that runs one job at a time in its main thread, like a management command.
 
-SIGTERM raises ``RunStopped`` in the job. A reusable worker takes another run unless the last
-one was stopped or left processes behind. If the worker exits, the node settles the run only
-after the fork server has killed everything that the worker started.
+SIGTERM raises ``RunStopped`` in the job, unless it was sent to every process of the node.
+A reusable worker takes another run unless the last one was stopped or left processes behind.
+If the worker exits, the node settles the run only after the fork server has killed everything
+that the worker started.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from types import FrameType
 from typing import Any
 
 from distcron_app.database.cancellation import StatementCanceller
-from distcron_app.jobs import capture
+from distcron_app.jobs import capture, stop_signal
+from distcron_app.jobs.context import LEASE_LOST
 from distcron_app.jobs.runner import Assignment, Outcome
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.forkserver import join_threads
@@ -42,10 +44,13 @@ class DedicatedWorker(Worker):
             self._connection_idle_seconds, _CONNECTION_IDLE_SECONDS if is_reusable else 0
         )
         self._was_terminated = False
+        # The run that SIGTERM has reached, and the one that it may stop.
+        self._signalled_run: int | None = None
+        self._stoppable_run: int | None = None
         self._statements = StatementCanceller()
         self._wake_read, self._wake_write = os.pipe()
         os.set_blocking(self._wake_write, False)
-        signal.signal(signal.SIGURG, worker_signals.do_nothing)
+        signal.signal(signal.SIGURG, self._stop_job)
         signal.signal(signal.SIGTERM, self._on_sigterm)
         self._handlers = _signal_handlers()
 
@@ -70,7 +75,7 @@ class DedicatedWorker(Worker):
         # A failure is reported first: a kill during the wait would replace it with a second one.
         if not self._is_reusable and outcome.state == "succeeded":
             join_threads()
-        is_clean = self._is_reusable and not self._was_terminated
+        is_clean = self._is_reusable and not self._was_terminated and self._signalled_run is None
         is_clean = is_clean and not self._children.has_leftovers()
         if not is_clean:
             self._events.put(["retire"])
@@ -81,12 +86,30 @@ class DedicatedWorker(Worker):
         # There is nothing to batch it with, and waking the sender takes longer than a short job.
         self._events.send(["ended", *outcome.to_wire()])
 
+    def _handle(self, command: str, payload: list[Any]) -> None:
+        super()._handle(command, payload)
+        if command == "cancel":
+            for run_id, _cause, reason in payload:
+                if reason != LEASE_LOST:  # which the node does not follow with a signal
+                    self._stoppable_run = run_id
+
     def _on_sigterm(self, signum: int, frame: FrameType | None) -> None:
-        for context in list(self._contexts.values()):
-            self._was_terminated = True
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second one ends the process
-            self._cancel_statements()
-            context.terminate(signal.Signals(signum).name)
+        self._signalled_run = self._current_run()
+        self._stop_job()
+        # The job may have replaced the wakeup descriptor.
+        with contextlib.suppress(BlockingIOError):
+            os.write(self._wake_write, bytes([signum]))
+
+    def _stop_job(self, *_signal: object) -> None:
+        for run_id, context in list(self._contexts.items()):
+            if run_id == self._signalled_run == self._stoppable_run:
+                self._signalled_run, self._was_terminated = None, True
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second one ends the process
+                self._cancel_statements()
+                context.terminate(signal.SIGTERM.name)
+
+    def _current_run(self) -> int | None:
+        return next(iter(list(self._contexts)), None)
 
     def _cancel_statements(self) -> None:
         # Outside job code, the statement may be the commit of a transactional run.
@@ -101,13 +124,27 @@ class DedicatedWorker(Worker):
         that is written in C returns only if its statement is cancelled.
         """
         while True:
-            is_pending = signal.SIGTERM in os.read(self._wake_read, 4096)
-            while is_pending and self._contexts and not self._was_terminated:
+            has_sigterm = signal.SIGTERM in os.read(self._wake_read, 4096)
+            run_id = self._current_run()
+            if not has_sigterm or run_id is None or not self._is_meant_for(run_id):
+                continue
+            self._stoppable_run = run_id
+            while run_id in self._contexts and not self._was_terminated:
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
                 select.select([], [], [], _NOTICE_SECONDS)
                 # A job with its own handler decides for itself when to stop.
                 if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
                     self._cancel_statements()
+
+    def _is_meant_for(self, run_id: int) -> bool:
+        """Return whether a SIGTERM comes from the node, or was sent to this process only."""
+        deadline = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
+        while self._stoppable_run != run_id and self._clock.monotonic() < deadline:
+            # The node's signal can overtake its cancel command.
+            select.select([], [], [], _NOTICE_SECONDS)
+            if stop_signal.has_reached_node():
+                return self._stoppable_run == run_id
+        return True
 
 
 def _signal_handlers() -> dict[int, Any]:

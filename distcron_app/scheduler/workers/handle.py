@@ -13,10 +13,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import RunStopped, RunTimedOut
-from distcron_app.jobs.context import TIMEOUT, WORKER_DIED
+from distcron_app.jobs.context import SHUTDOWN, TIMEOUT, WORKER_DIED
 from distcron_app.jobs.runner import Assignment, Outcome
 from distcron_app.scheduler.workers.connection import WorkerConnection
-from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
+from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
 from distcron_app.scheduler.workers.forkserver import WorkerKind
 
 # Time for a worker to flush its buffers and exit, before it is killed.
@@ -121,10 +121,11 @@ class WorkerHandle:
         self.is_recalling = True
         self.connection.send("return")
 
-    def end_recall(self, run_ids: list[int]) -> tuple[Assignment, ...]:
+    def returned(self, run_ids: list[int]) -> Returned:
+        """Return the event for unstarted runs that have not been released yet."""
         self.is_recalling = False
         self.run_count -= len(run_ids)
-        return tuple(self.running[run_id] for run_id in run_ids)
+        return Returned(tuple(self.running[run_id] for run_id in run_ids))
 
     def retire(self) -> None:
         """Give the worker no more runs, and ask it to exit once its jobs have finished."""
@@ -146,6 +147,15 @@ class WorkerHandle:
         if self.kind in SHARED_KINDS:
             return Ended(outcome)
         return Ended(outcome, self._clock.monotonic() - self.quiet_since)
+
+    def shutdown_events(self) -> list[WorkerEvent]:
+        """Return the events for the runs of a process that died of the node's stop signal."""
+        if not self.is_ready:
+            return [self.returned(list(self.running))]
+        stop = StopRequest(SHUTDOWN, "the node is stopping")
+        return [
+            self.ended(stop.outcome(run, "stopped by SIGTERM")) for run in self.running.values()
+        ]
 
     def exit_events(self, exit_code: int) -> list[WorkerEvent]:
         """Return the events for the runs that were unreported when the process exited."""

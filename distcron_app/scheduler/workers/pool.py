@@ -1,7 +1,8 @@
 """The node's pool of worker processes.
 
 One thread owns the pool, and waits only in ``poll``. Other threads may use ``wake``, ``run_ids``,
-``cancel`` and ``kill_runs``, so that jobs can be stopped while the owner is blocked.
+``announce_stop_signal``, ``cancel`` and ``kill_runs``, so that jobs can be stopped while the owner
+is blocked.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.jobs import stop_signal
 from distcron_app.jobs.context import LEASE_LOST
 from distcron_app.jobs.memory import resident_mb
 from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome, Transact
@@ -106,6 +108,9 @@ class ProcessPool:
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
         self._check_at = 0.0
+        self._has_stop_signal = False
+        # Busy workers that died of SIGTERM, and until when the node's own signal may follow.
+        self._terminated: dict[WorkerHandle, float] = {}
 
     def start(self, *, allow_threads: bool = True) -> None:
         """Fork the fork server and the workers. Returns before the workers are ready.
@@ -213,6 +218,13 @@ class ProcessPool:
             worker.connection.send("run", batch)
 
     @_synchronized
+    def announce_stop_signal(self) -> None:
+        """Tell the workers that a SIGTERM which they or their programs get means a drain."""
+        self._has_stop_signal = True
+        for worker in self._workers:
+            worker.connection.send("drain")
+
+    @_synchronized
     def cancel(
         self, causes: Mapping[int, str], *, reason: str, within: float | None = None
     ) -> None:
@@ -307,6 +319,7 @@ class ProcessPool:
         for worker in self._workers:
             worker.connection.close()
         self._workers.clear()
+        self._terminated.clear()
         self._selector.close()
         os.close(self._wake_read)
         # wake() may still be called, so the descriptor must not be reused for a new connection.
@@ -333,6 +346,8 @@ class ProcessPool:
             kind, sock, selector=self._selector, clock=self._clock, ready_by=ready_by
         )
         self._workers.append(worker)
+        if self._has_stop_signal:
+            worker.connection.send("drain")
         return worker
 
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
@@ -425,7 +440,7 @@ class ProcessPool:
         self._check_workers()
         events, self._pending_events = self._pending_events, []
         timeout = 0.0 if events else min(seconds, self._timeouts.wait_seconds)
-        if self._waiting or any(map(self._workers.has_backlog, self._workers)):
+        if self._waiting or self._terminated or any(map(self._workers.has_backlog, self._workers)):
             timeout = min(timeout, RECALL_SECONDS)
         ready, is_woken = self._select(max(0.0, timeout)), False
         for key, mask in ready:
@@ -439,6 +454,8 @@ class ProcessPool:
                     key.data.connection.flush()
                 if mask & selectors.EVENT_READ:
                     events += self._read_worker(key.data)
+        if self._terminated:
+            events += self._settle_terminated()
         events += self._timeouts.enforce()
         self._start_waiting()
         # Only after reading: the node may have been busy for longer than the worker was quiet.
@@ -462,10 +479,10 @@ class ProcessPool:
             case ["ended", *fields]:
                 return self._handle_outcome(worker, Outcome.from_wire(fields))
             case ["returned", run_ids]:
-                assignments = worker.end_recall(run_ids)
+                returned = worker.returned(run_ids)
                 for run_id in run_ids:
                     self._release(worker, run_id)
-                return Returned(assignments)
+                return returned
             case ["began", run_id, started_at]:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
@@ -510,7 +527,30 @@ class ProcessPool:
     def _handle_exit(self, pid: int, exit_code: int) -> list[WorkerEvent]:
         worker = next(worker for worker in self._workers if worker.pid == pid)
         # Messages that it sent before it died are still in the socket, and still count.
-        events = self._read_worker(worker) + worker.exit_events(exit_code)
+        events = self._read_worker(worker)
+        if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):
+            # It was still loading the project, or its job had restored the default handler.
+            worker.retire()
+            self._terminated[worker] = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
+            return events
+        events += worker.exit_events(exit_code)
+        self._remove(worker)
+        return events
+
+    def _settle_terminated(self) -> list[WorkerEvent]:
+        events: list[WorkerEvent] = []
+        for worker, deadline in list(self._terminated.items()):
+            if self._has_stop_signal:
+                events += worker.shutdown_events()
+            elif self._clock.monotonic() >= deadline:
+                events += worker.exit_events(-signal.SIGTERM)
+            else:
+                continue
+            del self._terminated[worker]
+            self._remove(worker)
+        return events
+
+    def _remove(self, worker: WorkerHandle) -> None:
         for run_id in list(worker.running):
             self._release(worker, run_id)
         self._workers.remove(worker)
@@ -518,4 +558,3 @@ class ProcessPool:
         if worker.kind == "shared" and worker.is_ready and not worker.is_retired:
             # One that failed to start is replaced on demand, which avoids a restart loop.
             self._ensure_shared_workers()
-        return events

@@ -17,7 +17,7 @@ from django.utils.module_loading import import_string
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.jobs import capture
+from distcron_app.jobs import capture, stop_signal
 from distcron_app.jobs.connections import reuse_connections
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.environment import save_startup_context
@@ -70,6 +70,7 @@ class Worker(abc.ABC):
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
         worker_signals.ignore_stop_signals()
+        stop_signal.listen()
 
     def run(self) -> None:
         """Serve until the node asks the worker to stop."""
@@ -117,6 +118,8 @@ class Worker(abc.ABC):
             list(self._take_unstarted())
             forking.run_exit_handlers()
             os._exit(1)
+        elif command == "drain":
+            stop_signal.announce()
         elif command == "return":
             self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "cancel":

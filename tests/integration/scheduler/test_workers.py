@@ -513,6 +513,7 @@ def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_pat
     assert {item.outcome.result for item in outcomes.values()} == {"through"}
 
 
+@pytest.mark.tier("ci")
 def test_a_separate_process_reports_an_external_stop(pool: ProcessPool) -> None:
     pool.submit([own(1, "tests.leave_pid")])
     (pid,) = reported_pids(pool)

@@ -12,7 +12,14 @@ class SystemConfig(AppConfig):
     label = "system"
 
     def ready(self) -> None:
-        from tests.system.app import failpoints, guard_removal, loop_jobs, observer, stubborn_jobs  # noqa: F401
+        from tests.system.app import (  # noqa: F401
+            failpoints,
+            guard_removal,
+            harmful_jobs,
+            loop_jobs,
+            observer,
+            stubborn_jobs,
+        )
 
         failpoints.install()
         observer.install()

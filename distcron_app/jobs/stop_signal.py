@@ -1,0 +1,48 @@
+"""Recognize a SIGTERM that was sent to every process of a node, as Heroku and systemd do.
+
+The processes get it in any order, so whoever sees it first waits a moment for the node's own.
+"""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import threading
+
+# The longest time between the first process's signal and the node's.
+SPREAD_SECONDS = 3.0
+# A shell, or a program's own handler, exits with 128 plus the signal's number.
+_EXIT_CODES = (-signal.SIGTERM, 128 + signal.SIGTERM)
+_MAX_CAUSES = 10
+
+_node_signalled = threading.Event()
+_is_worker = False
+
+
+def listen() -> None:
+    """Declare that this process is a worker, whose node announces its stop signal."""
+    global _is_worker
+    _is_worker = True
+
+
+def announce() -> None:
+    """Record that the node has received a stop signal."""
+    _node_signalled.set()
+
+
+def has_reached_node(within_seconds: float = 0.0) -> bool:
+    """Return whether the node has received a stop signal, or receives one within that time."""
+    return _is_worker and _node_signalled.wait(within_seconds)
+
+
+def ended_program(error: BaseException | None) -> bool:
+    """Return whether the error, or one that led to it, says that a program died of SIGTERM."""
+    for _depth in range(_MAX_CAUSES):
+        if error is None:
+            break
+        if isinstance(error, subprocess.CalledProcessError) and error.returncode in _EXIT_CODES:
+            return True
+        if isinstance(error, SystemExit) and error.code in _EXIT_CODES:
+            return True
+        error = error.__cause__ or error.__context__
+    return False

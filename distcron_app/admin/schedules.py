@@ -35,6 +35,7 @@ from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.runs import last_outcome_id, newest_runs
 from distcron_app.queries.schedules import read_chains
 from distcron_app.timetable.text.warnings import cron_warnings
+from distcron_app.transfer.deploy_problems import problems_of
 from distcron_app.views.actions.schedules import selected_schedules
 
 if TYPE_CHECKING:
@@ -395,6 +396,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             if schedule is None
             else actions.object_tools(request, schedule, self.admin_site.name)
         )
+        if schedule is not None and request.method == "GET":
+            context["distcron_problems"] = problems_of(schedule)
         form = context["adminform"]
         form.fieldsets = fieldsets.expand_invalid(form.fieldsets, form.form.errors)
         if self._may_edit(request, schedule):

@@ -97,6 +97,10 @@ class Node(PrimaryModel):
         """Return whether the node takes runs from ``queue``."""
         return not self.queues or queue in self.queues
 
+    def may_run(self, job: str, queue: str) -> bool:
+        """Return whether the node serves ``queue`` and has ``job``, or does not report its jobs."""
+        return self.serves(queue) and (self.jobs is None or job in self.jobs)
+
 
 class Deployment(PrimaryModel):
     """A change of release, recorded when a node starts with another one than its predecessor.

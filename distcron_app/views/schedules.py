@@ -44,6 +44,7 @@ from distcron_app.queries.statistics import (
     median_duration_seconds,
 )
 from distcron_app.timetable.text import TimetableWarning
+from distcron_app.transfer.deploy_problems import problems_of
 from distcron_app.views.access import can_use_admin
 from distcron_app.views.charting import sparklines, trends
 from distcron_app.views.lookups import schedule_or_404, schedule_zone
@@ -183,12 +184,16 @@ class SchedulePage(Page):
         page = run_page(runs if can_view_runs else Run.objects.none())
         stall = cached_blocked(self.membership).get(schedule.pk)
         last = read_last_outcomes(schedule.pk)
+        problems = problems_of(schedule)
+        is_active = schedule.state == Schedule.State.ACTIVE
+        is_blocked = stall or (is_active and any(problem.is_fatal for problem in problems))
         context = {
             "schedule": schedule,
-            "health": "blocked" if stall else _health(schedule, last, self.membership.now),
+            "health": "blocked" if is_blocked else _health(schedule, last, self.membership.now),
             "last": last,
             "next_run_at": next_effective_run(schedule),
             "blocked_cause": stall.describe(schedule) if stall else "",
+            "problems": problems,
             "held": self._lock_report(schedule),
             "description": schedule.in_words(),
             "overridden": _overridden(schedule),

@@ -9,6 +9,7 @@ from django.db.models import Count, Q
 from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.calendars import check_calendars
+from distcron_app.checks.doctor.deployment import check_deployed_code
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow
@@ -55,7 +56,10 @@ def check_schedules(config: Config) -> list[Finding]:
         *evaluate_retention(_growing_keys()),
         *check_calendars(),
     ]
-    return findings or [_all_passed(sum(map(len, by_level.values())))]
+    deployed = check_deployed_code()
+    if findings or any(finding.level == PROBLEM for finding in deployed):
+        return findings + deployed
+    return [_all_passed(sum(map(len, by_level.values()))), *deployed]
 
 
 def count_in_separate_processes() -> int:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
+
 from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import DatabaseError, InterfaceError, connection
@@ -21,6 +24,9 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_cod
 from distcron_app.management.cli.width import printable
 from distcron_app.models import Schedule
 from distcron_app.scheduler.console import JsonConsole, TextConsole
+from distcron_app.transfer.deploy_problems import DeployProblem, find_problems
+
+logger = logging.getLogger("distcron.sync")
 
 _MAX_INVALID_SHOWN = 5  # the banner also shows their total
 
@@ -45,7 +51,7 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
             describe_failure(error),
             returncode=database_exit_code(error),
         ) from error
-    locks = _describe_locks(backend)
+    locks, problems = _describe_locks(backend), _find_problems(config)
     if isinstance(console, JsonConsole):
         console(
             "ready",
@@ -54,6 +60,8 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
             schedules=counts,
             queues=list(config.queues),
         )
+        for problem in problems:
+            console("schedule_problem", schedule=problem.subject, cause=str(problem))
         return
     console.write_line(
         f"  {connection.display_name} {_version()} · {connect_ms:.0f} ms · "
@@ -72,12 +80,30 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
         console.write_line("  " + _("queues: %s") % ", ".join(config.queues))
     if connection.vendor == "sqlite":
         console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
+    _print_problems(console, problems)
     _print_schedules(console)
     console.write_line(
         "  "
         + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
         % config.drain_seconds
     )
+
+
+def _find_problems(config: Config) -> list[DeployProblem]:
+    """Return the problems, the fatal ones first."""
+    try:
+        return sorted(find_problems(config.queues), key=lambda problem: not problem.is_fatal)
+    except Exception:
+        # Validators are the project's code, and a warning must not keep a node from starting.
+        logger.exception("deploy_check_failed")
+        return []
+
+
+def _print_problems(console: TextConsole, problems: Sequence[DeployProblem]) -> None:
+    for problem in problems[:_MAX_INVALID_SHOWN]:
+        console.write_line("  ! " + printable(f"{problem.subject}: {problem}"))
+    if len(problems) > _MAX_INVALID_SHOWN:
+        console.write_line("  ! " + _("For the full list run: schedulerctl doctor"))
 
 
 def _print_schedules(console: TextConsole) -> None:

@@ -239,7 +239,10 @@ def _explain_skipped(run: Run) -> Explanation:
 
 
 def _explain_overlap(details: dict[str, Any]) -> Explanation:
-    advice = _("If this keeps happening, the job takes longer than the interval between its runs.")
+    advice = _(
+        "If this keeps happening, check the blocking run. It may take longer than the interval, "
+        "or be waiting for a retry or for a node that has its job."
+    )
     blocked_by = _as_int(details.get("blocked_by"))
     waiting = _as_int(details.get("waiting"))
     if details.get("replaced"):
@@ -412,8 +415,11 @@ def _explain_finished(run: Run) -> Explanation:
 
 
 def _explain_failed(run: Run) -> Explanation:
+    has_other_job = run.schedule is not None and run.schedule.job != run.job
     advice_by_reason = {
-        Run.Reason.JOB_NOT_FOUND: _("Deploy the code that registers the job on every node."),
+        Run.Reason.JOB_NOT_FOUND: _("Run the schedule manually if the work is still needed.")
+        if has_other_job
+        else _("Deploy the code that registers the job on every node."),
         Run.Reason.INVALID_ARGUMENTS: _("Fix the schedule's arguments."),
         Run.Reason.TIMEOUT: _("Find out why the job was slow, or increase its timeout."),
         Run.Reason.WORKER_DIED: _(

@@ -1,7 +1,8 @@
-"""The sync at the end of ``migrate``."""
+"""The sync and the warnings at the end of ``migrate``."""
 
 from __future__ import annotations
 
+import logging
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -11,11 +12,14 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.models import Schedule
+from distcron_app.transfer.deploy_problems import code_problems, jobs_missing_after_deploy
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 
 if TYPE_CHECKING:
     from typing import TextIO
 
+
+logger = logging.getLogger("distcron.sync")
 
 # The name recorded in the audit log and on pauses.
 _ACTOR = "migrate"
@@ -27,23 +31,40 @@ def sync_after_migrate(
     verbosity: int,
     stdout: TextIO | None = None,
     actor: str = _ACTOR,
-    **_options: Any,
+    **options: Any,
 ) -> None:
-    """Sync if all migrations are applied, and warn about skipped definitions.
+    """Sync if all migrations are applied, and warn about schedules that will not run.
 
     ``flush`` also sends ``post_migrate``, so a flushed database gets its schedules back.
     """
-    if not get_config().sync_on_migrate or router.db_for_write(Schedule) != using:
+    syncs, is_migrate = get_config().sync_on_migrate, "plan" in options
+    if not (syncs or is_migrate) or router.db_for_write(Schedule) != using:
         return
     if not _is_up_to_date(using):
         return
-    report = sync(SyncActor(actor=actor))
-    out = stdout or sys.stdout
-    if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
-        message = _("Schedules in code: %s.") % report.in_words()
-        out.write(f"  {message}\n")
-    for problem in report.problems:
-        sys.stderr.write(f"warning: {problem}\n")
+    warnings: list[str] = []
+    if syncs:
+        report = sync(SyncActor(actor=actor))
+        if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
+            message = _("Schedules in code: %s.") % report.in_words()
+            (stdout or sys.stdout).write(f"  {message}\n")
+        warnings += report.problems
+    if is_migrate:
+        # The test runner migrates an empty database, with verbosity 0.
+        warnings += _deploy_warnings(compares=not syncs and verbosity >= 1)
+    for warning in warnings:
+        sys.stderr.write(f"warning: {warning}\n")
+
+
+def _deploy_warnings(*, compares: bool) -> list[str]:
+    try:
+        problems = jobs_missing_after_deploy() + (code_problems() if compares else [])
+    except Exception:
+        # Validators are the project's code, and a warning must not fail a deploy.
+        logger.exception("deploy_check_failed")
+        return []
+    message = _("Schedule %(key)s: %(problem)s")
+    return [message % {"key": problem.subject, "problem": problem} for problem in problems]
 
 
 def _is_up_to_date(using: str) -> bool:

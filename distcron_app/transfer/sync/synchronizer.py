@@ -7,28 +7,29 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from django.db import IntegrityError, transaction
 from django.utils.translation import gettext as _
 
 from distcron_app import operations
 from distcron_app.database.instants import database_now
-from distcron_app.errors import InvalidArguments
-from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.operations.saving import keep_arguments, write_schedule
-from distcron_app.transfer.sync.definitions import COLUMNS, CodeSchedule, code_schedules
+from distcron_app.operations.saving import write_schedule
+from distcron_app.transfer.code_comparison import (
+    SyncOutcome,
+    compare,
+    overridden_fields,
+    sync_errors,
+)
+from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
 
-SyncOutcome = Literal[
-    "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"
-]
 _UNWRITTEN = ("unchanged", "refused", "unusable")
 _FIELDS = (*DEFINED_FIELDS, "defined_in", "left_code_at", "overridden")
 
@@ -66,7 +67,7 @@ class SyncReport:
 
     @property
     def problems(self) -> list[str]:
-        """Return the errors, each with the location of its definition."""
+        """Return the errors and warnings, each with the location of its definition."""
         message = _("Schedule %(key)r (%(place)s): %(problem)s")
         return [
             message % {"key": entry.key, "place": entry.defined_in, "problem": problem}
@@ -112,7 +113,8 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     ]
     synchronizer = _Synchronizer(author=author, adopt=frozenset(adopt), dry_run=dry_run)
     entries = [synchronizer.apply(each, stored.get(each.key)) for each in definitions]
-    entries += [synchronizer.drop(row) for row in dropped]
+    created = [entry.key for entry in entries if entry.outcome == "created"]
+    entries += [synchronizer.drop(row, created) for row in dropped]
     if not dry_run:
         _update_locations(entries, stored)
     return SyncReport(entries=tuple(entries))
@@ -126,52 +128,35 @@ class _Synchronizer:
 
     def apply(self, definition: CodeSchedule, snapshot: Schedule | None) -> SyncResult:
         """Create or update a schedule. ``snapshot`` was read without a lock."""
-        outcome, changed = self._decide(definition, snapshot)
+        outcome, changed = compare(definition, snapshot, self.adopt)
         if outcome not in _UNWRITTEN and not self.dry_run:
             outcome, changed = self._write(definition)
-        problems = tuple(f"{field}: {problem}" for field, problem in definition.problems)
-        if outcome == "refused":
-            problems = (_exposure(definition, snapshot) or _key_conflict_message(definition.key),)
-        elif error := _override_error(definition, snapshot):
-            problems = (error,)
         return SyncResult(
             key=definition.key,
             job=definition.job.name,
             defined_in=definition.job.source,
             outcome=outcome,
             changed=changed,
-            overridden=_overridden(definition, snapshot),
-            problems=problems,
+            overridden=overridden_fields(definition, snapshot),
+            problems=sync_errors(definition, snapshot, outcome),
         )
 
-    def drop(self, snapshot: Schedule) -> SyncResult:
-        """Pause a schedule that was removed from code. An existing pause is kept."""
+    def drop(self, snapshot: Schedule, created: Sequence[str]) -> SyncResult:
+        """Pause a schedule that was removed from code. An existing pause is kept.
+
+        One of the ``created`` schedules may be the same one under a new key, without its pause.
+        """
+        may_lose_pause = created and snapshot.state == Schedule.State.PAUSED
         if not self.dry_run:
             with transaction.atomic():
                 self._drop_locked(snapshot)
         return SyncResult(
-            key=snapshot.key, job=snapshot.job, defined_in=snapshot.defined_in, outcome="left"
+            key=snapshot.key,
+            job=snapshot.job,
+            defined_in=snapshot.defined_in,
+            outcome="left",
+            problems=(_lost_pause_message(created),) if may_lose_pause else (),
         )
-
-    def _decide(
-        self, definition: CodeSchedule, stored: Schedule | None
-    ) -> tuple[SyncOutcome, tuple[str, ...]]:
-        if definition.row is None:
-            return "unusable", ()
-        if stored is None:
-            return "created", ()
-        changed = _changed_fields(stored, definition.row)
-        if not stored.defined_in:
-            return ("adopted", changed) if definition.key in self.adopt else ("refused", ())
-        if _exposure(definition, stored):
-            return "refused", ()
-        if stored.left_code_at is not None:
-            return "returned", changed
-        # The definition is valid, so replanning repairs an invalid schedule.
-        is_broken = stored.state == Schedule.State.INVALID and not _override_error(
-            definition, stored
-        )
-        return ("changed" if changed or is_broken else "unchanged"), changed
 
     def _write(self, definition: CodeSchedule) -> tuple[SyncOutcome, tuple[str, ...]]:
         try:
@@ -185,7 +170,7 @@ class _Synchronizer:
 
     def _write_locked(self, definition: CodeSchedule) -> tuple[SyncOutcome, tuple[str, ...]]:
         stored = _locked(key=definition.key)
-        outcome, changed = self._decide(definition, stored)
+        outcome, changed = compare(definition, stored, self.adopt)
         if stored is None:
             self._create(definition)
         elif outcome not in _UNWRITTEN:
@@ -253,53 +238,6 @@ def _locked(**lookup: Any) -> Schedule | None:
     return Schedule.objects.select_for_update().filter(**lookup).first()
 
 
-def _changed_fields(stored: Schedule, definition: Schedule) -> tuple[str, ...]:
-    """Return the fields whose value in code has changed since the last sync."""
-    code_values = stored.code_values
-    return tuple(
-        name
-        for name, column in COLUMNS.items()
-        if code_values.get(name, getattr(stored, column.attname))
-        != getattr(definition, column.attname)
-    )
-
-
-def _overridden(definition: CodeSchedule, stored: Schedule | None) -> tuple[str, ...]:
-    """Return the fields that keep a user's value instead of the one in code."""
-    overrides = (stored and stored.overridden) or {}
-    return tuple(
-        name for name in overrides if getattr(stored, name) != getattr(definition.row, name, None)
-    )
-
-
-def _override_error(definition: CodeSchedule, stored: Schedule | None) -> str:
-    """Return an error if the job no longer accepts the overridden arguments, or ""."""
-    if "arguments" not in _overridden(definition, stored):
-        return ""
-    assert stored is not None  # noqa: S101 - else nothing is overridden
-    try:
-        definition.job.check(stored.arguments)
-    except InvalidArguments as error:
-        message = _("the job does not accept the overridden values: %s Edit the schedule.")
-        return f"arguments: {message % error}"
-    return ""
-
-
-def _exposure(definition: CodeSchedule, stored: Schedule | None) -> str:
-    """Return an error if another job would unmask a secret in the overridden arguments, or ""."""
-    if stored is None or "arguments" not in _overridden(definition, stored):
-        return ""
-    try:
-        keep_arguments(stored, definition.job.name)
-    except ExposedSecret:
-        message = _(
-            "the new job would show a secret in the overridden values. Declare it as secret, or "
-            "reset the arguments in the admin."
-        )
-        return f"arguments: {message}"
-    return ""
-
-
 def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Schedule]) -> None:
     """Store the new source locations of otherwise unchanged definitions."""
     moved = []
@@ -311,9 +249,9 @@ def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Sche
     Schedule.objects.write_origins(moved)
 
 
-def _key_conflict_message(key: str) -> str:
+def _lost_pause_message(created: Sequence[str]) -> str:
     message = _(
-        "a user-created schedule already has this key. Change the key in code, or adopt "
-        "the schedule: manage.py schedulerctl sync --adopt %s"
+        "it was paused and is no longer in code, but these new schedules are active: %s. If one "
+        "of them replaces it, run: schedulerctl pause KEY"
     )
-    return message % key
+    return message % ", ".join(created)

@@ -464,7 +464,8 @@ def test_each_fix_is_listed_once(healthy: None) -> None:
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=long_ago)
     answer = ctl("doctor", "--fix-hints")
     assert answer.code == 1
-    (hint,) = [line for line in answer.lines if line.startswith("schedules")]
+    hints = [line for line in answer.lines if line.startswith("schedules")]
+    (hint,) = [line for line in hints if "schedulerctl sync" not in line]
     assert "free slots" in hint
 
 

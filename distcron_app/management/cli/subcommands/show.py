@@ -32,6 +32,7 @@ from distcron_app.queries.json_schema import (
     RUN,
     RUN_DETAILS,
     SCHEDULE,
+    STRING,
     Schemas,
     array,
     record,
@@ -50,13 +51,20 @@ from distcron_app.queries.serializers import (
     serialize_run_details,
     serialize_schedule,
 )
+from distcron_app.transfer.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")
 EXAMPLES = ("invoice-close", "88122 --json")
 
 SCHEMAS: Schemas = {
     "show": [
-        record(schedule=SCHEDULE, settings=OBJECT, runs=array(RUN), changes=array(AUDIT_ENTRY)),
+        record(
+            schedule=SCHEDULE,
+            settings=OBJECT,
+            runs=array(RUN),
+            changes=array(AUDIT_ENTRY),
+            problems=array(STRING),
+        ),
         RUN_DETAILS,
     ]
 }
@@ -95,6 +103,7 @@ def _show_schedule(console: Console, schedule: Schedule) -> None:
             settings=audit.masked(audit.snapshot(status.schedule)),
             runs=[serialize_run(run) for run in runs],
             changes=[serialize_audit_entry(entry) for entry in changes],
+            problems=[str(problem) for problem in problems_of(schedule)],
         )
         return
     zone_name = console.options.zone or schedule.timezone
@@ -112,6 +121,7 @@ def _show_schedule(console: Console, schedule: Schedule) -> None:
 
 def _schedule_details(status: ScheduleStatus, zone_name: str) -> Iterator[tuple[str, str]]:
     schedule = status.schedule
+    yield _("warning"), "\n".join(map(str, problems_of(schedule)))
     yield _("when"), describe_timing(schedule)
     yield "cron", schedule.cron
     yield _("next"), _upcoming(status, zone_name)

@@ -47,12 +47,14 @@ class CodeSchedule:
     problems: tuple[tuple[str, str], ...] = ()
 
 
-def code_schedules(calendars: Mapping[str, Calendar] | None) -> list[CodeSchedule]:
+def code_schedules(
+    calendars: Mapping[str, Calendar] | None, only: str | None = None
+) -> list[CodeSchedule]:
     """Return all definitions, validated and sorted by key, without querying the database.
 
-    ``calendars`` maps names to calendars; None skips their validation.
+    ``calendars`` maps names to calendars; None skips their validation. ``only`` selects a key.
     """
-    found = _definitions()
+    found = [each for each in _definitions() if only in (None, each[0])]
     uses = Counter(key for key, _job, _definition in found)
     schedules = [
         _build(key, job, definition, calendars) for key, job, definition in found if uses[key] == 1

@@ -1,0 +1,104 @@
+"""Compare a definition in code with its stored schedule. Nothing is written."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Literal
+
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import InvalidArguments
+from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.models import Schedule
+from distcron_app.operations.saving import keep_arguments
+from distcron_app.transfer.code_schedules import COLUMNS, CodeSchedule
+
+SyncOutcome = Literal[
+    "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"
+]
+
+
+def compare(
+    definition: CodeSchedule, stored: Schedule | None, adopt: Collection[str] = ()
+) -> tuple[SyncOutcome, tuple[str, ...]]:
+    """Return what a sync would do with the definition, and the fields that changed in code."""
+    if definition.row is None:
+        return "unusable", ()
+    if stored is None:
+        return "created", ()
+    changed = _changed_fields(stored, definition.row)
+    if not stored.defined_in:
+        return ("adopted", changed) if definition.key in adopt else ("refused", ())
+    if _exposure(definition, stored):
+        return "refused", ()
+    if stored.left_code_at is not None:
+        return "returned", changed
+    # The definition is valid, so replanning repairs an invalid schedule.
+    is_broken = stored.state == Schedule.State.INVALID and not _override_error(definition, stored)
+    return ("changed" if changed or is_broken else "unchanged"), changed
+
+
+def sync_errors(
+    definition: CodeSchedule, stored: Schedule | None, outcome: SyncOutcome
+) -> tuple[str, ...]:
+    """Return what keeps the definition from taking effect."""
+    if outcome == "refused":
+        return (_exposure(definition, stored) or _key_conflict_message(definition.key),)
+    if error := _override_error(definition, stored):
+        return (error,)
+    return tuple(f"{field}: {problem}" for field, problem in definition.problems)
+
+
+def _changed_fields(stored: Schedule, definition: Schedule) -> tuple[str, ...]:
+    """Return the fields whose value in code has changed since the last sync."""
+    code_values = stored.code_values
+    return tuple(
+        name
+        for name, column in COLUMNS.items()
+        if code_values.get(name, getattr(stored, column.attname))
+        != getattr(definition, column.attname)
+    )
+
+
+def overridden_fields(definition: CodeSchedule, stored: Schedule | None) -> tuple[str, ...]:
+    """Return the fields that keep a user's value instead of the one in code."""
+    overrides = (stored and stored.overridden) or {}
+    return tuple(
+        name for name in overrides if getattr(stored, name) != getattr(definition.row, name, None)
+    )
+
+
+def _override_error(definition: CodeSchedule, stored: Schedule | None) -> str:
+    """Return an error if the job no longer accepts the overridden arguments, or ""."""
+    if "arguments" not in overridden_fields(definition, stored):
+        return ""
+    assert stored is not None  # noqa: S101 - else nothing is overridden
+    try:
+        definition.job.check(stored.arguments)
+    except InvalidArguments as error:
+        message = _("the job does not accept the overridden values: %s Edit the schedule.")
+        return f"arguments: {message % error}"
+    return ""
+
+
+def _exposure(definition: CodeSchedule, stored: Schedule | None) -> str:
+    """Return an error if another job would unmask a secret in the overridden arguments, or ""."""
+    if stored is None or "arguments" not in overridden_fields(definition, stored):
+        return ""
+    try:
+        keep_arguments(stored, definition.job.name)
+    except ExposedSecret:
+        message = _(
+            "the new job would show a secret in the overridden values. Declare it as secret, or "
+            "reset the arguments in the admin."
+        )
+        return f"arguments: {message}"
+    return ""
+
+
+def _key_conflict_message(key: str) -> str:
+    message = _(
+        "a user-created schedule already has this key. Change the key in code, or adopt "
+        "the schedule: manage.py schedulerctl sync --adopt %s"
+    )
+    return message % key

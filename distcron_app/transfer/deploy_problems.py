@@ -1,0 +1,145 @@
+"""Find the schedules that do not fit this process's code, before a run is missed.
+
+``migrate``, ``doctor``, the node's banner and the schedule's pages all report these. Nothing is
+written, and no alert is sent: during a rolling deploy, this code may be the older one.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Literal
+
+from django.db.models import Count
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import UnknownJob
+from distcron_app.jobs import registry
+from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
+from distcron_app.transfer.code_comparison import compare, sync_errors
+from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules, defined_keys
+
+_MAX_KEYS = 3  # named for each unknown job
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class DeployProblem:
+    """A problem of the schedules that ``subject`` names.
+
+    ``cause`` is "job" for an unknown job, "definition" for one that cannot be synced, and "sync"
+    if a sync is outstanding. ``is_fatal`` means that they cannot run, whichever release is newer.
+    """
+
+    cause: Literal["job", "definition", "sync"]
+    subject: str
+    text: str
+    fix: str
+    is_fatal: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.text} {self.fix}"
+
+
+def find_problems(queues: Collection[str] = ()) -> list[DeployProblem]:
+    """Return all problems. Unknown jobs count only in ``queues``, or in every queue if empty."""
+    active = Schedule.objects.filter(state=Schedule.State.ACTIVE)
+    served = active.filter(queue__in=queues) if queues else active
+    return [*_unknown_jobs(served, _active_nodes()), *code_problems()]
+
+
+def jobs_missing_after_deploy() -> list[DeployProblem]:
+    """Return the unknown jobs that remain once this code has replaced its running nodes."""
+    schedules = Schedule.objects.filter(state__in=[Schedule.State.ACTIVE, Schedule.State.INVALID])
+    return list(_unknown_jobs(schedules, [node for node in _active_nodes() if _is_foreign(node)]))
+
+
+def problems_of(schedule: Schedule) -> list[DeployProblem]:
+    """Return one schedule's problems. Takes no query if a user created it and its job exists."""
+    row = Schedule.objects.filter(pk=schedule.pk)
+    problems: list[DeployProblem] = []
+    # An invalid schedule has its own reason, and a finished one needs no job.
+    may_run = schedule.state in (Schedule.State.ACTIVE, Schedule.State.PAUSED)
+    if may_run and schedule.job not in registry.names():
+        problems += _unknown_jobs(row, _active_nodes())
+    if schedule.is_in_code or schedule.key in defined_keys():
+        problems += code_problems(schedule.key)
+    return problems
+
+
+def code_problems(key: str | None = None) -> list[DeployProblem]:
+    """Return the differences between the definitions and the database, for one key or for all."""
+    definitions = code_schedules({each.name: each for each in Calendar.objects.all()}, key)
+    keys = {each.key for each in definitions}
+    stored = Schedule.objects.in_bulk(keys, field_name="key")
+    problems = [
+        problem for each in definitions for problem in _differences(each, stored.get(each.key))
+    ]
+    # A schedule whose job is unknown here may be that of a newer release or of another project.
+    in_code = Schedule.objects.from_code().filter(left_code_at=None, job__in=registry.names())
+    rows = in_code.order_by("key") if key is None else in_code.filter(key=key)
+    text = _("The schedule is no longer defined in code.")
+    removed = [each for each in rows.values_list("key", flat=True) if each not in keys]
+    return problems + [_needs_sync(each, text) for each in removed]
+
+
+def _differences(definition: CodeSchedule, stored: Schedule | None) -> Iterator[DeployProblem]:
+    outcome, changed = compare(definition, stored)
+    for error in sync_errors(definition, stored, outcome):
+        yield DeployProblem(
+            cause="definition",
+            subject=definition.key,
+            text=_("The definition in %(place)s cannot be synced: %(problem)s")
+            % {"place": definition.job.source, "problem": error},
+            fix=_("Fix this, then run: schedulerctl sync"),
+            is_fatal=stored is None,
+        )
+    if outcome in ("created", "returned"):
+        yield _needs_sync(definition.key, _("The definition in code has not been synced."))
+    elif outcome == "changed" and changed:
+        text = _("These fields differ from the definition in code: %s.") % ", ".join(changed)
+        yield _needs_sync(definition.key, text)
+
+
+def _needs_sync(key: str, text: str) -> DeployProblem:
+    return DeployProblem(cause="sync", subject=key, text=text, fix=_sync_advice())
+
+
+def _sync_advice() -> str:
+    return _("With the newest code, run: schedulerctl sync")
+
+
+def _active_nodes() -> list[Node]:
+    return list(Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE))
+
+
+def _is_foreign(node: Node) -> bool:
+    """Return whether the node runs another codebase: it has its own queues and its own apps."""
+    apps = _apps(node.jobs or ())
+    return bool(node.queues and apps) and apps.isdisjoint(_apps(registry.names()))
+
+
+def _apps(jobs: Iterable[str]) -> set[str]:
+    return {name.partition(".")[0] for name in jobs} - {"distcron"}
+
+
+def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterator[DeployProblem]:
+    """Yield the jobs that are neither registered here nor on one of ``nodes`` in their queue."""
+    unknown = schedules.exclude(job__in=registry.names()).order_by("job", "queue")
+    for job, queue, count in unknown.values_list("job", "queue").annotate(Count("pk")):
+        if any(node.may_run(job, queue) for node in nodes):
+            continue
+        rows = list(unknown.filter(job=job, queue=queue).order_by("defined_in", "key")[:_MAX_KEYS])
+        more = [_("%d more") % (count - len(rows))] if count > len(rows) else []
+        # A sync updates these, unless a newer release has just done so for its own job.
+        in_code = all(row.is_in_code for row in rows)
+        rename = _("Change the schedule's job, or restore the name with @job(name=...).")
+        try:
+            registry.get(job)
+        except UnknownJob as error:
+            yield DeployProblem(
+                cause="job",
+                subject=", ".join([*(row.key for row in rows), *more]),
+                text=str(error),
+                fix=_sync_advice() if in_code else rename,
+                is_fatal=not in_code,
+            )

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 
 # The reader needs the GIL, so a C function that holds it can write this much before it blocks.
-_PIPE_BYTES = 1024 * 1024
+PIPE_BYTES = 1024 * 1024
 _READ_BYTES = 65_536
 
 
@@ -27,7 +27,7 @@ class DescriptorCapture:
         self._stderr = os.dup(2)
         self._pipe, write_end = os.pipe()
         os.set_blocking(self._pipe, False)
-        _enlarge(self._pipe)
+        enlarge_pipe(self._pipe)
         _detach_standard_streams()
         os.dup2(write_end, 1)
         os.dup2(write_end, 2)
@@ -37,7 +37,7 @@ class DescriptorCapture:
     def drain(self) -> bool:
         """Forward everything in the pipe. Return False once all writers have closed it."""
         with self._lock, contextlib.suppress(OSError):
-            for _ in range(_PIPE_BYTES // _READ_BYTES):
+            for _ in range(PIPE_BYTES // _READ_BYTES):
                 data = os.read(self._pipe, _READ_BYTES)
                 if not data:
                     return False
@@ -64,9 +64,9 @@ def _detach_standard_streams() -> None:
             io.FileIO.__init__(raw, os.dup(raw.fileno()), "w", closefd=False)  # type: ignore[arg-type]
 
 
-def _enlarge(pipe: int) -> None:
+def enlarge_pipe(pipe: int) -> None:
     if sys.platform == "linux":
         import fcntl
 
         with contextlib.suppress(OSError):  # beyond the user's quota
-            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, PIPE_BYTES)

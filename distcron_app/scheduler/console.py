@@ -1,20 +1,22 @@
 """The node's event log: text lines, or one JSON object per event.
 
-It is written directly to a stream, so a node is never silent, whatever LOGGING says.
+It bypasses the logging module, so a node is never silent, whatever LOGGING says.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import threading
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import Any, Protocol, TextIO, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.scheduler.event_text import EventFormatter, Fields
+from distcron_app.scheduler.log_records import are_failures_unhandled
 from distcron_app.timetable import zone
 
 T = TypeVar("T")
@@ -39,11 +41,19 @@ _STYLES = {
     **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
     **dict.fromkeys(("node_hung", "worker_died", "pool_broken", "cut"), _ERROR),
 }
+# How Django prints the error that ends a command.
+_ERROR_MESSAGE = re.compile(r"\w+Error: ")
 _COLOURS = {"✔": "32", "✖": "31", "⚠": "33"}
 # These characters could forge a second line or move the cursor.
 _ESCAPES = str.maketrans(
     {"\n": "\\n", "\r": "\\r", "\x1b": "\\e", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 )
+
+
+class Stream(Protocol):
+    def write(self, text: str, /) -> object: ...
+
+    def flush(self) -> object: ...
 
 
 class EventLog(Protocol):
@@ -66,7 +76,7 @@ class JsonConsole:
 
     def __init__(
         self,
-        stream: TextIO,
+        stream: Stream,
         clock: Clock | None = None,
         *,
         node_name: str = "",
@@ -74,7 +84,7 @@ class JsonConsole:
     ) -> None:
         self._stream = stream
         self._clock = clock or Clock()
-        self._node_name = node_name
+        self.node_name = node_name
         self._node_id: str | None = None
         self._debug = debug
         self._encoder = json.JSONEncoder(default=_to_json, ensure_ascii=False)
@@ -94,6 +104,10 @@ class JsonConsole:
             self._stream.write(text)
             self._stream.flush()
 
+    def format(self, event: str, fields: Fields) -> str:
+        """Return the line of an event, for another stream."""
+        return self._line(_to_json(self._clock.now()), event, fields)
+
     def _line(self, at: str, event: str, fields: Fields) -> str:
         level, _symbol = _style(event, fields)
         entry = {
@@ -102,7 +116,7 @@ class JsonConsole:
             "level": level,
             "severity": level,
             "node": self._node_id,
-            "node_name": self._node_name,
+            "node_name": self.node_name,
             **fields,
         }
         return self._encoder.encode(entry) + "\n"
@@ -116,7 +130,7 @@ class TextConsole:
 
     def __init__(
         self,
-        stream: TextIO,
+        stream: Stream,
         *,
         time_zone: str,
         colour: bool,
@@ -137,9 +151,7 @@ class TextConsole:
 
     def write_line(self, text: str) -> None:
         """Write a line without a prefix, as in the startup banner."""
-        with self._lock:
-            self._stream.write(self._transliterate(text) + "\n")
-            self._stream.flush()
+        self._write(self._transliterate(text) + "\n")
 
     def __call__(self, event: str, **fields: Any) -> None:
         self.each(event, [fields], dict)
@@ -147,10 +159,27 @@ class TextConsole:
     def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
         if _is_debug(event) and not self._debug:
             return
-        if event in _RUN_EVENTS:
-            items = items[: self._rate_limit(len(items))]
-        for values in map(fields, items):
-            self._write_event(_style(event, values), self._formatter.format(event, values))
+        if event == "run_finished" and are_failures_unhandled():
+            # Nothing else prints a failure, so it is never left out.
+            rows = list(map(fields, items))
+            failed = [row for row in rows if row["state"] == "failed"]
+            others = [row for row in rows if row["state"] != "failed"]
+            rows = others[: self._rate_limit(len(others))] + failed
+        else:
+            count = self._rate_limit(len(items)) if event in _RUN_EVENTS else len(items)
+            rows = list(map(fields, items[:count]))
+        if rows:
+            self._write("".join([self.format(event, row) for row in rows]))
+
+    def format(self, event: str, fields: Fields) -> str:
+        """Return the line of an event, followed by its traceback unless a log handler has it."""
+        if event == "output":
+            return f"{self._transliterate(fields['message'])}\n"
+        text = self._line(_style(event, fields), self._formatter.format(event, fields))
+        if fields.get("traceback") and (event == "log" or are_failures_unhandled()):
+            lines = fields["traceback"].rstrip().split("\n")
+            text += "".join(f"    {line.translate(_ESCAPES)}\n" for line in lines)
+        return self._transliterate(text)
 
     def _rate_limit(self, count: int) -> int:
         """Count events; return how many of them may be shown in this second."""
@@ -161,19 +190,23 @@ class TextConsole:
                 self._second, self._events_this_second = second, 0
                 if omitted > 0:
                     text = ngettext("… and %d more event", "… and %d more events", omitted)
-                    self._write_event(_INFO, text % omitted)
+                    self._write(self._transliterate(self._line(_INFO, text % omitted)))
             allowed = min(count, max(0, LINES_PER_SECOND - self._events_this_second))
             self._events_this_second += count
             return allowed
 
-    def _write_event(self, style: tuple[str, str], message: str) -> None:
+    def _line(self, style: tuple[str, str], message: str) -> str:
         level, symbol = style
         if self._colour and symbol in _COLOURS:
             symbol = f"\x1b[{_COLOURS[symbol]}m{symbol}\x1b[0m"
+        now = self._clock.now().astimezone(self._zone).replace(tzinfo=None)
+        at = now.isoformat(" ", "milliseconds")
+        return f"{at} {level.upper():<7} {symbol} {message.translate(_ESCAPES)}\n"
+
+    def _write(self, lines: str) -> None:
         with self._lock:
-            now = self._clock.now().astimezone(self._zone).replace(tzinfo=None)
-            at = now.isoformat(" ", "milliseconds")
-            self.write_line(f"{at} {level.upper():<7} {symbol} {message.translate(_ESCAPES)}")
+            self._stream.write(lines)
+            self._stream.flush()
 
 
 def _is_debug(event: str) -> bool:
@@ -186,6 +219,12 @@ def _style(event: str, fields: Fields) -> tuple[str, str]:
         return {"succeeded": _SUCCESS, "failed": _ERROR}.get(fields["state"], _WARNING)
     if event == "locks_away" and fields["waits"]:
         return _ERROR
+    if event == "log":
+        return _ERROR if fields["severity"] == "error" else _WARNING
+    if event == "output":
+        if "traceback" in fields or _ERROR_MESSAGE.match(fields["message"]):
+            return _ERROR
+        return _INFO if fields["stream"] == "stdout" else _WARNING
     return _STYLES.get(event, _WARNING)
 
 

@@ -164,6 +164,19 @@ class EventFormatter:
         stopped = _("node %(node)s stopped") % _short_node_id(fields)
         return f"{stopped}: {summary}" if summary else stopped
 
+    # The log itself
+
+    def _on_log(self, fields: Fields) -> str:
+        return f"{fields['logger']}: {fields['message']}"
+
+    def _on_lines_dropped(self, fields: Fields) -> str:
+        text = ngettext(
+            "%(count)d log line was dropped because the log could not be written",
+            "%(count)d log lines were dropped because the log could not be written",
+            fields["count"],
+        )
+        return text % fields
+
     # Database, locks and Celery
 
     def _on_clock_stepped(self, fields: Fields) -> str:

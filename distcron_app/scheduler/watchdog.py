@@ -36,12 +36,18 @@ class Watchdog:
     """Watches the main thread inside a ``with`` block. ``wake`` is called for each signal.
 
     With ``until_exit`` it also watches the interpreter's exit, which waits for threads, exit
-    handlers and log handlers.
+    handlers and log handlers. ``flush`` waits until the log is written.
     """
 
     def __init__(
-        self, log: EventLog, wake: Callable[[], None], *, until_exit: bool = False
+        self,
+        log: EventLog,
+        wake: Callable[[], None],
+        *,
+        flush: Callable[[], object] = lambda: None,
+        until_exit: bool = False,
     ) -> None:
+        self._flush = flush
         self._until_exit = until_exit
         self._log = log
         self._wake = wake
@@ -119,10 +125,12 @@ class Watchdog:
             self._exit(EXIT_BROKEN, seconds=HANG_SECONDS)
 
     def _exit(self, code: int, **fields: Any) -> None:
-        # In a thread, because a blocked log stream may be what the main thread waits for.
-        reporter = threading.Thread(
-            target=lambda: self._log("node_hung", stack=_main_stack(), **fields), daemon=True
-        )
+        def report() -> None:
+            self._log("node_hung", stack=_main_stack(), **fields)
+            self._flush()
+
+        # In a thread, because the log stream may be blocked.
+        reporter = threading.Thread(target=report, daemon=True)
         try:
             reporter.start()
             reporter.join(1.0)

@@ -42,7 +42,9 @@ def test_common_secrets_are_masked_in_the_run_and_in_the_node_log(cluster):
     }
     cluster.add("connect", "connect", every=3600, arguments=arguments)
     run_id = str(cluster.wait_for_run("connect", state="failed")["id"])
-    log = (cluster.folder / "node-1.err").read_text()
+    (node,) = cluster.nodes
+    node.wait_for_event("run_finished", schedule="connect")
+    log = node.text
     for text in (str(ctl(cluster, "show", run_id)), ctl(cluster, "output", run_id)["output"], log):
         assert "visible" in text
         assert "hidden-" not in text

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import argparse
+import atexit
+import contextlib
 import dataclasses
 import gc
 import os
 import platform
 import sys
+from collections.abc import Callable, Iterator
 from typing import Any, TextIO, cast
 
 import django
 from django.conf import settings
-from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 from django.db import (
     DEFAULT_DB_ALIAS,
     DatabaseError,
@@ -43,7 +46,8 @@ from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.width import encodable
 from distcron_app.models import Schedule
-from distcron_app.scheduler.console import JsonConsole, TextConsole
+from distcron_app.scheduler.console import JsonConsole, Stream, TextConsole
+from distcron_app.scheduler.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.watchdog import Watchdog
@@ -68,6 +72,7 @@ class Command(BaseCommand):
     help = "Start a scheduler node, which claims due runs and executes their jobs."
     requires_system_checks = "__all__"
     _from_command_line = False
+    _relay: LogRelay | None = None
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Start a node, or a worker: spawned workers repeat their node's command line."""
@@ -120,6 +125,9 @@ class Command(BaseCommand):
         if options.get("reload") and not reloader.is_child():
             # The node runs them, and is restarted once they are fixed.
             options["skip_checks"] = True
+        elif IS_POSIX and self._writes_to_standard_streams(options):
+            with self._relayed_log(options):
+                return super().execute(*args, **options)
         return super().execute(*args, **options)
 
     def check(self, *args: Any, **options: Any) -> None:
@@ -137,8 +145,10 @@ class Command(BaseCommand):
                 raise CommandError(message, returncode=EXIT_USAGE)
             raise SystemExit(reloader.Reloader(lambda text: self.stderr.write(text, str)).run())
         config = _config(options)
-        console = self._console(options, config.label)
-        if isinstance(console, TextConsole):
+        console = self._log if self._relay else self._console(options, config.label)
+        if isinstance(console, JsonConsole):
+            console.node_name = config.label
+        else:
             console.write_line(
                 f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
                 f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
@@ -150,13 +160,16 @@ class Command(BaseCommand):
             transact=run_in_transaction,
             max_runs=config.worker_max_runs,
             max_memory_mb=config.worker_max_memory_mb,
+            relays_log=self._relay is not None,
         )
         # Before the node opens connections or starts threads, which would prevent forking.
         close_backends()
-        _start_workers(pool, config, console, from_command_line=self._from_command_line)
-        # A script that calls the command may have other work to do afterwards.
-        until_exit = self._from_command_line and "runscheduler" in sys.orig_argv
-        with Watchdog(console, pool.wake, until_exit=until_exit) as watchdog, response_deadline():
+        start_log = self._relay.start if self._relay else lambda: None
+        _start_workers(pool, config, console, start_log, from_command_line=self._from_command_line)
+        start_log()
+        flush = self._relay.flush if self._relay else lambda: None
+        watchdog = Watchdog(console, pool.wake, flush=flush, until_exit=self._owns_process)
+        with watchdog, response_deadline():
             try:
                 code = self._run_node(config, console, pool, watchdog)
             finally:
@@ -164,6 +177,35 @@ class Command(BaseCommand):
             close_backends()
         if code:
             raise SystemExit(code)
+
+    @property
+    def _owns_process(self) -> bool:
+        """Return False in a script, which may have other work to do after the command."""
+        return self._from_command_line and "runscheduler" in sys.orig_argv
+
+    def _writes_to_standard_streams(self, options: dict[str, Any]) -> bool:
+        stdout, stderr = options.get("stdout") or self.stdout, options.get("stderr") or self.stderr
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            return (stdout.fileno(), stderr.fileno()) == (1, 2)
+        return False
+
+    @contextlib.contextmanager
+    def _relayed_log(self, options: dict[str, Any]) -> Iterator[None]:
+        """Relay all output from the system checks on, including an error that ends the command."""
+        stderr = self.stderr
+        self._relay = relay = LogRelay(as_json=options["log"] == "json")
+        self._log = self._console(options, options["name"] or "", relay.events)
+        relay.install(self._log.format)
+        self.stderr = OutputWrapper(cast(TextIO, relay.stderr))
+        try:
+            yield
+        finally:
+            relay.start()
+            if self._owns_process:
+                atexit.register(relay.close, is_exiting=True)
+            else:
+                relay.close(is_exiting=False)
+                self.stderr, self._relay = stderr, None
 
     def _run_node(
         self,
@@ -192,16 +234,18 @@ class Command(BaseCommand):
             message = _("The node cannot start. %s") % describe_failure(error)
             raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
 
-    def _console(self, options: dict[str, Any], node_name: str) -> TextConsole | JsonConsole:
+    def _console(
+        self, options: dict[str, Any], node_name: str, writer: Stream | None = None
+    ) -> TextConsole | JsonConsole:
         stream = cast(TextIO, self.stdout._out)
         debug = options["verbosity"] >= 2
         if options["log"] == "json":
-            return JsonConsole(stream, node_name=node_name, debug=debug)
+            return JsonConsole(writer or stream, node_name=node_name, debug=debug)
         colour = wants_colour(self.stdout, force=options["force_color"], never=options["no_color"])
         is_ascii = stream.isatty() and not supports_utf8()
         encoding = "ascii" if is_ascii else getattr(stream, "encoding", None) or "utf-8"
         return TextConsole(
-            stream,
+            writer or stream,
             time_zone=settings.TIME_ZONE,
             colour=colour,
             debug=debug,
@@ -233,13 +277,14 @@ def _start_workers(
     pool: ProcessPool,
     config: Config,
     console: TextConsole | JsonConsole,
+    start_log: Callable[[], None],
     *,
     from_command_line: bool,
 ) -> None:
     """Start the workers and report anything that makes forking unsafe."""
     command = worker_command(from_command_line=from_command_line)
     try:
-        method, hazards = start_workers(pool, config.worker_start_method, command)
+        method, hazards = start_workers(pool, config.worker_start_method, command, start_log)
     except PoolBroken as error:
         raise CommandError(str(error)) from error
     if isinstance(console, JsonConsole):

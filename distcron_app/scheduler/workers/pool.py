@@ -92,9 +92,10 @@ class ProcessPool:
         transact: Transact | None = None,
         max_runs: int = 0,
         max_memory_mb: int = 0,
+        relays_log: bool = False,
         clock: Clock | None = None,
     ) -> None:
-        self._options = WorkerOptions(threads, output_limit_bytes, transact)
+        self._options = WorkerOptions(threads, output_limit_bytes, transact, relays_log)
         self._processes = processes
         self._slots = processes * threads
         self._max_runs = max_runs

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple
 
 from django.utils.translation import gettext as _
@@ -19,12 +19,17 @@ class Started(NamedTuple):
     hazards: list[str]
 
 
-def start_workers(pool: ProcessPool, method: str, command: Sequence[str] | None) -> Started:
+def start_workers(
+    pool: ProcessPool,
+    method: str,
+    command: Sequence[str] | None,
+    before_spawn: Callable[[], None] = lambda: None,
+) -> Started:
     """Start ``pool`` according to ``WORKER_START_METHOD``; ``command`` spawns one worker.
 
     "auto" forks if that is safe and otherwise spawns. If the project cannot be loaded twice,
     because it binds a port on import for example, it forks after all. Raise PoolBroken if
-    "spawn" was requested and fails.
+    "spawn" was requested and fails. ``before_spawn`` may start threads.
     """
     close_connections()
     hazards = fork_hazards()
@@ -38,6 +43,7 @@ def start_workers(pool: ProcessPool, method: str, command: Sequence[str] | None)
         try:
             if command is None:
                 raise PoolBroken(_("Spawned workers need DJANGO_SETTINGS_MODULE."))
+            before_spawn()
             pool.start_spawned(command)
             return Started("spawn", hazards)
         except PoolBroken:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import logging
 import os
 import queue
 import socket
@@ -22,6 +23,7 @@ from distcron_app.jobs.connections import reuse_connections
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.environment import save_startup_context
 from distcron_app.jobs.runner import Assignment, Outcome, Transact, execute
+from distcron_app.scheduler.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
 from distcron_app.scheduler.workers.children import ChildTracker
 from distcron_app.scheduler.workers.ipc import FrameReader
@@ -29,7 +31,7 @@ from distcron_app.scheduler.workers.progress import ProgressReporter
 from distcron_app.scheduler.workers.sender import EventSender
 
 # A spawned worker loads the code that is on disk, which may be newer than the node's.
-_PROTOCOL = " ".join(("1", *Assignment._fields, *Outcome._fields))
+_PROTOCOL = " ".join(("2", *Assignment._fields, *Outcome._fields))
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4
 
@@ -40,19 +42,21 @@ class WorkerOptions(NamedTuple):
     threads: int
     output_limit_bytes: int
     transact: Transact | None
+    # The node reads the workers' standard streams; see ``log_relay``.
+    relays_log: bool = False
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
         path = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
-        return [_PROTOCOL, self.threads, self.output_limit_bytes, path]
+        return [_PROTOCOL, self.threads, self.output_limit_bytes, path, self.relays_log]
 
     @classmethod
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
         if values[0] != _PROTOCOL:
             raise SystemExit("distcron was upgraded while this node was running. Restart the node.")
-        threads, output_limit_bytes, path = values[1:]
-        return cls(threads, output_limit_bytes, path and import_string(path))
+        threads, output_limit_bytes, path, relays_log = values[1:]
+        return cls(threads, output_limit_bytes, path and import_string(path), relays_log)
 
 
 class Worker(abc.ABC):
@@ -77,6 +81,8 @@ class Worker(abc.ABC):
         _size_connection_pools(self._options.threads)
         save_startup_context()
         capture.install()
+        if self._options.relays_log:
+            logging.lastResort = RecordHandler()
         worker_signals.reset_after_fork(self._after_job_fork)
         with worker_signals.blocked():
             idle_sessions = reuse_connections(self._clock, self._connection_idle_seconds)

@@ -1,5 +1,7 @@
 """Jobs that die of signals, write past their output or break their worker."""
 
+import _thread
+import logging
 import signal
 import subprocess
 
@@ -20,3 +22,22 @@ def run_program(context: JobContext) -> None:
 def hold_unprotected(context: JobContext, gate: str) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     hold(context, gate)
+
+
+@job(name=PREFIX + "shout")
+def shout(context: JobContext, lines: int, width: int = 1) -> None:
+    """Write to both streams past the run's output, as a C library does."""
+    with traced(context):
+        for descriptor in (1, 2):
+            with open(descriptor, "w", closefd=False) as stream:
+                stream.writelines(f"line {number} {'x' * width}\n" for number in range(lines))
+
+
+@job(name=PREFIX + "complain")
+def complain() -> None:
+    """Log an exception, and raise another in a thread that belongs to no run."""
+    try:
+        raise KeyError("no price")
+    except KeyError:
+        logging.getLogger("shop").exception("lookup failed")
+    _thread.start_new_thread(lambda: 1 / 0, ())

@@ -1,0 +1,87 @@
+"""Pass the log records that the project does not handle to the node's log.
+
+The node and its workers write them to standard error as marked lines, which ``log_relay`` formats.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from django.conf import settings
+from django.utils.log import DEFAULT_LOGGING
+
+# The ASCII record separator.
+MARK = "\x1e"
+_FAILURE_LOGGER = "distcron.jobs"
+_FIELDS = {"severity", "logger", "message", "traceback"}
+
+
+class RecordHandler(logging.Handler):
+    """Takes the place of ``logging.lastResort``."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.name == _FAILURE_LOGGER and hasattr(record, "run_id"):
+            return  # the node logs an event about it
+        try:
+            # Not sys.stderr, which a job may have redirected.
+            if stream := sys.__stderr__:
+                stream.write(f"{MARK}{json.dumps(_fields(record))}\n")
+                stream.flush()
+        except Exception:  # noqa: BLE001 - a malformed record, as in any handler
+            self.handleError(record)
+
+
+def decode(line: bytes) -> dict[str, Any] | None:
+    """Return the fields of a record without its mark, or None if this is other output."""
+    with contextlib.suppress(ValueError, RecursionError):
+        fields = json.loads(line)
+        is_record = isinstance(fields, dict) and fields.keys() == _FIELDS
+        if is_record and all(isinstance(value, str) for value in fields.values()):
+            return dict(fields)
+    return None
+
+
+def are_failures_unhandled() -> bool:
+    """Return whether the node's events are the only trace of a failed attempt."""
+    is_installed = isinstance(logging.lastResort, RecordHandler)
+    return is_installed and not logging.getLogger(_FAILURE_LOGGER).hasHandlers()
+
+
+def project_descriptors() -> set[int]:
+    """Return the file descriptors to which the project's own log handlers write."""
+    configured = settings.LOGGING.get("handlers", {})
+    found = set()
+    for handler in _handlers():
+        is_default = handler.name in DEFAULT_LOGGING["handlers"] and handler.name not in configured
+        if isinstance(handler, logging.StreamHandler) and not is_default:
+            with contextlib.suppress(AttributeError, OSError, ValueError):
+                found.add(handler.stream.fileno())
+    return found
+
+
+def _handlers() -> Iterator[logging.Handler]:
+    for logger in [logging.root, *logging.root.manager.loggerDict.values()]:
+        for handler in getattr(logger, "handlers", ()):
+            yield handler
+            yield from getattr(getattr(handler, "listener", None), "handlers", ())
+
+
+def _fields(record: logging.LogRecord) -> dict[str, str]:
+    # In a job, exc_text is set if it had to be masked.
+    trace = record.exc_text
+    if record.exc_info and not trace:
+        trace = logging.Formatter().formatException(record.exc_info)
+    return {
+        "severity": "error" if record.levelno >= logging.ERROR else "warning",
+        "logger": record.name,
+        "message": record.getMessage(),
+        "traceback": "\n".join(filter(None, [trace, record.stack_info])),
+    }

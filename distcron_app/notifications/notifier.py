@@ -5,15 +5,17 @@ from __future__ import annotations
 import atexit
 import logging
 import threading
+import weakref
 from collections.abc import Callable
 
-from django.db import connections
+from django.db import Error, connection, connections
 from django.urls import get_script_prefix, set_script_prefix
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.kept import KeptConnection
 from distcron_app.models import Notification
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due
@@ -34,36 +36,66 @@ _due = compiled(Notification.objects.due)
 
 
 class Notifier:
-    """Polls for notification work with cheap queries, and starts threads for the slow parts."""
+    """Polls for notification work with cheap queries, and starts threads for the slow parts.
+
+    The threads share one connection. It is kept open if there is anyone to notify, because the
+    server may refuse a new one just when jobs begin to fail for that reason.
+    """
 
     def __init__(self, *, config: Config, clock: Clock) -> None:
         self._config = config
         self._clock = clock
         self._recheck_at = 0.0
         self._has_recipients = False
-        self._scanning = _BackgroundTask("events", scan)
+        self._connection = kept = KeptConnection()
+        weakref.finalize(self, kept.close)
+        self._keeping = _BackgroundTask("keepalive", lambda _config: kept.keep_open())
+        self._keep_at = 0.0
+        self._probe = _ConnectionProbe()
+        self._probing = _BackgroundTask("probe", self._probe)
+        self._probe_at = clock.monotonic() + config.node_lease_seconds
+        self._scanning = _BackgroundTask("events", kept.borrowed()(scan))
         # A separate thread, so that a hung mail server does not block event detection.
-        self._sending = _BackgroundTask("messages", deliver)
-        self._checking = _BackgroundTask("incidents", check_incidents)
-        self._pinging = _BackgroundTask("ping", ping_fleet)
+        self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
+        self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
+        self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
         self._ping_at = 0.0
+
+    @property
+    def connection_error(self) -> str:
+        """Why the database last refused a new connection, or "" if it has accepted one since."""
+        return self._probe.error
 
     def invalidate(self) -> None:
         """Check for recipients again on the next poll, because a schedule was edited."""
         self._recheck_at = 0.0
+
+    def stand_by(self) -> None:
+        """Keep the connection open and try a new one now and then, both in the background."""
+        now, config = self._clock.monotonic(), self._config
+        if now >= self._recheck_at:
+            self._has_recipients = has_recipients(config)
+            self._recheck_at = now + _RECIPIENT_CHECK_SECONDS
+        if not (self._has_recipients or config.ping_url):
+            self._connection.close()
+        elif now >= self._keep_at:
+            # An idle timeout that spares the heartbeat's connection then spares this one.
+            self._keep_at = now + config.heartbeat_seconds / 2
+            self._keeping.start(config)
+        if now >= self._probe_at and connection.vendor != "sqlite":
+            self._probe_at = now + config.node_lease_seconds
+            self._probing.start(config)
 
     def poll(self) -> None:
         """Start the background tasks that are due.
 
         Takes three queries per call, or one per minute if there are no recipients.
         """
+        self.stand_by()
         now = self._clock.monotonic()
         if self._config.ping_url and now >= self._ping_at:
             self._ping_at = now + self._config.ping_seconds / _PING_CHECKS
             self._pinging.start(self._config)
-        if now >= self._recheck_at:
-            self._has_recipients = has_recipients(self._config)
-            self._recheck_at = now + _RECIPIENT_CHECK_SECONDS
         if not self._has_recipients:
             return
         if not recent_scan().exists():
@@ -79,12 +111,33 @@ class Notifier:
 
     def wait(self, seconds: float) -> None:
         """Wait up to ``seconds`` for each running task."""
-        for task in (self._scanning, self._checking, self._sending, self._pinging):
+        work = (self._scanning, self._checking, self._sending, self._pinging)
+        for task in (*work, self._keeping, self._probing):
             task.wait(seconds)
 
 
+class _ConnectionProbe:
+    """Opens the calling thread's connection, and remembers why that failed."""
+
+    error = ""
+
+    def __call__(self, _config: Config) -> None:
+        try:
+            with response_deadline():
+                connection.ensure_connection()
+        except Error as error:
+            cause = str(error).strip().partition("\n")[0] or repr(error)
+            if not self.error:
+                logger.error("connections_refused cause=%s", cause)
+            self.error = cause
+        else:
+            if self.error:
+                logger.info("connections_accepted")
+            self.error = ""
+
+
 class _BackgroundTask:
-    """A function that runs in at most one thread at a time, with its own connection."""
+    """A function that runs in at most one thread at a time."""
 
     def __init__(self, name: str, function: Callable[[Config], None]) -> None:
         self._name = name
@@ -109,8 +162,7 @@ class _BackgroundTask:
     def _run(self, config: Config, prefix: str) -> None:
         try:
             set_script_prefix(prefix)
-            with response_deadline():
-                self._function(config)
+            self._function(config)
         except Exception:
             # A notification error must not affect scheduling.
             logger.exception("notifications_failed")

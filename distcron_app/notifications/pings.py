@@ -17,6 +17,7 @@ from django.db import Error
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow, database_now
+from distcron_app.database.kept import connection_released
 from distcron_app.models import NotificationLook, Run
 from distcron_app.notifications import http
 
@@ -36,7 +37,9 @@ def ping_fleet(config: Config) -> None:
     recently = (DatabaseNow(timedelta(seconds=-config.ping_seconds)), DatabaseNow())
     if not NotificationLook.objects.exclude(pinged_at__range=recently).update(pinged_at=now):
         return
-    if not _ping(config.ping_url, "fleet", Clock()).status:
+    with connection_released():
+        response = _ping(config.ping_url, "fleet", Clock())
+    if not response.status:
         # Another node may be able to reach the monitor.
         NotificationLook.objects.filter(pinged_at=now).update(pinged_at=None)
 

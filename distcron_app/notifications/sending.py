@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import Channel, Config
+from distcron_app.database.kept import connection_released
 from distcron_app.notifications import http
 from distcron_app.notifications.messages import Message
 from distcron_app.notifications.payloads import payloads
@@ -91,7 +92,9 @@ def _mail_one(address: str, message: Message) -> None:
     }
     body = "\n\n".join([message.text, *tracebacks_for(address, message.events)])
     email = mail.EmailMessage(subject=message.subject, body=body, to=[address], headers=headers)
-    if _mailer().send_messages([email]) == 0:
+    with connection_released():
+        count = _mailer().send_messages([email])
+    if count == 0:
         raise NotSent(_("The email backend did not send the message to %s.") % address)
 
 
@@ -115,7 +118,9 @@ def _post(channel: Channel, payload: dict[str, Any]) -> str:
     if channel.format == "discord":
         # Without it Discord reports success before it has accepted the message.
         url = http.extend_url(url, wait="true")
-    response = http.post(url, body, headers=headers, secrets=(channel.secret, channel.routing_key))
+    secrets = (channel.secret, channel.routing_key)
+    with connection_released():
+        response = http.post(url, body, headers=headers, secrets=secrets)
     if not response.is_success:
         raise NotSent(response.summary, retry_after_seconds=response.retry_after_seconds)
     return response.summary

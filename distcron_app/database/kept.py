@@ -1,0 +1,88 @@
+"""A connection that stays open, so that its users can work while the server refuses new ones."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from contextvars import ContextVar
+
+from django.db import DEFAULT_DB_ALIAS, Error, connections
+
+from distcron_app.database.deadline import response_deadline
+
+_turn: ContextVar[tuple[KeptConnection, contextlib.ExitStack] | None] = ContextVar(
+    "kept_connection", default=None
+)
+
+
+class KeptConnection:
+    """One connection to the default database, which threads use in turn. It opens on first use."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._connection = connections.create_connection(DEFAULT_DB_ALIAS)
+        self._connection.inc_thread_sharing()
+
+    @contextlib.contextmanager
+    def borrowed(self) -> Iterator[None]:
+        """Wait for the connection, and make it this thread's default connection for the block."""
+        with contextlib.ExitStack() as stack:
+            stack.callback(_turn.reset, _turn.set((self, stack.enter_context(self._take()))))
+            yield
+
+    def keep_open(self) -> None:
+        """Keep the server from dropping the connection as idle, and reopen it if it has."""
+        with self.borrowed(), contextlib.suppress(Error):
+            self._connection.ensure_connection()
+
+    def close(self) -> None:
+        """Close the connection unless it is in use. Never waits."""
+        if self._lock.acquire(blocking=False):
+            try:
+                self._close()
+            finally:
+                self._lock.release()
+
+    def _take(self) -> contextlib.ExitStack:
+        """Begin a turn, which ends when the returned stack is closed."""
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self._lock)
+            stack.callback(connections.__setitem__, DEFAULT_DB_ALIAS, connections[DEFAULT_DB_ALIAS])
+            connections[DEFAULT_DB_ALIAS] = self._connection
+            stack.enter_context(response_deadline())
+            self._close_if_dropped()
+            return stack.pop_all()
+
+    def _close_if_dropped(self) -> None:
+        if self._connection.connection is None:
+            return
+        try:
+            # Not is_usable(): PyMySQL would reconnect without the session's settings.
+            with self._connection.cursor() as cursor:
+                cursor.execute("SELECT 1")
+        except Error:
+            self._close()
+
+    def _close(self) -> None:
+        with contextlib.suppress(Error):
+            self._connection.close()
+
+
+@contextlib.contextmanager
+def connection_released() -> Iterator[None]:
+    """Let other threads use a borrowed connection during a slow call outside a transaction.
+
+    Queries in the block use this thread's own connection. Does nothing if none is borrowed.
+    """
+    if (turn := _turn.get()) is None:
+        yield
+        return
+    kept, stack = turn
+    stack.close()
+    token = _turn.set(None)
+    try:
+        yield
+    finally:
+        _turn.reset(token)
+        stack.enter_context(kept._take())

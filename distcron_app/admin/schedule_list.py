@@ -59,13 +59,14 @@ class _ScheduleListRow:
     runs: Sequence[BriefRun]
     last: Run | None
     failures: int
+    is_failing: bool
     actions: Sequence[AdminAction]
     may_view_runs: bool
     dashboard_url: str
 
 
 class ScheduleChangeList(OfferedChangeList):
-    """Loads the recent runs of a page of schedules, in four queries."""
+    """Loads the recent runs of a page of schedules, in five queries."""
 
     model_admin: ScheduleListAdmin
 
@@ -74,6 +75,7 @@ class ScheduleChangeList(OfferedChangeList):
         schedules: list[Any] = list(self.result_list)
         ids = [schedule.pk for schedule in schedules]
         runs, failures = newest_runs(ids), recent_failures(ids)
+        failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
         last = runs_by_id(map(last_outcome_id, runs.values()))
         last_of = {run.schedule_id: run for run in last.values()}
         available = [] if self.is_popup else actions.allowed_actions(request)
@@ -82,6 +84,7 @@ class ScheduleChangeList(OfferedChangeList):
                 runs=runs.get(schedule.pk, ()),
                 last=last_of.get(schedule.pk),
                 failures=failures.get(schedule.pk, 0),
+                is_failing=schedule.pk in failing,
                 actions=[action for action in available if action.applies_to(schedule)],
                 dashboard_url=""
                 if self.is_popup
@@ -174,8 +177,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         active = next((run.state for run in runs if run.state in Run.ACTIVE_STATES), None)
         if active:
             content.append(display.named_state(active, str(Run.State(active).label)))
-        streak = count_consecutive_failures(runs)
-        if streak:
+        if schedule.row.is_failing:
+            streak = count_consecutive_failures(runs)
             text = _("failed %d times in a row") % streak if streak > 1 else _("failed")
             content.append(display.named_state(Run.State.FAILED, text))
         return format_html_join(SafeString("<br>"), "{}", zip(content))

@@ -12,6 +12,7 @@ from django.db.models.functions import Coalesce, Concat
 
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import PrimaryQuerySet
+from distcron_app.models.failing import is_failing
 from distcron_app.models.replanning import TICK
 from distcron_app.models.schedule_writes import ReplanningQuerySet
 
@@ -94,13 +95,12 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         return self.alias(tag_words=words).filter(tag_words__icontains=f" {tag} ")
 
     def failing(self) -> ScheduleQuerySet:
-        """Return schedules whose last outcome is failed or lost; a skip since does not hide it."""
-        runs: Any = self.model.runs.rel.related_model
-        outcomes = runs.objects.filter(
-            schedule=models.OuterRef("pk"), state__in=(*runs.BROKEN_STATES, "succeeded")
-        )
-        newest = models.Subquery(outcomes.order_by("-id").values("state")[:1])
-        return self.alias(outcome=newest).filter(outcome__in=runs.BROKEN_STATES)
+        """Return the schedules that are failing, as ``models.failing`` defines it."""
+        return self.filter(is_failing(self.model))
+
+    def with_failing(self) -> ScheduleQuerySet:
+        """Annotate ``is_failing``."""
+        return self.annotate(is_failing=is_failing(self.model))
 
     def never_ran(self) -> ScheduleQuerySet:
         """Return schedules that have no started run in the retained history."""

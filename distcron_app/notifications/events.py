@@ -23,6 +23,7 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
+from distcron_app.models.failing import latest_outcome
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
 Event = Notification.Event
@@ -184,7 +185,7 @@ def _past_notifications(
 
 
 def _recoveries(since: datetime, remind_after: datetime) -> list[DetectedEvent]:
-    """Return recoveries: schedules with an open alert and a success after their last failure."""
+    """Return recoveries: schedules with an open alert whose latest outcome is now a success."""
     open_alerts = Notification.objects.filter(ended_at=None).order_by().values_list("schedule")
     spans = {
         pk: (first, last)
@@ -192,12 +193,11 @@ def _recoveries(since: datetime, remind_after: datetime) -> list[DetectedEvent]:
     }
     if not spans:
         return []
-    runs = Run.objects.filter(
-        schedule=OuterRef("pk"), trigger__in=Run.AUTOMATIC_TRIGGERS, finished_at__lte=_PRESENT
-    )
+    runs = Run.objects.filter(schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
     succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=since)
     newest = succeeded.order_by("-finished_at")
-    failed = runs.filter(state__in=Run.BROKEN_STATES)
+    failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
+    latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk"))))
     schedules = (
         Schedule.objects.filter(pk__in=spans)
         .order_by()
@@ -207,7 +207,7 @@ def _recoveries(since: datetime, remind_after: datetime) -> list[DetectedEvent]:
         )
         .filter(success_at__isnull=False)
         .annotate(
-            fails=Exists(failed.filter(finished_at__gt=OuterRef("success_at"))),
+            fails=Exists(latest.filter(state__in=Run.BROKEN_STATES)),
             failed_recently=Exists(failed.filter(finished_at__gt=DatabaseNow(-STABLE_AFTER))),
         )
         .values_list("pk", "success", "success_at", "failed_recently")

@@ -13,8 +13,9 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Schedule
 from distcron_app.queries.runs import newest_runs
+from distcron_app.queries.schedule_health import read_last_outcomes
 from distcron_app.queries.schedules import overdue_cutoff
 from distcron_app.queries.statistics import count_consecutive_failures
 
@@ -43,7 +44,7 @@ def is_signed(name: str, schedule: Schedule, candidate: str) -> bool:
 
 
 def badge(schedule: Schedule, now: datetime, *, is_blocked: bool = False) -> SafeString:
-    """Render the schedule's name and status in the active language. At most two queries."""
+    """Render the schedule's name and status in the active language. At most three queries."""
     state, colour = (pgettext("state", "blocked"), _RED) if is_blocked else _state(schedule, now)
     name = schedule.name
     if len(name) > _MAX_NAME_LENGTH:
@@ -112,8 +113,10 @@ def _state(schedule: Schedule, now: datetime) -> tuple[str, str]:
         return str(schedule.get_state_display()), _RED
     if schedule.state == Schedule.State.PAUSED:
         return str(schedule.get_state_display()), _GREY
-    runs = newest_runs([schedule.pk], _RUNS_READ).get(schedule.pk, [])
-    if failures := count_consecutive_failures(runs):
+    last = read_last_outcomes(schedule.pk)
+    if last.is_failing:
+        runs = newest_runs([schedule.pk], _RUNS_READ).get(schedule.pk, [])
+        failures = count_consecutive_failures(runs)
         text = pgettext("state", "failing")
         return (f"{text} ×{failures}" if failures > 1 else text), _RED
     at = schedule.next_run_at
@@ -121,9 +124,7 @@ def _state(schedule: Schedule, now: datetime) -> tuple[str, str]:
         return pgettext("state", "overdue"), _AMBER
     if schedule.state == Schedule.State.EXHAUSTED:
         return str(schedule.get_state_display()), _GREY
-    if any(run.state == Run.State.SUCCEEDED for run in runs):
-        return _("ok"), _GREEN
-    return _("never ran"), _GREY
+    return (_("ok"), _GREEN) if last.success or last.failure else (_("never ran"), _GREY)
 
 
 def _width(text: str) -> int:

@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.conf import get_config
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Incident, Notification, Run, Schedule
+from distcron_app.models.failing import latest_outcome, outcomes, unacknowledged_failures
 from distcron_app.queries.locks import STUCK, LockReport, held_locks
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.stalls import Stall, find_stalls
@@ -21,8 +22,6 @@ from distcron_app.queries.statistics import RECENT_PERIOD
 
 # Bounds the search for undelivered notifications.
 _NOTIFICATIONS_READ = 10_000
-# The name under which the scheduler pauses a schedule.
-_SCHEDULER = "distcron"
 _MESSAGES = {
     "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
     "no_nodes": gettext_lazy("no node is alive"),
@@ -80,38 +79,20 @@ def read_health(
 
 
 def failing_runs() -> dict[int, int]:
-    """Return the latest run of each failing schedule, by schedule id.
-
-    Silencing the error or pausing the schedule acknowledges a failure; an automatic pause does
-    not. A finished schedule has no next run to recover with, so it counts for one day.
-    """
-    return dict(_failing())
-
-
-def _failing() -> Any:
-    counts = (
-        Q(schedule__state=Schedule.State.ACTIVE)
-        | Q(
-            schedule__state=Schedule.State.PAUSED,
-            schedule__state_by=_SCHEDULER,
-            schedule__auto_pause_after__isnull=False,
-        )
-        | Q(schedule__state=Schedule.State.EXHAUSTED, finished_at__gte=DatabaseNow(-RECENT_PERIOD))
-    )
-    return _latest_failures().filter(counts).not_silenced().values_list("schedule", "pk")
+    """Return the latest outcome of each failing schedule that needs attention, by schedule id."""
+    return dict(unacknowledged_failures(_latest_failures()).values_list("schedule", "pk"))
 
 
 def _latest_failures() -> Any:
     """Return the failed and lost runs that are the latest outcome of their schedule."""
     failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
-    outcomes = Run.objects.filter(state__in=[Run.State.SUCCEEDED, *Run.BROKEN_STATES])
     if connections[failures.db].vendor == "postgresql":
         # A partial index holds just the failures, so healthy schedules cost nothing.
         latest = failures.values("schedule").annotate(latest=Max("pk")).values("latest")
-        later = outcomes.filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
+        later = outcomes(Run).filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
         return failures.filter(~Exists(later), pk__in=latest)
-    newest = outcomes.filter(schedule=OuterRef("pk")).order_by("-id").values("id")[:1]
-    return failures.filter(pk__in=Schedule.objects.order_by().values(latest=Subquery(newest)))
+    newest = latest_outcome(Run, OuterRef("pk"))
+    return failures.filter(pk__in=Schedule.objects.order_by().values(latest=newest))
 
 
 def _undelivered() -> Any:

@@ -20,6 +20,7 @@ from django.db.models import Count, OuterRef, Q, Subquery, Sum
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import LAG_BUCKETS, Node, Run, RunTotal, Schedule
+from distcron_app.models.failing import latest_outcome, unacknowledged_failures
 from distcron_app.queries import locks
 from distcron_app.queries.health import Health
 from distcron_app.queries.nodes import Membership
@@ -271,11 +272,10 @@ def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
     """Yield per-schedule gauges. Those beyond ``limit`` share one series with the worst value."""
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__isnull=False)
-    outcomes = runs.filter(state__in=(*Run.BROKEN_STATES, Run.State.SUCCEEDED))
     active = Schedule.objects.filter(state=Schedule.State.ACTIVE).select_related("calendar")
     rows = active.annotate(
         succeeded_at=Subquery(succeeded.order_by("-finished_at").values("finished_at")[:1]),
-        last_outcome_id=Subquery(outcomes.order_by("-id").values("id")[:1]),
+        last_outcome_id=latest_outcome(Run, OuterRef("pk")),
     )
     schedules: list[Any] = list(rows.order_by("-priority", "pk")[:_MAX_SCHEDULES])
     labels = {
@@ -345,12 +345,13 @@ def _times_after(schedule: Schedule, start: datetime) -> Iterator[datetime]:
 def _streaks(outcomes: Iterable[int | None]) -> Iterator[tuple[int, int]]:
     """Yield (schedule id, consecutive failures), given the ids of the latest outcomes."""
     last = Run.objects.filter(pk__in=[pk for pk in outcomes if pk is not None])
-    failed = last.filter(state__in=Run.BROKEN_STATES).not_silenced().order_by()
+    failed = unacknowledged_failures(last).order_by()
     failing = [pk for pk in failed.values_list("schedule", flat=True) if pk is not None]
     for first in range(0, len(failing), _BATCH_SIZE):
         by_schedule = newest_runs(failing[first : first + _BATCH_SIZE], _MAX_STREAK)
         for pk, runs in by_schedule.items():
-            yield pk, count_consecutive_failures(runs)
+            # Skipped runs may have pushed the failure out of those that were read.
+            yield pk, max(1, count_consecutive_failures(runs))
 
 
 def lock_families(report: locks.LockReport) -> list[Family]:

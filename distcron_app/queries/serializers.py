@@ -6,7 +6,6 @@ Times are in UTC and secret arguments are masked. Callers check permissions.
 from __future__ import annotations
 
 import dataclasses
-import itertools
 from collections.abc import Collection, Sequence
 from datetime import UTC, date, datetime, time, tzinfo
 from typing import Any
@@ -31,17 +30,17 @@ from distcron_app.models import (
 )
 from distcron_app.queries import run_explanations
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
+from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_explanations import Explanation, UpcomingRun
 from distcron_app.queries.runs import BriefRun, blocking_schedule, newest_runs, read_run
 from distcron_app.queries.schedules import next_effective_run, read_chains
-from distcron_app.queries.statistics import median_duration_seconds
+from distcron_app.queries.statistics import count_consecutive_failures, median_duration_seconds
 from distcron_app.timetable import clock_change
 
 # Increment when a key is renamed or changes its meaning, but not for new keys.
 JSON_VERSION = 1
 _OUTCOMES = ("succeeded", "failed", "lost", "cancelled")
-_FAILED_OUTCOMES = ("failed", "lost")
 _RECENT_RUNS = 20  # per schedule, for the median duration
 _BATCH_SIZE = 400  # schedules in one query
 
@@ -66,6 +65,7 @@ class ScheduleStatus:
 
     schedule: Schedule
     outcome: Run | None
+    has_open_failure: bool
     newest: Sequence[BriefRun]
     active: tuple[Run, ...]
     now: datetime
@@ -88,8 +88,8 @@ class ScheduleStatus:
 
     @property
     def is_failing(self) -> bool:
-        has_failed = self.outcome is not None and self.outcome.state in _FAILED_OUTCOMES
-        return has_failed or self.schedule.state == Schedule.State.INVALID
+        """Return whether the schedule is failing or, as ``list --failing`` promises, invalid."""
+        return self.has_open_failure or self.schedule.state == Schedule.State.INVALID
 
     @property
     def median_seconds(self) -> float | None:
@@ -98,18 +98,16 @@ class ScheduleStatus:
     @property
     def failures_in_a_row(self) -> int:
         """Count the consecutive failures among the latest outcomes."""
-        outcomes = (run.state for run in self.newest if run.state in _OUTCOMES)
-        return len(list(itertools.takewhile(_FAILED_OUTCOMES.__contains__, outcomes)))
+        return count_consecutive_failures(self.newest)
 
 
 def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     """Return the status of each schedule, in the queryset's order. Seven queries."""
     newest = Run.objects.filter(schedule=OuterRef("pk"), state__in=_OUTCOMES).order_by("-id")
-    ids = dict(
-        schedules.annotate(outcome_id=Subquery(newest.values("id")[:1])).values_list(
-            "pk", "outcome_id"
-        )
-    )
+    annotated: Any = schedules.with_failing().annotate(outcome_id=Subquery(newest.values("id")[:1]))
+    rows = list(annotated.values_list("pk", "outcome_id", "is_failing"))
+    ids = {pk: outcome_id for pk, outcome_id, _is_failing in rows}
+    failing = {pk for pk, _outcome_id, is_failing in rows if is_failing}
     outcomes = Run.objects.in_bulk([pk for pk in ids.values() if pk is not None])
     active, recent = _active_runs(ids), _newest_runs(list(ids))
     chains = read_chains(list(ids))
@@ -118,6 +116,7 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
         ScheduleStatus(
             schedule=schedule,
             outcome=outcomes.get(ids.get(schedule.pk) or 0),
+            has_open_failure=schedule.pk in failing,
             newest=recent.get(schedule.pk, ()),
             active=active.get(schedule.pk, ()),
             now=now,
@@ -269,8 +268,11 @@ class RunDetails:
     explanation: Explanation
 
 
-def read_run_details(run_id: int) -> RunDetails | None:
-    """Return a run's details, or None if it does not exist."""
+def read_run_details(run_id: int, *, with_audit: bool = True) -> RunDetails | None:
+    """Return a run's details, or None if it does not exist.
+
+    Without ``with_audit``, they omit the users and reasons that only the audit log holds.
+    """
     run, attempts, text = read_run(run_id, has_output=False)
     if run is None:
         return None
@@ -281,6 +283,7 @@ def read_run_details(run_id: int) -> RunDetails | None:
         attempts,
         served=members.served if members.alive else None,
         blocking_schedule=blocking_schedule(run),
+        maintenance=maintenance_behind(run, members.maintenance, with_audit=with_audit),
     )
     return RunDetails(run=run, attempts=attempts, text=text, explanation=explanation)
 

@@ -19,6 +19,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import Run
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
+from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.runs import (
     blocking_schedule,
     lock_release_entry,
@@ -133,6 +134,9 @@ class RunPage(Page):
                 attempts,
                 served=self._served_queues(),
                 blocking_schedule=blocking_schedule(run),
+                maintenance=maintenance_behind(
+                    run, self.membership.maintenance, with_audit=may_audit
+                ),
             ),
             "release": lock_release_entry(run, attempts) if may_audit else None,
             "chain_start": read_chain_start(run),

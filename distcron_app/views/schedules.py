@@ -126,7 +126,7 @@ class SchedulesPage(Page):
         # Sorting is the expensive part, so one query provides both the page and the count.
         matches = form.schedules(self.membership.now).values_list("pk", flat=True)
         ids = list(matches[: max(_MAX_COUNT, last) + 1])
-        rows = Schedule.objects.select_related("calendar").in_bulk(ids[first:last])
+        rows = Schedule.objects.with_failing().select_related("calendar").in_bulk(ids[first:last])
         in_admin = can_use_admin(self.request) and bool(admin_url("distcron_schedule_export"))
         return {
             "form": form,
@@ -285,7 +285,8 @@ def _health(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
         return "overdue"
     if last.is_failing:
         return "failed"
-    return "healthy" if last.success else "waiting"
+    # A failure is over only if a run has succeeded, even one that is no longer retained.
+    return "healthy" if last.success or last.failure else "waiting"
 
 
 def _overridden(schedule: Schedule) -> list[audit.Difference]:

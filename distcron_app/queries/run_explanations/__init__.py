@@ -4,6 +4,7 @@ from distcron_app.queries.run_explanations.backfills import (
     describe_backfill_exclusions,
     describe_backfill_pace,
 )
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import app_frames, escape_control_characters
 from distcron_app.queries.run_explanations.states import (
     CoalescedRange,
@@ -25,6 +26,7 @@ from distcron_app.queries.run_explanations.upcoming import (
 __all__ = [
     "CoalescedRange",
     "Explanation",
+    "MaintenancePeriod",
     "UpcomingRun",
     "app_frames",
     "describe_backfill_exclusions",

@@ -18,6 +18,7 @@ from django.utils.translation import ngettext
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 
 # The stored formats of a cancellation cause. They are always English and must not change.
@@ -55,12 +56,13 @@ def explain_run(
     *,
     served: Collection[str] | None = None,
     blocking_schedule: str = "",
+    maintenance: MaintenancePeriod | None = None,
 ) -> Explanation:
     """Explain ``run``. Load its node and schedule with ``select_related()``.
 
     ``attempts`` are its earlier attempts, oldest first. ``served`` are the queues that have a node,
     or None for all. ``blocking_schedule`` names the blocking run's schedule, if it is a different
-    one.
+    one. ``maintenance`` is the period that holds the run back, or in which it was missed.
     """
     warning = _lock_warning(run) or _queue_warning(run, served)
     explanation = _explain_task(run) or _explain_state(run, now, attempts)
@@ -69,7 +71,20 @@ def explain_run(
             explanation,
             why=_describe_concurrency_block(run, escape_control_characters(blocking_schedule)),
         )
+    if maintenance is not None:
+        explanation = _explain_maintenance(run, explanation, maintenance)
     return dataclasses.replace(explanation, warning=warning)
+
+
+def _explain_maintenance(run: Run, usual: Explanation, period: MaintenancePeriod) -> Explanation:
+    if run.state == Run.State.QUEUED:
+        held = _("It cannot start while maintenance mode is on.")
+        return dataclasses.replace(usual, why=period.describe(f"{usual.why} {held}"))
+    missed = _("Missed: maintenance mode was on.")
+    if run.reason == Run.Reason.COALESCED:
+        return dataclasses.replace(usual, why=period.describe(f"{missed} {usual.why}"))
+    advice = _("Run the schedule manually if the work is still needed.")
+    return dataclasses.replace(usual, why=period.describe(missed), advice=advice)
 
 
 def _describe_concurrency_block(run: Run, schedule: str) -> str:

@@ -36,7 +36,7 @@ def explain_time(
     """Explain why ``schedule`` did or did not run at ``when``, to the second.
 
     A naive ``when`` is local time in the schedule's time zone. Usually runs one or two queries, and
-    at most six. It writes nothing and does not contact a lock backend. Without ``with_audit``, it
+    at most eight. It writes nothing and does not contact a lock backend. Without ``with_audit``, it
     omits the users, reasons and values that only the audit log holds.
     """
     rule, problem = _load_rule(schedule)

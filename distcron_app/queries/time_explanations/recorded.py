@@ -13,6 +13,7 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
+from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_explanations import (
     describe_chain_parent,
@@ -23,7 +24,12 @@ from distcron_app.queries.run_explanations import (
 )
 from distcron_app.queries.runs import blocking_schedule, read_chain_start
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
-from distcron_app.queries.time_explanations.types import POLICY_FIELDS, Detail, TimeExplanation
+from distcron_app.queries.time_explanations.types import (
+    POLICY_FIELDS,
+    Detail,
+    TimeExplanation,
+    maintenance_details,
+)
 
 # A run that covers several scheduled times is normally the nearest earlier one, but runs from an
 # older rule may lie in between.
@@ -95,13 +101,17 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
     members = read_membership() if is_queued else None
     served = members.served if members and members.alive else None
     other = blocking_schedule(run)
-    explanation = explain_run(run, inquiry.now, attempts, served=served, blocking_schedule=other)
+    mode = members.maintenance if members else None
+    maintenance = maintenance_behind(run, mode, with_audit=inquiry.with_audit, at=inquiry.at)
+    explanation = explain_run(
+        run, inquiry.now, attempts, served=served, blocking_schedule=other, maintenance=maintenance
+    )
     sentence, code = explanation.why, _run_code(run)
     if run.reason == Run.Reason.CALENDAR and inquiry.at != run.scheduled_at:
         # The run stores the reason for its first date, which may be a different holiday.
         sentence = _("Skipped: the date is excluded by the holiday calendar.")
     gap = _node_gap(inquiry) if run.reason in (Run.Reason.MISFIRE, Run.Reason.COALESCED) else ()
-    if gap and run.reason == Run.Reason.MISFIRE:
+    if gap and run.reason == Run.Reason.MISFIRE and maintenance is None:
         sentence = _("Missed: no node was running until after the misfire grace period.")
     if run.state == Run.State.QUEUED and run.due_at > inquiry.now and run.is_jitter_pending:
         sentence = _("Waiting: the start is delayed by start jitter.")
@@ -135,7 +145,7 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
         details += _range_details(
             explanation.stretch.first, explanation.stretch.last, explanation.stretch.count
         )
-    details += [*gap, *_policy_details(inquiry.schedule, run)]
+    details += [*gap, *maintenance_details(maintenance), *_policy_details(inquiry.schedule, run)]
     details += _message_details(
         error=escape_control_characters(run.error),
         advice=explanation.advice,

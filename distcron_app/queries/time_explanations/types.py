@@ -5,9 +5,12 @@ from __future__ import annotations
 import dataclasses
 from datetime import datetime
 
+from django.utils.translation import gettext as _
+
 from distcron_app.models import (
     Run,
 )
+from distcron_app.queries.run_explanations import MaintenancePeriod
 
 # The schedule field that controls each skip reason.
 POLICY_FIELDS = {
@@ -59,3 +62,14 @@ class TimeExplanation:
     def field(self) -> str:
         """Return the schedule field that caused this outcome, or ""."""
         return _FIELD_BY_CODE.get(self.code, "")
+
+
+def maintenance_details(period: MaintenancePeriod | None) -> list[Detail]:
+    """Return the known ends of a period of maintenance mode."""
+    if period is None:
+        return []
+    ends = (
+        ("maintenance_from", _("maintenance from"), period.since),
+        ("maintenance_until", _("maintenance until"), period.until),
+    )
+    return [Detail(code=code, label=label, value=at) for code, label, at in ends if at]

@@ -14,18 +14,24 @@ from distcron_app.lifecycle import audit
 from distcron_app.locks import get_level
 from distcron_app.models import (
     AuditEntry,
+    Maintenance,
     Node,
     Run,
     RunQuerySet,
     Schedule,
 )
+from distcron_app.queries.maintenance import current_period
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import (
     escape_control_characters,
 )
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
-from distcron_app.queries.time_explanations.types import Detail, TimeExplanation
+from distcron_app.queries.time_explanations.types import (
+    Detail,
+    TimeExplanation,
+    maintenance_details,
+)
 from distcron_app.queries.time_explanations.unscheduled import reschedule_details
 
 
@@ -179,6 +185,7 @@ def _explain_due(inquiry: Inquiry) -> TimeExplanation:
             value=int(grace),
         ),
         Detail(code="nodes_alive", label=_("nodes alive"), value=len(members.alive)),
+        *maintenance_details(current_period(members.maintenance)),
     ]
     active = Run.objects.filter(schedule=inquiry.schedule.pk).active().order_by("id").first()
     if active is not None:
@@ -188,6 +195,8 @@ def _explain_due(inquiry: Inquiry) -> TimeExplanation:
 
 def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
     """Return the code and sentence for a run that is due but not claimed."""
+    if period := current_period(members.maintenance):
+        return "due_maintenance", period.describe(_("Due, but maintenance mode is on."))
     if not members.alive:
         return "due_no_node", _("Due, but no node is running.")
     candidates = [node for node in members.alive if node.state == Node.State.ACTIVE]
@@ -240,7 +249,11 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
         return _unknown(inquiry)
     detail = Detail(code="due_at", label=_("starts at"), value=schedule.spread(at))
     why = _("Scheduled, and not due yet.")
-    return TimeExplanation(at=at, code="future", sentence=why, facts=(detail,))
+    period = current_period(Maintenance.objects.on().exclude(until__lte=at).first())
+    if period is not None:
+        why = period.describe(f"{why} " + _("It cannot start while maintenance mode is on."))
+    details = (detail, *maintenance_details(period))
+    return TimeExplanation(at=at, code="future", sentence=why, facts=details)
 
 
 def _is_beyond_limit(schedule: Schedule, at: datetime) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app import operations
+from distcron_app.lifecycle import audit
 from distcron_app.operations import actions
 from distcron_app.queries.serializers import read_run_details, serialize_run, serialize_run_details
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
@@ -39,7 +40,7 @@ class RunDetail(Endpoint):
     permission = "view_run"
 
     def get(self, request: HttpRequest, run_id: int) -> HttpResponse:
-        details = read_run_details(run_id)
+        details = read_run_details(run_id, with_audit=self.has_perm(audit.VIEW_PERMISSION))
         if details is None:
             raise run_not_found(run_id)
         may_read = self.has_perm(operations.VIEW_OUTPUT)

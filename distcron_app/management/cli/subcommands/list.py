@@ -59,7 +59,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "--failing",
         action="store_true",
-        help=_("Show only schedules that are invalid or whose last run failed or was lost."),
+        help=_("Show only schedules that are failing or invalid."),
     )
 
 

@@ -1,0 +1,66 @@
+"""The definition of a failing schedule, for pages, filters, the CLI, the API, checks and alerts.
+
+A schedule's latest outcome is its succeeded, failed or lost run with the highest id, whatever
+triggered it. The schedule is failing if that is a failure. The health check leaves out the
+failures that a user has acknowledged.
+
+The functions take the models as arguments, because the models' querysets use them.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+from django.db.models import Exists, OuterRef, Q, Subquery
+
+from distcron_app.database.instants import DatabaseNow, UtcDay
+
+# A finished schedule has no next run to recover with.
+_FINISHED_PERIOD = timedelta(hours=24)
+# The name under which the scheduler pauses a schedule.
+_SCHEDULER = "distcron"
+
+
+def outcomes(run_model: Any) -> Any:
+    """Return the runs that count as outcomes. Skipped, cancelled and open runs do not."""
+    return run_model.objects.filter(state__in=("succeeded", *run_model.BROKEN_STATES))
+
+
+def latest_outcome(run_model: Any, schedule: OuterRef) -> Subquery:
+    """Return an expression for the id of a schedule's latest outcome."""
+    return Subquery(outcomes(run_model).filter(schedule=schedule).order_by("-id").values("id")[:1])
+
+
+def is_failing(schedule_model: Any) -> Exists:
+    """Return the condition for a query of schedules."""
+    run_model = schedule_model.runs.rel.related_model
+    latest = run_model.objects.filter(pk=latest_outcome(run_model, OuterRef(OuterRef("pk"))))
+    return Exists(open_failures(latest))
+
+
+def open_failures(latest: Any) -> Any:
+    """Given latest outcomes, return those that make their schedule failing."""
+    # Failures are kept longer than successes, of which only the daily totals may remain.
+    days = latest.model.schedule.field.related_model.pruned_days.rel.related_model
+    pruned_success = days.objects.filter(
+        schedule=OuterRef("schedule"), day__gt=UtcDay(OuterRef("finished_at")), succeeded__gt=0
+    )
+    return latest.filter(~Exists(pruned_success), state__in=latest.model.BROKEN_STATES)
+
+
+def unacknowledged_failures(latest: Any) -> Any:
+    """Given latest outcomes, return the open failures that need attention.
+
+    Silencing the error or pausing the schedule acknowledges a failure; an automatic pause does not.
+    """
+    counts = (
+        Q(schedule__state="active")
+        | Q(
+            schedule__state="paused",
+            schedule__state_by=_SCHEDULER,
+            schedule__auto_pause_after__isnull=False,
+        )
+        | Q(schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD))
+    )
+    return open_failures(latest).filter(counts).not_silenced()

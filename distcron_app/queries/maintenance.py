@@ -1,0 +1,66 @@
+"""Find the period of maintenance mode in which a run was missed."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from distcron_app.conf import get_config
+from distcron_app.models import AuditEntry, Maintenance, Run
+from distcron_app.queries.run_explanations import MaintenancePeriod
+
+_VERBS = (AuditEntry.Verb.MAINTENANCE_ON, AuditEntry.Verb.MAINTENANCE_OFF)
+_MISSED_REASONS = (Run.Reason.MISFIRE, Run.Reason.COALESCED, Run.Reason.EXPIRED)
+
+
+def current_period(mode: Maintenance | None) -> MaintenancePeriod | None:
+    """Describe ``Membership.maintenance``. Its user and reason are on every page."""
+    if mode is None:
+        return None
+    return MaintenancePeriod(since=mode.at, until=mode.until, by=mode.by, reason=mode.reason)
+
+
+def maintenance_behind(
+    run: Run, mode: Maintenance | None, *, with_audit: bool, at: datetime | None = None
+) -> MaintenancePeriod | None:
+    """Return the maintenance that holds back a queued run, or in which a skipped one was missed.
+
+    ``mode`` is the current mode, and ``at`` one of the times that the run covers. Without
+    ``with_audit``, a past period has no user or reason. Two queries for a missed run, else none.
+    """
+    if run.state == Run.State.QUEUED:
+        return current_period(mode)
+    if run.state != Run.State.SKIPPED or run.reason not in _MISSED_REASONS:
+        return None
+    due_at = at or run.due_at
+    return _period_within(due_at, _deadline(run, due_at), with_audit=with_audit)
+
+
+def _deadline(run: Run, due_at: datetime) -> datetime:
+    """Return the last moment at which the run could have started."""
+    decided_at: datetime = run.finished_at or due_at
+    if run.reason == Run.Reason.EXPIRED:
+        return decided_at
+    own_seconds = run.schedule.misfire_grace_seconds if run.schedule else None
+    grace = timedelta(seconds=own_seconds or get_config().misfire_grace_seconds)
+    return min(decided_at, due_at + grace)
+
+
+def _period_within(
+    first: datetime, last: datetime, *, with_audit: bool
+) -> MaintenancePeriod | None:
+    """Return the latest period in the audit log that overlaps these times."""
+    entries = AuditEntry.objects.filter(object_type="maintenance", verb__in=_VERBS).order_by("id")
+    start = entries.filter(verb=AuditEntry.Verb.MAINTENANCE_ON, at__lte=max(first, last)).last()
+    if start is None:
+        return None
+    planned = (start.after or {}).get("until")
+    ends = [datetime.fromisoformat(planned)] if planned else []
+    ends += entries.filter(pk__gt=start.pk).values_list("at", flat=True)[:1]
+    if ends and min(ends) <= first:
+        return None
+    return MaintenancePeriod(
+        since=start.at,
+        until=min(ends, default=None),
+        by=start.actor if with_audit else "",
+        reason=start.reason if with_audit else "",
+    )

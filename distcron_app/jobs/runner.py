@@ -70,6 +70,11 @@ RESULT_LIMIT_BYTES = 65_536
 RESULT_REPR_LENGTH = 500
 _TIMED_OUT = RunTimedOut.__name__
 _NOT_MAIN_THREAD = "only works in main thread"
+# What asyncio raises if a connection or lock is used after the loop that created it has ended.
+_STALE_LOOP = re.compile(
+    r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
+    re.MULTILINE,
+)
 
 # Frames from these modules are stripped from the top of a traceback.
 _RUNNER_MODULES = re.compile(
@@ -440,10 +445,22 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
             and _NOT_MAIN_THREAD in fields["traceback"]
         ):
             hint = _("Nodes run this schedule in a separate process from now on.")
-            fields["error"] = f"{fields['error']}. {hint}"[:ERROR_LENGTH]
+            fields["error"] = with_hint(fields["error"], hint)
             fields["needs_main_thread"] = True
+        elif fields.get("reason") == "error" and _STALE_LOOP.search(fields["traceback"]):
+            hint = _(
+                "An async client has outlived its event loop. Create it inside the job, or use "
+                "an async job with shared_loop=True."
+            )
+            fields["error"] = with_hint(fields["error"], hint)
         return fields
     return {"state": "succeeded", "result": storable_result(result, assignment.masker())}
+
+
+def with_hint(error: str, hint: str) -> str:
+    """Append a sentence to an error line, which is shortened if both do not fit."""
+    room = max(ERROR_LENGTH // 2, ERROR_LENGTH - len(hint) - len(". "))
+    return f"{error[:room].removesuffix('.')}. {hint}"[:ERROR_LENGTH]
 
 
 def error_fields(

@@ -68,6 +68,8 @@ class Stall(NamedTuple):
     schedule_id: int
     cause: Cause
     run_id: int | None
+    # The name and the alert of the node on which the schedule is still running, if it has one.
+    node_alert: tuple[str, str] | None = None
 
     @property
     def problem(self) -> Incident.Problem:
@@ -79,7 +81,11 @@ class Stall(NamedTuple):
         if self.cause == Cause.INVALID:
             return translate_reason(schedule.state_reason) or _("invalid")
         values = {"queue": schedule.queue, "job": schedule.job, "run": self.run_id}
-        return str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
+        text = str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
+        if self.node_alert is None:
+            return text
+        report = _("The schedule is still running on node %(node)s, which reports: %(alert)s.")
+        return f"{text} {report % {'node': self.node_alert[0], 'alert': self.node_alert[1]}}"
 
 
 @without_jit()
@@ -100,6 +106,7 @@ def find_stalls(members: Membership, config: Config) -> dict[int, Stall]:
         if not (members.maintenance and cause in _EXPECTED_IN_MAINTENANCE):
             for pk, run_id in suspects[cause].items():
                 stalls.setdefault(pk, Stall(pk, cause, run_id or None))
+    _add_node_alerts(stalls, members)
     return stalls
 
 
@@ -107,6 +114,17 @@ def find_blocked(members: Membership) -> dict[int, Stall]:
     """Return the blocked schedules by id."""
     stalls = find_stalls(members, get_config())
     return {pk: stall for pk, stall in stalls.items() if stall.problem == Problem.BLOCKED}
+
+
+def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
+    """Add what may keep a run from ending, such as another schedule that blocks its event loop."""
+    alerts = {node.pk: (node.name, node.alert) for node in members.alive if node.alert}
+    held = {pk for pk, stall in stalls.items() if stall.cause in (Cause.TIMEOUT, Cause.SKIPPED)}
+    if alerts and held:
+        running = Run.objects.filter(state=Run.State.RUNNING, node__in=alerts).order_by()
+        for pk, node_id in running.values_list("schedule", "node"):
+            if pk in held:
+                stalls[pk] = stalls[pk]._replace(node_alert=alerts[node_id])
 
 
 def _candidates(served: frozenset[str] | None, now: datetime, grace: timedelta) -> Any:

@@ -39,7 +39,7 @@ _STYLES = {
     **dict.fromkeys(("started", "left", "reactivated", "resumed", "worker_recycled"), _SUCCESS),
     **dict.fromkeys(("maintenance_off", "database_back", "locks_back", "broker_back"), _SUCCESS),
     **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
-    **dict.fromkeys(("node_hung", "worker_died", "pool_broken", "cut"), _ERROR),
+    **dict.fromkeys(("node_hung", "worker_died", "worker_broken", "pool_broken", "cut"), _ERROR),
 }
 # How Django prints the error that ends a command.
 _ERROR_MESSAGE = re.compile(r"\w+Error: ")

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
+from distcron_app.scheduler.workers.events import describe_fault
 
 Fields = Mapping[str, Any]
 
@@ -132,6 +133,10 @@ class EventFormatter:
 
     def _on_worker_recycled(self, fields: Fields) -> str:
         return _("worker process %(pid)s recycled (%(cause)s)") % fields
+
+    def _on_worker_broken(self, fields: Fields) -> str:
+        cause = describe_fault(fields["fault"], fields["schedules"])
+        return _("worker process %(pid)s gets no more runs: %(cause)s") % {**fields, "cause": cause}
 
     def _on_maintenance_on(self, fields: Fields) -> str:
         return _("maintenance mode on, no new runs will start: %(reason)s (%(by)s)") % fields

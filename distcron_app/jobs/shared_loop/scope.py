@@ -26,7 +26,10 @@ _current: contextvars.ContextVar[JobScope] = contextvars.ContextVar("distcron_jo
 
 
 class JobScope:
-    """Everything that one attempt executes on the loop. Only ``interrupt`` is thread-safe."""
+    """Everything that one attempt executes on the loop.
+
+    Only ``interrupt`` and ``is_executing`` are thread-safe.
+    """
 
     def __init__(self, context: JobContext, loop: asyncio.AbstractEventLoop) -> None:
         self._context = context
@@ -64,10 +67,15 @@ class JobScope:
         self._calls.add(call)
         call.add_done_callback(self._calls.discard)
 
+    @property
+    def is_executing(self) -> bool:
+        """Return whether the loop is executing the job's code right now."""
+        task = asyncio.current_task(self._loop)
+        return task is not None and (task is self._main or task in self._tasks)
+
     def raise_if_interrupted(self) -> None:
         """Raise RunStopped if the job was interrupted and its code is executing right now."""
-        task = asyncio.current_task(self._loop)
-        if self._is_interrupted and task and (task is self._main or task in self._tasks):
+        if self._is_interrupted and self.is_executing:
             self._context.check()
 
     def _cancel(self) -> None:

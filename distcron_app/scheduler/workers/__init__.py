@@ -6,6 +6,7 @@ either a thread of a shared worker or a separate process, which can be killed on
 """
 
 from distcron_app.scheduler.workers.events import (
+    Broken,
     Checkpointed,
     Died,
     Ended,
@@ -25,6 +26,7 @@ from distcron_app.scheduler.workers.pool import ProcessPool
 from distcron_app.scheduler.workers.progress import ProgressReporter
 
 __all__ = [
+    "Broken",
     "Checkpointed",
     "Died",
     "Ended",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from collections.abc import Container
+from collections.abc import Callable, Container
 
 from distcron_app.jobs.context import current_context
 from distcron_app.scheduler.workers.processes import (
@@ -21,6 +21,7 @@ from distcron_app.scheduler.workers.processes import (
 )
 
 _EVENTS = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"})
+_OPEN_EVENTS = frozenset({"open", "socket.__new__"})
 
 
 class ChildTracker:
@@ -37,13 +38,19 @@ class ChildTracker:
         """Exempt the processes that the project started on import. Call it before the first job."""
         self._baseline = ProcessTable(os.getppid()).started_by([os.getpid()])
 
-    def watch(self) -> None:
-        """Ignore the existing processes and install the audit hook."""
+    def watch(self, on_open: Callable[[str], None] = lambda _key: None) -> None:
+        """Ignore the existing processes and install the audit hook.
+
+        ``on_open`` gets the schedule key of a job that opens a file or socket. It shares the hook,
+        because each one slows down every audited call.
+        """
         self.ignore_existing()
 
         def hook(event: str, args: object) -> None:
             if event in _EVENTS and (job := current_context()) and job.run_id in self._active:
                 self._threads.setdefault(job.run_id, set()).add(threading.get_native_id())
+            elif event in _OPEN_EVENTS and (job := current_context()):
+                on_open(job.schedule_key)
 
         sys.addaudithook(hook)
 

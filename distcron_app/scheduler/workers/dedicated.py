@@ -72,6 +72,8 @@ class DedicatedWorker(Worker):
             self._events.send(["began", assignment.run_id, self._clock.monotonic()])
         with _process_state_restored(self._handlers):
             outcome = self._execute(assignment)
+        if self._is_reusable:
+            outcome = self._check_descriptors(assignment, outcome)
         # A failure is reported first: a kill during the wait would replace it with a second one.
         if not self._is_reusable and outcome.state == "succeeded":
             join_threads()

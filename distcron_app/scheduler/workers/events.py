@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
+
+from django.utils.translation import gettext as _
 
 from distcron_app.errors import DistcronError
 from distcron_app.jobs.runner import Assignment, Outcome
+
+Fault = Literal["loop_blocked", "no_descriptors"]
+_MAX_SUSPECTS = 3
 
 
 # A tuple, because it is cheaper to create and every run has one.
@@ -72,7 +77,7 @@ class Stuck:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Recycled:
-    """A worker process was replaced because it reached its run or memory limit."""
+    """A worker process was replaced because it reached a limit, such as that of its memory."""
 
     pid: int
     runs: int
@@ -80,10 +85,28 @@ class Recycled:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
+class Broken:
+    """A worker gets no more runs. One of ``schedules`` is the cause."""
+
+    pid: int
+    fault: Fault
+    schedules: tuple[str, ...]
+
+
+def describe_fault(fault: Fault, schedules: Sequence[str]) -> str:
+    keys = ", ".join(schedules[:_MAX_SUSPECTS]) + (", …" if schedules[_MAX_SUSPECTS:] else "")
+    culprit = (_("schedule %s") if len(schedules) == 1 else _("one of the schedules %s")) % keys
+    if fault == "loop_blocked":
+        return _("a shared event loop is blocked by %s") % culprit
+    return _("a worker's file descriptors were used up by %s") % culprit
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
 class Returned:
     """A worker returned assignments that it had not started. They must be submitted again."""
 
     assignments: tuple[Assignment, ...]
+    from_loop: bool = False
 
 
 _PROGRESS_EVENTS: dict[str, type[Progressed | Checkpointed | Printed]] = {
@@ -99,7 +122,16 @@ def decode_event(item: Sequence[Any]) -> Progressed | Checkpointed | Printed:
 
 
 WorkerEvent = (
-    Ended | Progressed | Checkpointed | Printed | Died | OverLimit | Stuck | Recycled | Returned
+    Ended
+    | Progressed
+    | Checkpointed
+    | Printed
+    | Died
+    | OverLimit
+    | Stuck
+    | Recycled
+    | Returned
+    | Broken
 )
 
 

@@ -125,7 +125,7 @@ class WorkerHandle:
         """Return the event for unstarted runs that have not been released yet."""
         self.is_recalling = False
         self.run_count -= len(run_ids)
-        return Returned(tuple(self.running[run_id] for run_id in run_ids))
+        return Returned(tuple(self.running[pk] for pk in run_ids), from_loop=self.kind == "loop")
 
     def retire(self) -> None:
         """Give the worker no more runs, and ask it to exit once its jobs have finished."""

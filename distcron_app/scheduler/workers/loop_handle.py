@@ -5,11 +5,15 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
+from distcron_app.scheduler.workers.events import Broken, Died, Ended, WorkerEvent
 from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
 
 # A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
 UNRESPONSIVE_SECONDS = 30.0
+# A loop is blocked if it does not answer a probe within this time.
+BLOCKED_SECONDS = 2.0
+# Time to name the blocking job. A worker cannot if that job holds the GIL.
+_BLAME_SECONDS = 1.0
 
 
 class LoopHandle(WorkerHandle):
@@ -19,6 +23,48 @@ class LoopHandle(WorkerHandle):
         # Runs that are still executing after their grace period.
         self._stuck: set[int] = set()
         self._answer_by = math.inf
+        self._probed_at = math.inf
+        self._blocked_at = math.inf
+        # Set while the loop is blocked, once the cause is known.
+        self.blockage: Broken | None = None
+
+    @property
+    def is_blocked(self) -> bool:
+        return self._blocked_at < math.inf
+
+    def probe(self) -> Broken | None:
+        """Check that the loop turns. Return an event if it does not and has named no culprit."""
+        now = self._clock.monotonic()
+        if self._probed_at == math.inf:
+            if self.is_ready and self.running:
+                self._probed_at = now
+                self.connection.send("probe")
+        elif not self.is_blocked and now - self._probed_at >= BLOCKED_SECONDS:
+            self._blocked_at = now
+            self.connection.send("blame")
+            self.begin_recall()
+        elif now - self._blocked_at >= _BLAME_SECONDS:
+            return self.blame(
+                list(dict.fromkeys(run.schedule_key for run in self.running.values()))
+            )
+        return None
+
+    def blame(self, schedules: list[str]) -> Broken | None:
+        """Record the possible causes of the blockage; return an event the first time."""
+        if self.blockage or not (self.is_blocked and schedules):
+            return None
+        self.blockage = Broken(self.pid, "loop_blocked", tuple(schedules))
+        return self.blockage
+
+    def mark_turning(self) -> None:
+        self._probed_at = self._blocked_at = math.inf
+        self.blockage = None
+
+    @property
+    def suspect_jobs(self) -> set[str]:
+        """Return the jobs that may be blocking the loop."""
+        keys = self.blockage.schedules if self.blockage else None
+        return {run.job for run in self.running.values() if not keys or run.schedule_key in keys}
 
     def release(self, run_id: int) -> None:
         super().release(run_id)

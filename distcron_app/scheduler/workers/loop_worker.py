@@ -12,6 +12,7 @@ import signal
 import socket
 import sys
 import threading
+from collections.abc import Iterator
 from typing import Any
 
 from distcron_app.jobs.environment import new_context
@@ -31,13 +32,15 @@ class LoopWorker(Worker):
         self._loop = new_event_loop()
         self._threads = LoopThreads(options.threads)
         self._scopes: dict[int, JobScope] = {}
+        # A run belongs to the thread that removes it from here: it either starts or is returned.
+        self._unstarted: dict[int, Assignment] = {}
         # The loop has only weak references to its tasks.
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
         signal.signal(signal.SIGURG, interrupt_blocking_job)
 
     def _serve(self) -> None:
-        self._children.watch()
+        self._children.watch(self._leaks.note_open)
         asyncio.set_event_loop(self._loop)
         with worker_signals.blocked():
             threading.Thread(target=self._read_until_stopped, name="read", daemon=True).start()
@@ -61,13 +64,29 @@ class LoopWorker(Worker):
         elif command == "ping":
             # Runs need both the loop and a thread to make progress.
             self._loop.call_soon_threadsafe(self._threads.calls.submit, self._events.put, ["pong"])
+        elif command == "probe":
+            self._loop.call_soon_threadsafe(self._events.put, ["turning"])
+        elif command == "blame":
+            for run_id, scope in self._scopes.copy().items():
+                if scope.is_executing and (context := self._contexts.get(run_id)):
+                    self._events.put(["broken", "loop_blocked", [context.schedule_key]])
+                    break
         else:
             super()._handle(command, payload)
+
+    def _take_unstarted(self) -> Iterator[Assignment]:
+        for run_id in list(self._unstarted):
+            # A run that has been asked to stop must not start afresh elsewhere.
+            context = self._contexts.get(run_id)
+            if context and not context.cancelled and (each := self._unstarted.pop(run_id, None)):
+                del self._contexts[run_id], self._scopes[run_id]
+                yield each
 
     def _accept(self, assignments: list[Assignment]) -> None:
         now = self._clock.monotonic()
         for each in assignments:
             self._scopes[each.run_id] = JobScope(self._contexts[each.run_id], self._loop)
+            self._unstarted[each.run_id] = each
         if timed := [each for each in assignments if each.timeout_seconds is not None]:
             # Sent first: a job that holds the GIL would block the sender thread.
             self._events.send(*(["began", each.run_id, now] for each in timed))
@@ -81,6 +100,8 @@ class LoopWorker(Worker):
 
     async def _run_one(self, assignment: Assignment) -> None:
         run_id = assignment.run_id
+        if self._unstarted.pop(run_id, None) is None:
+            return
         context, scope = self._contexts[run_id], self._scopes[run_id]
         self._reporter.begin(context)
         attempt = LoopAttempt(assignment, context, scope=scope, threads=self._threads)
@@ -90,6 +111,7 @@ class LoopWorker(Worker):
         )
         self._reporter.end(run_id)
         del self._contexts[run_id], self._scopes[run_id]
+        outcome = self._check_descriptors(assignment, outcome)
         if self._children.has_started_any(run_id) and (
             self._children.kill_if_last(run_id) or context.cancelled
         ):

@@ -25,6 +25,7 @@ from distcron_app.jobs.context import LEASE_LOST
 from distcron_app.jobs.memory import resident_mb
 from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome, Transact
 from distcron_app.scheduler.workers.events import (
+    Broken,
     Checkpointed,
     Ended,
     PoolBroken,
@@ -58,6 +59,9 @@ FLUSH_SECONDS = 3.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
 CHECK_SECONDS = 2.0
+PROBE_SECONDS = 0.5
+# How long the node's alert names a worker that ran out of file descriptors.
+LEAK_ALERT_SECONDS = 600.0
 # The longest that ``poll`` delays an outcome; about as much work as the node submits ahead.
 BATCH_SECONDS = 0.05
 
@@ -109,6 +113,8 @@ class ProcessPool:
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
         self._check_at = 0.0
+        self._probe_at = 0.0
+        self._last_leak: tuple[Broken, float] | None = None
         self._has_stop_signal = False
         # Busy workers that died of SIGTERM, and until when the node's own signal may follow.
         self._terminated: dict[WorkerHandle, float] = {}
@@ -160,6 +166,14 @@ class ProcessPool:
         return self.in_flight - sum(len(worker.running) for worker in loops)
 
     @property
+    def faults(self) -> list[Broken]:
+        """Return the blocked loops, and the last worker that recently ran out of descriptors."""
+        faults = [worker.blockage for worker in self._workers.loops() if worker.blockage]
+        if self._last_leak and self._clock.monotonic() < self._last_leak[1]:
+            faults.append(self._last_leak[0])
+        return faults
+
+    @property
     def free_slots(self) -> int:
         return self.room(0)
 
@@ -199,10 +213,16 @@ class ProcessPool:
 
     @_synchronized
     def submit_to_loops(self, assignments: Iterable[Assignment]) -> None:
-        """Send async runs to up to ``processes`` loop workers, which are started on demand."""
+        """Send async runs to up to ``processes`` loop workers, which are started on demand.
+
+        A blocked loop gets no runs and does not count.
+        """
         batches: dict[WorkerHandle, list[Any]] = {}
-        loops = self._workers.accepting("loop")
+        loops, blocking = self._workers.usable_loops(), self._workers.blocking_jobs()
         for each in assignments:
+            if each.job in blocking:
+                self.submit([each._replace(dedicated_process=True)])
+                continue
             if each.own_process or each.dedicated_process or each.delivery == TRANSACTIONAL:
                 # The schedule was edited or isolated after the node had read it.
                 self.submit([each])
@@ -365,6 +385,9 @@ class ProcessPool:
         for worker in self._workers.idle("dedicated"):
             if now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
+        for worker in self._workers.usable_loops()[self._processes :]:
+            if not worker.running:  # it stood in for a blocked loop
+                worker.retire()
         for worker in self._workers:
             if worker.is_hung:
                 self._server.send_signal(worker.pid, signal.SIGKILL)
@@ -374,6 +397,21 @@ class ProcessPool:
                 used = resident_mb(worker.pid) if worker.pid and worker.is_ready else None
                 if used is not None and used > self._max_memory_mb:
                     self._recycle(worker, f"at {used:.0f} MB")
+
+    def _probe_loops(self) -> list[Broken]:
+        now = self._clock.monotonic()
+        if now < self._probe_at:
+            return []
+        self._probe_at = now + PROBE_SECONDS
+        return [event for worker in self._workers.loops() if (event := worker.probe())]
+
+    def _handle_leak(self, worker: WorkerHandle, schedules: list[str]) -> Broken | None:
+        if worker.is_retired:
+            return None
+        self._recycle(worker, "out of file descriptors")
+        event = Broken(worker.pid, "no_descriptors", tuple(schedules))
+        self._last_leak = event, self._clock.monotonic() + LEAK_ALERT_SECONDS
+        return event
 
     def _recycle(self, worker: WorkerHandle, cause: str) -> None:
         """Replace a worker; it finishes its current runs first."""
@@ -461,6 +499,7 @@ class ProcessPool:
         self._start_waiting()
         # Only after reading: the node may have been busy for longer than the worker was quiet.
         events += self._recall()
+        events += self._probe_loops()
         return events, bool(ready) and not is_woken
 
     def _select(self, seconds: float) -> list[tuple[selectors.SelectorKey, int]]:
@@ -494,6 +533,12 @@ class ProcessPool:
                 self._timeouts.clear(run_id)
             case ["pong"] if isinstance(worker, LoopHandle):
                 worker.mark_responsive()
+            case ["turning"] if isinstance(worker, LoopHandle):
+                worker.mark_turning()
+            case ["broken", "loop_blocked", schedules] if isinstance(worker, LoopHandle):
+                return worker.blame(schedules)
+            case ["broken", "no_descriptors", schedules]:
+                return self._handle_leak(worker, schedules)
             case ["retire"]:
                 worker.retire()
             case ["needs_process", job]:

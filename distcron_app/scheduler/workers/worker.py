@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from django.db import connections
 from django.utils.module_loading import import_string
+from django.utils.text import capfirst
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
@@ -22,11 +23,13 @@ from distcron_app.jobs import capture, stop_signal
 from distcron_app.jobs.connections import reuse_connections
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.environment import save_startup_context
-from distcron_app.jobs.runner import Assignment, Outcome, Transact, execute
+from distcron_app.jobs.runner import Assignment, Outcome, Transact, execute, with_hint
 from distcron_app.scheduler.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
 from distcron_app.scheduler.workers.children import ChildTracker
+from distcron_app.scheduler.workers.events import describe_fault
 from distcron_app.scheduler.workers.ipc import FrameReader
+from distcron_app.scheduler.workers.leaks import LeakDetector
 from distcron_app.scheduler.workers.progress import ProgressReporter
 from distcron_app.scheduler.workers.sender import EventSender
 
@@ -73,6 +76,9 @@ class Worker(abc.ABC):
         self._contexts: dict[int, JobContext] = {}
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
+        self._leaks = LeakDetector(link, self._clock)
+        # The schedules that may have used up the file descriptors.
+        self._leaking: list[str] = []
         worker_signals.ignore_stop_signals()
         stop_signal.listen()
 
@@ -161,6 +167,19 @@ class Worker(abc.ABC):
         self._contexts.pop(assignment.run_id, None)
         return outcome
 
+    def _check_descriptors(self, assignment: Assignment, outcome: Outcome) -> Outcome:
+        """Ask to be replaced if no descriptors are left, and then explain that in a failure."""
+        has_failed = outcome.state == "failed"
+        if not self._leaking and self._leaks.is_exhausted(has_failed=has_failed):
+            culprit = self._leaks.culprit()
+            suspects = {each.schedule_key for each in [assignment, *self._contexts.copy().values()]}
+            self._leaking = [culprit] if culprit else sorted(suspects)
+            self._events.put(["broken", "no_descriptors", self._leaking])
+        if not (self._leaking and has_failed):
+            return outcome
+        hint = capfirst(describe_fault("no_descriptors", self._leaking))
+        return outcome._replace(error=with_hint(outcome.error, f"{hint}."))
+
     def _report(self, outcome: Outcome) -> None:
         self._events.put(["ended", *outcome.to_wire()])
 
@@ -169,7 +188,7 @@ class SharedWorker(Worker):
     """Runs several jobs concurrently, each in a thread."""
 
     def _serve(self) -> None:
-        self._children.watch()
+        self._children.watch(self._leaks.note_open)
         for number in range(self._options.threads):
             # Not daemonic: the threads that a job starts would inherit the flag.
             threading.Thread(target=self._run_jobs, name=f"job-{number}").start()
@@ -186,7 +205,11 @@ class SharedWorker(Worker):
         connections.close_all()
 
     def _run_one(self, assignment: Assignment) -> None:
-        outcome = self._execute(assignment)
+        if self._leaking:
+            del self._contexts[assignment.run_id]
+            self._events.put(["returned", [assignment.run_id]])
+            return
+        outcome = self._check_descriptors(assignment, self._execute(assignment))
         if self._children.has_started_any(assignment.run_id):
             self._events.put(["needs_process", assignment.job])
             if self._children.kill_leftovers(assignment.run_id):

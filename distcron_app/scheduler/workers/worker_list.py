@@ -7,9 +7,12 @@ from collections.abc import Sequence
 from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.forkserver import WorkerKind
 from distcron_app.scheduler.workers.handle import WorkerHandle
+from distcron_app.scheduler.workers.loop_handle import LoopHandle
 
 # Prefetched runs are recalled if their worker ends no job, or they get no process, for this long.
 RECALL_SECONDS = 0.25
+# With this many blocked loops, the jobs that block them are kept away from the remaining ones.
+_MAX_BLOCKED_LOOPS = 2
 
 
 class WorkerList(list[WorkerHandle]):
@@ -26,6 +29,19 @@ class WorkerList(list[WorkerHandle]):
 
     def idle(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self.accepting(kind) if not worker.running]
+
+    def loops(self) -> list[LoopHandle]:
+        return [worker for worker in self if isinstance(worker, LoopHandle)]
+
+    def usable_loops(self) -> list[WorkerHandle]:
+        return [worker for worker in self.loops() if not (worker.is_retired or worker.is_blocked)]
+
+    def blocking_jobs(self) -> set[str]:
+        """Return the jobs that would otherwise block one new worker after another."""
+        blocked = [worker for worker in self.loops() if worker.is_blocked]
+        if len(blocked) < _MAX_BLOCKED_LOOPS:
+            return set()
+        return {job for worker in blocked for job in worker.suspect_jobs}
 
     def idle_slots(self) -> int:
         threaded = [worker for worker in self if worker.kind != "loop"]

@@ -1,9 +1,13 @@
 """Jobs that die of signals, write past their output or break their worker."""
 
 import _thread
+import contextlib
 import logging
+import os
+import resource
 import signal
 import subprocess
+import time
 
 from distcron_app import JobContext, job
 from tests.system.app.jobs import hold, traced
@@ -41,3 +45,20 @@ def complain() -> None:
     except KeyError:
         logging.getLogger("shop").exception("lookup failed")
     _thread.start_new_thread(lambda: 1 / 0, ())
+
+
+@job(name=PREFIX + "leak")
+def leak(gate: str = "", with_pipes: bool = False) -> None:
+    """Use up the file descriptors, and succeed once the file ``gate`` exists."""
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    with contextlib.suppress(OSError):
+        while os.pipe() if with_pipes else os.open(os.devnull, os.O_RDONLY):
+            pass
+    while gate and not os.path.exists(gate):
+        time.sleep(0.02)
+
+
+@job(name=PREFIX + "open_files")
+def open_files() -> None:
+    with open(os.devnull), open(os.devnull):
+        pass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import ctypes
 import logging
 import os
 import signal
@@ -18,6 +19,7 @@ from django.db import connection
 from django.utils import timezone, translation
 
 from distcron_app import JobContext, job
+from tests.system.app import harmful_jobs
 
 PREFIX = "tests.system.app.loop_"
 tenant = contextvars.ContextVar("tenant", default=0)
@@ -25,7 +27,19 @@ _barriers: dict[int, asyncio.Barrier] = {}
 
 
 def register() -> None:
-    for each in (hold, meet, throw, log_slowly, resist, abandon, query, iterate, crash):
+    for each in (
+        hold,
+        meet,
+        throw,
+        log_slowly,
+        resist,
+        abandon,
+        query,
+        iterate,
+        crash,
+        block,
+        leak,
+    ):
         job(name=PREFIX + each.__name__, shared_loop=True)(each)
 
 
@@ -152,6 +166,17 @@ async def iterate() -> list[str]:
 
 async def crash() -> None:
     os._exit(7)
+
+
+async def block(context: JobContext, gate: str, holds_gil: bool = False) -> None:
+    context.progress(1)
+    sleep = ctypes.PyDLL(None).sleep if holds_gil else time.sleep
+    while not Path(gate).exists():
+        sleep(600 if holds_gil else 0.02)
+
+
+async def leak() -> None:
+    harmful_jobs.leak()
 
 
 async def _meet(parties: int) -> None:

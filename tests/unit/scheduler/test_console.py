@@ -32,6 +32,8 @@ FIELDS = {
     "waits": True,
     "details": None,
     "stack": ["main"],
+    "fault": "loop_blocked",
+    "schedules": ["a\nb"],
     "ended": Counter(),
 }
 

@@ -6,12 +6,14 @@ nothing. Use ordinary querysets outside the polling loop.
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from django.core.exceptions import EmptyResultSet
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Expression, Field, QuerySet, Value
 
 # Argument combinations per decorated function.
@@ -48,7 +50,8 @@ class Compiled(Generic[Q]):
         return self._queryset.all()
 
     def exists(self) -> bool:
-        return bool(self._any.rows(1))
+        batch = _current_batch.get()
+        return bool(self._any.rows(1)) if batch is None else batch.exists(self._any)
 
     def rows(self, limit: int | None = None, **values: Any) -> list[tuple[Any, ...]]:
         """Return the rows of an unsliced ``values_list`` queryset. ``values`` fill placeholders."""
@@ -82,6 +85,66 @@ class Compiled(Generic[Q]):
             return compiler, *compiler.as_sql()
         except EmptyResultSet:
             return None
+
+
+class ExistsBatch:
+    """Answers the ``Compiled.exists()`` calls of a recurring block in one round trip.
+
+    The queries that the last two passes made are sent together with the first call, and again
+    after a write, so that the block still sees its own changes.
+    """
+
+    def __init__(self) -> None:
+        self._answers: dict[Compiled[Any], bool] = {}
+        # Ordered sets, so that the statement's text stays the same.
+        self._asked: dict[Compiled[Any], None] = {}
+        self._asked_before: dict[Compiled[Any], None] = {}
+        self._regular: list[Compiled[Any]] = []
+
+    @contextlib.contextmanager
+    def active(self) -> Iterator[None]:
+        """Make one pass."""
+        before = self._asked_before or self._asked
+        self._regular = [query for query in self._asked if query in before]
+        self._asked_before, self._asked, self._answers = self._asked, {}, {}
+        token = _current_batch.set(self)
+        wrappers = connections[DEFAULT_DB_ALIAS].execute_wrappers
+        # Not execute_wrapper(), which removes whichever wrapper was added last.
+        wrappers.append(self._notice_write)
+        try:
+            yield
+        finally:
+            wrappers.remove(self._notice_write)
+            _current_batch.reset(token)
+
+    def exists(self, query: Compiled[Any]) -> bool:
+        if not self._answers and query in self._regular:
+            self._answers = self._ask(self._regular)
+        answer = self._answers[query] if query in self._answers else bool(query.rows(1))
+        self._asked[query] = None
+        return answer
+
+    def _ask(self, queries: list[Compiled[Any]]) -> dict[Compiled[Any], bool]:
+        statements = {
+            query: query._statement
+            for query in queries
+            if query._statement and query._queryset.db == DEFAULT_DB_ALIAS
+        }
+        if not statements:
+            return {}
+        columns = ", ".join(f"EXISTS ({sql})" for _compiler, sql, _params in statements.values())
+        params = [value for *_, values in statements.values() for value in values]
+        with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
+            cursor.execute(f"SELECT {columns}", params)
+            return dict(zip(statements, map(bool, cursor.fetchone()), strict=True))
+
+    def _notice_write(self, execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+        if not sql.startswith("SELECT"):
+            self._answers = {}
+        return execute(sql, *arguments)
+
+
+_current_batch: ContextVar[ExistsBatch | None] = ContextVar("exists_batch", default=None)
 
 
 def compiled(factory: Callable[P, Q]) -> Callable[P, Compiled[Q]]:

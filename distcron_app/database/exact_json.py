@@ -16,9 +16,10 @@ _UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
 _MAX_DEPTH = 30
 
 
-def pack(value: Any, *, rounds_floats: bool = False) -> Any:
-    """Return what to store for ``value``."""
-    return value if _survives(value, 0, rounds_floats) else {_WRAPPER: json.dumps(value)}
+def pack(value: Any, *, rounds_floats: bool = False, as_text: bool = False) -> Any:
+    """Return what to store for ``value``. With ``as_text`` it is always wrapped, in ASCII."""
+    is_plain = not as_text and _survives(value, 0, rounds_floats)
+    return value if is_plain else {_WRAPPER: json.dumps(value)}
 
 
 def unpack(stored: Any) -> Any:

@@ -19,6 +19,10 @@ _POSTGRESQL_OUTAGE = ("08", "28", "3D", "53300", "57P", "25P03", "25P04")
 # Serialization failure, deadlock, lock timeout, statement timeout.
 _POSTGRESQL_CONTENTION = ("40001", "40P01", "55P03", "57014")
 _POSTGRESQL_UNDEFINED = ("42P01", "42703")  # table, column
+# Read-only, out of disk space or memory, I/O error.
+_POSTGRESQL_UNWRITABLE = ("25006", "53", "58")
+# The session's transaction or prepared statements are broken; a new session helps.
+_POSTGRESQL_SESSION = ("25", "26", "42P05", "XX000")
 
 _MYSQL_OUTAGE = {
     *(1040, 1203, 1226),  # too many connections
@@ -30,9 +34,14 @@ _MYSQL_OUTAGE = {
 # Lock timeout, deadlock, statement timeout (MariaDB, MySQL), NOWAIT.
 _MYSQL_CONTENTION = {1205, 1213, 1969, 3024, 3572}
 _MYSQL_UNDEFINED = {1146, 1054}  # table, column
+_MYSQL_UNWRITABLE = {
+    *(1036, 1290, 1792, 1836),  # read-only
+    *(3, 1021, 1026, 1030, 1037, 1041, 1114),  # out of disk space or memory, I/O error
+}
 
 _SQLITE_OUTAGE = {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR}
 _SQLITE_CONTENTION = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
+_SQLITE_UNWRITABLE = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM}
 # These have no code of their own, and SQLite does not translate messages.
 _SQLITE_UNDEFINED = ("no such table", "no such column", "has no column named")
 
@@ -47,6 +56,26 @@ def is_outage(error: BaseException) -> bool:
         return code in _SQLITE_OUTAGE
     # Without a code, the error did not come from a server.
     return isinstance(error, OperationalError | InterfaceError)
+
+
+def is_unwritable(error: BaseException) -> bool:
+    """Return True if the server accepts no writes for now: it is read-only or out of resources."""
+    return (
+        sqlstate(error).startswith(_POSTGRESQL_UNWRITABLE)
+        or _mysql_code(error) in _MYSQL_UNWRITABLE
+        or _sqlite_code(error) in _SQLITE_UNWRITABLE
+    )
+
+
+def is_rejection(error: BaseException) -> bool:
+    """Return True if repeating the statement would fail again, but other rows may be accepted."""
+    return not (
+        is_outage(error)
+        or is_contention(error)
+        or is_unwritable(error)
+        or _is_undefined(error)
+        or sqlstate(error).startswith(_POSTGRESQL_SESSION)
+    )
 
 
 def is_contention(error: BaseException) -> bool:
@@ -68,13 +97,8 @@ def is_missing_migration(error: BaseException) -> bool:
 
     For such errors only, this reads the migration history.
     """
-    is_undefined = (
-        sqlstate(error) in _POSTGRESQL_UNDEFINED
-        or _mysql_code(error) in _MYSQL_UNDEFINED
-        or (bool(_sqlite_code(error)) and any(text in str(error) for text in _SQLITE_UNDEFINED))
-    )
     try:
-        return is_undefined and bool(unapplied_migrations())
+        return _is_undefined(error) and bool(unapplied_migrations())
     except Error:
         return False
 
@@ -102,6 +126,14 @@ def sqlstate(error: BaseException) -> str:
     """Return PostgreSQL's error code, from psycopg or psycopg2, or an empty string."""
     diagnostics = getattr(error.__cause__ or error, "diag", None)
     return getattr(diagnostics, "sqlstate", None) or ""
+
+
+def _is_undefined(error: BaseException) -> bool:
+    return (
+        sqlstate(error) in _POSTGRESQL_UNDEFINED
+        or _mysql_code(error) in _MYSQL_UNDEFINED
+        or (bool(_sqlite_code(error)) and any(text in str(error) for text in _SQLITE_UNDEFINED))
+    )
 
 
 def _mysql_code(error: BaseException) -> int:

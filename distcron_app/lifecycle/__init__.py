@@ -10,7 +10,8 @@
       └──► skipped
 
 Runs dispatched to Celery (``celery_dispatch``) stay claimed, without a node, until a worker starts
-them. Chained runs (``chains``) are inserted in the transaction that finishes their parent.
+them. Chained runs (``chains``) are inserted in the transaction that finishes their parent. An open
+run whose next transition the database rejects is failed (``rejected``).
 
 Each transition is one conditional write. It checks the current state and, if a node owns the run,
 the owner and fencing tokens. Losing a race is reported in the return value, not raised. On

@@ -30,12 +30,14 @@ def report_progress(progress: Mapping[int, tuple[float, str]], tokens: Tokens) -
         update_instances(rows, ["progress_percent", "progress_message"])
 
 
-def store_checkpoints(checkpoints: Mapping[int, Any], tokens: Tokens) -> None:
-    """Store each run's checkpoint for later attempts."""
+def store_checkpoints(
+    checkpoints: Mapping[int, Any], tokens: Tokens, *, as_text: bool = False
+) -> None:
+    """Store each run's checkpoint for later attempts. ``as_text`` suits any encoding."""
     is_mysql = connection.display_name == "MySQL"
     with transaction.atomic():
         rows = [
-            Run(pk=pk, checkpoint=pack(checkpoints[pk], rounds_floats=is_mysql))
+            Run(pk=pk, checkpoint=pack(checkpoints[pk], rounds_floats=is_mysql, as_text=as_text))
             for pk in _lock_running(checkpoints, tokens)
         ]
         update_instances(rows, ["checkpoint"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
@@ -16,6 +17,7 @@ from distcron_app.database.rowlocks import lock_available
 from distcron_app.lifecycle.attempts import store_attempts
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.interruptions import report_interrupted
+from distcron_app.lifecycle.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt
 
@@ -33,6 +35,14 @@ class Recovered:
     lost: tuple[int, ...] = ()
     failed: tuple[int, ...] = ()
     followers_skipped: int = 0
+
+    def __add__(self, other: Recovered) -> Recovered:
+        return Recovered(
+            requeued=self.requeued + other.requeued,
+            lost=self.lost + other.lost,
+            failed=self.failed + other.failed,
+            followers_skipped=self.followers_skipped + other.followers_skipped,
+        )
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,9 +106,7 @@ def recover(
         {pk: token for pk, token, *states in candidates if states == uncertain}
     )
     ids = [pk for pk, *_ in candidates if pk not in executing][:_BATCH]
-    with transaction.atomic():
-        rows = list(lock_available(orphaned.queryset.filter(pk__in=ids)).order_by("pk"))
-        return _recover_runs(rows, Run.Reason.NODE_DIED, final_state=Run.State.LOST, detail="")
+    return _recover_abandoned(orphaned.queryset, ids)
 
 
 def adopt(runs: Sequence[ClaimedRun], node_id: UUID) -> None:
@@ -199,13 +207,16 @@ def cancel_without_schedule() -> int:
     orphaned = _without_schedule()
     if not orphaned.exists():
         return 0
-    with transaction.atomic():
-        rows = list(lock_available(orphaned.queryset).order_by("pk")[:_BATCH])
+    ids = list(orphaned.queryset.order_by("pk").values_list("pk", flat=True)[:_BATCH])
+
+    def cancel(rows: Sequence[Run]) -> int:
         now = database_now()
         for run in rows:
             run.state, run.reason, run.finished_at = Run.State.CANCELLED, "deleted", now
         _write(rows)
-    return len(rows)
+        return len(rows)
+
+    return sum(change_each(orphaned.queryset, ids, cancel))
 
 
 @compiled
@@ -226,17 +237,14 @@ def expire() -> int:
     rows = limited.queryset.select_related("schedule")[:_BATCH]
     now = database_now()
     late = [run.pk for run in rows if _is_too_late(run, now)]
-    with transaction.atomic():
-        expired = list(
-            lock_available(Run.objects.all())
-            .filter(pk__in=late, state=Run.State.QUEUED, attempt=0)
-            .order_by("pk")
-        )
+
+    def skip(expired: Sequence[Run]) -> int:
         for run in expired:
             run.state, run.reason, run.finished_at = Run.State.SKIPPED, Run.Reason.EXPIRED, now
         _write(expired)
-        followers_skipped = queue_followers([run.pk for run in expired])
-    return len(expired) + followers_skipped
+        return len(expired) + queue_followers([run.pk for run in expired])
+
+    return sum(change_each(Run.objects.filter(state=Run.State.QUEUED, attempt=0), late, skip))
 
 
 @compiled
@@ -267,11 +275,7 @@ def recover_untracked(node_id: UUID, known: Collection[int], older_than: timedel
     if not owned.exists():
         return Recovered()
     untracked = [pk for pk in owned.queryset.values_list("pk", flat=True) if pk not in known]
-    if not untracked:
-        return Recovered()
-    with transaction.atomic():
-        rows = list(lock_available(owned.queryset.filter(pk__in=untracked[:_BATCH])).order_by("pk"))
-        return _recover_runs(rows, Run.Reason.NODE_DIED, final_state=Run.State.LOST, detail="")
+    return _recover_abandoned(owned.queryset, untracked[:_BATCH])
 
 
 @compiled
@@ -279,6 +283,13 @@ def _owned(node_id: UUID, older_than: timedelta) -> RunQuerySet:
     return Run.objects.filter(
         node=node_id, state__in=Run.ACTIVE_STATES, claimed_at__lt=DatabaseNow(-older_than)
     )
+
+
+def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:
+    recover_part = functools.partial(
+        _recover_runs, reason=Run.Reason.NODE_DIED, final_state=Run.State.LOST, detail=""
+    )
+    return sum(change_each(runs, ids, recover_part), Recovered())
 
 
 def _recover_runs(

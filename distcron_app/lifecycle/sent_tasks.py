@@ -50,7 +50,7 @@ def finish_sent(report: Finished) -> FinishResult | None:
         if report.state != Run.State.LOST:
             rows.update(result=None)  # a retry would keep the receipt
             output = RunOutput.objects.filter(run=pk).values_list("output", flat=True).first()
-            return finish([report._replace(output=output or "")])
+            return finish([report._replace(output=(output or "") + report.output)])
         rows.update(
             state=report.state,
             reason=report.reason,

@@ -12,8 +12,8 @@ from distcron_app.jobs.context import ParentRun
 # The states that may follow each state; "" stands for a new row.
 TRANSITIONS: dict[str, frozenset[str]] = {
     "": frozenset({"queued", "claimed", "running", "skipped"}),
-    "queued": frozenset({"claimed", "cancelled", "skipped"}),
-    "claimed": frozenset({"running", "queued", "cancelled"}),
+    "queued": frozenset({"claimed", "cancelled", "skipped", "failed"}),
+    "claimed": frozenset({"running", "queued", "cancelled", "failed"}),
     "running": frozenset({"succeeded", "failed", "cancelled", "queued", "lost"}),
     "lost": frozenset({"succeeded", "failed", "cancelled", "queued"}),
     "succeeded": frozenset(),

@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.database.instants import InstantField
 from distcron_app.errors import ChainCycle
 from distcron_app.models.base import PrimaryModel
-from distcron_app.models.runs import Run
+from distcron_app.models.runs import Run, reason_choices
 from distcron_app.models.schedules import Schedule
 
 
@@ -135,7 +135,7 @@ class ChainStart(PrimaryModel):
     )
     parent_key = models.CharField(_("key"), max_length=100)
     state = models.CharField(_("state"), max_length=10, choices=Run.State)
-    reason = models.CharField(_("reason"), max_length=20, choices=Run.Reason, blank=True)
+    reason = models.CharField(_("reason"), max_length=20, choices=reason_choices, blank=True)
     scheduled_at = InstantField(_("scheduled"))
     result = models.JSONField(_("result"), null=True, blank=True)
     # The number of links from the start of the chain.

@@ -171,6 +171,11 @@ def _count(runs: RunQuerySet, column: str) -> models.Subquery:
     return models.Subquery(counted.values("count"))
 
 
+def reason_choices() -> list[tuple[str, Any]]:
+    """Return the reasons of runs. As a callable, they can change without a migration."""
+    return list(Run.Reason.choices)
+
+
 class Run(PrimaryModel):
     """The record of one scheduled time, or of a manual, chained or backfill run.
 
@@ -223,6 +228,7 @@ class Run(PrimaryModel):
         DELETED = "deleted", _("the schedule was deleted")
         INVALID = "invalid", _("the schedule is invalid")
         CHAIN_DEPTH = "chain_depth", _("the chain of schedules is too long")
+        REJECTED = "rejected", _("the database rejected a change to the run")
 
     # Only runs with these triggers reflect the health of a schedule.
     AUTOMATIC_TRIGGERS = (Trigger.TIMETABLE, Trigger.CHAIN)
@@ -283,7 +289,9 @@ class Run(PrimaryModel):
     due_at = InstantField(_("due"))
 
     state = models.CharField(_("state"), max_length=10, choices=State)
-    reason = models.CharField(_("reason"), max_length=20, choices=Reason, blank=True, default="")
+    reason = models.CharField(
+        _("reason"), max_length=20, choices=reason_choices, blank=True, default=""
+    )
     details = models.JSONField(_("details"), null=True, blank=True)
     attempt = models.PositiveIntegerField(_("attempt"), default=0)
     recoveries = models.PositiveIntegerField(_("recoveries"), default=0)
@@ -528,7 +536,7 @@ class Attempt(PrimaryModel):
     fencing_token = models.BigIntegerField(_("fencing token"))
     started_at = InstantField(_("started"), null=True)
     ended_at = InstantField(_("ended"))
-    reason = models.CharField(_("reason"), max_length=20, choices=Run.Reason)
+    reason = models.CharField(_("reason"), max_length=20, choices=reason_choices)
     error = models.CharField(_("error"), max_length=500, blank=True, default="")
     # NULL in rows written by older nodes.
     output = models.TextField(_("output"), null=True, blank=True)  # noqa: DJ001

@@ -17,6 +17,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Incident, Notification, NotificationLook, Schedule
+from distcron_app.notifications import storing
 from distcron_app.notifications.events import FLAPPING_COUNT, STABLE_AFTER
 from distcron_app.notifications.scanner import alert_key, plan_delivery, schedule_details
 from distcron_app.queries.nodes import Membership, read_membership
@@ -183,5 +184,5 @@ def _write(changes: _Changes) -> None:
     outdated = [*changes.closed, *changes.saved]
     for first in range(0, len(outdated), _BATCH):
         Incident.objects.filter(pk__in=outdated[first : first + _BATCH]).delete()
-    Incident.objects.bulk_create(changes.saved.values(), _BATCH)
-    Notification.objects.bulk_create(changes.notifications, _BATCH, ignore_conflicts=True)
+    storing.insert(list(changes.saved.values()))
+    storing.insert(changes.notifications)

@@ -6,6 +6,7 @@ dies, another node takes over when the reservation expires.
 
 from __future__ import annotations
 
+import functools
 import logging
 import uuid
 from datetime import timedelta
@@ -14,7 +15,9 @@ from django.db.models import F, Max, Q, QuerySet
 
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.rejections import rejection
 from distcron_app.models import Notification, Schedule
+from distcron_app.notifications import storing
 from distcron_app.notifications.http import printable
 from distcron_app.notifications.messages import compose
 from distcron_app.notifications.sending import NotSent, send
@@ -34,11 +37,16 @@ def deliver(config: Config) -> None:
     """Send the due notifications, batched by recipient. Safe to call concurrently."""
     due = Notification.objects.due()
     for recipient in list(due.order_by().values_list("recipient", flat=True).distinct()):
-        rows = _reserve(recipient, config)
-        if recipient in config.resolving_channels:
-            _send_separately(recipient, rows, config)
-        else:
-            _send_together(recipient, rows, config)
+        if cause := rejection(functools.partial(_deliver_to, recipient, config)):
+            logger.error("notification_rejected recipient=%s cause=%s", recipient, cause)
+
+
+def _deliver_to(recipient: str, config: Config) -> None:
+    rows = _reserve(recipient, config)
+    if recipient in config.resolving_channels:
+        _send_separately(recipient, rows, config)
+    else:
+        _send_together(recipient, rows, config)
 
 
 def _reserve(recipient: str, config: Config) -> list[Notification]:
@@ -95,7 +103,7 @@ def _send(recipient: str, rows: list[Notification], config: Config) -> NotSent |
     except Exception as error:
         logger.exception("notification_failed recipient=%s", recipient)
         return NotSent(f"{type(error).__name__}: {error}")
-    _reserved(rows).update(sent_at=DatabaseNow(), due_at=None, error="", answer=response)
+    storing.update(_reserved(rows), sent_at=DatabaseNow(), due_at=None, error="", answer=response)
     logger.info("notification_sent recipient=%s events=%d", recipient, len(rows))
     return None
 
@@ -112,9 +120,9 @@ def _schedule_retry(recipient: str, rows: list[Notification], error: NotSent) ->
     retryable = [row for row in rows if row.tries < _MAX_TRIES]
     reserved, problem = _reserved(rows), printable(str(error))
     if error.accepted_by:
-        reserved.update(accepted_by=[*(rows[0].accepted_by or ()), *error.accepted_by])
+        storing.update(reserved, accepted_by=[*(rows[0].accepted_by or ()), *error.accepted_by])
     if exhausted:
-        reserved.filter(pk__in=exhausted).update(due_at=None, error=problem[:500])
+        storing.update(reserved.filter(pk__in=exhausted), due_at=None, error=problem[:500])
         logger.error(
             "notification_given_up recipient=%s events=%d error=%s",
             recipient,
@@ -125,7 +133,8 @@ def _schedule_retry(recipient: str, rows: list[Notification], error: NotSent) ->
         tries = max(row.tries for row in retryable)
         requested = timedelta(seconds=error.retry_after_seconds)
         delay = max(requested, min(_FIRST_BACKOFF * 2 ** (tries - 1), _MAX_BACKOFF))
-        reserved.filter(pk__in=[row.pk for row in retryable]).update(
+        storing.update(
+            reserved.filter(pk__in=[row.pk for row in retryable]),
             due_at=DatabaseNow(delay),
             retry_after=DatabaseNow(requested) if requested else None,
             error=problem[:500],

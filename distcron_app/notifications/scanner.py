@@ -21,6 +21,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.models import Incident, Notification, NotificationLook, Run, Schedule
+from distcron_app.notifications import storing
 from distcron_app.notifications.events import DetectedEvent, find_events
 
 logger = logging.getLogger("distcron.notifications")
@@ -62,7 +63,7 @@ def scan(config: Config) -> None:
             _close_alerts(
                 {each.schedule_id: each.at for each in events if each.event == Event.RECOVERED}
             )
-            Notification.objects.bulk_create(rows, _BATCH, ignore_conflicts=True)
+            storing.insert(rows)
 
 
 def rescan_from(finished_at: datetime, now: datetime) -> None:

@@ -54,6 +54,7 @@ def _messages(count: int) -> dict[str, str]:
         "new": _("New. Resume it to begin."),
         "copy": _("A copy of “%s”. Change it, then resume it."),
         "removed_from_code": _("No longer defined in code (was %s)"),
+        "rejected": _("The database rejected a write for this schedule: %s"),
         "auto_paused": ngettext(
             "Paused after %(count)d failure. The last one: %(error)s",
             "Paused after %(count)d failures in a row. The last one: %(error)s",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from distcron_app.lifecycle import Claimed
 from distcron_app.scheduler.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.outcomes import FLUSH_SECONDS
@@ -31,6 +33,7 @@ class Claimer:
         self._slots = slots
         self._timer = PollTimer(session.clock, session.config.poll_seconds)
         self._idle_until = 0.0
+        self._idle_poll_seconds = 0.0
         self._ended_at_last_poll = (0, 0)
 
     def wake(self) -> None:
@@ -42,8 +45,14 @@ class Claimer:
         runs = self.dispatcher.reconcile_claims(self._session.node_id)
         self._supervisor.accept(runs, self._slots)
 
-    def begin_poll(self) -> float | None:
-        """Return None if the lane should claim now, or else the seconds to wait."""
+    def begin_poll(self, until_due: float = math.inf) -> float | None:
+        """Return None if the lane should claim now, or else the seconds to wait.
+
+        ``until_due`` is the time until a schedule of any lane is known to become due.
+        """
+        if until_due < self._idle_poll_seconds and not self.dispatcher.is_due:
+            # The poll would still be waiting for a slow database when the schedule is due.
+            return until_due
         idle_seconds = self._idle_until - self._clock.monotonic()
         (own, others), (own_before, others_before) = self._ended(), self._ended_at_last_poll
         if idle_seconds > 0 and own == own_before and others > others_before:
@@ -68,7 +77,8 @@ class Claimer:
         self._ended_at_last_poll, self._idle_until = self._ended(), 0.0
         if not (queued.runs or tick.claimed.runs):
             now = self._clock.monotonic()
-            pause = (now - started_at) / IDLE_LANE_SHARE
+            self._idle_poll_seconds = now - started_at
+            pause = self._idle_poll_seconds / IDLE_LANE_SHARE
             self._idle_until = now + min(pause, self.wait_seconds(tick))
         return queued, tick
 

@@ -1,7 +1,7 @@
-"""Keep a locked row from blocking the rest of a batch.
+"""Keep a locked or rejected row from blocking the rest of a batch.
 
-A batch is first written whole, which costs nothing extra. If that runs into the lock timeout,
-the blocked items are found and deferred, and the others are written without them.
+A batch is first written whole, which costs nothing extra. If that runs into the lock timeout or
+is rejected, the culprits are found and deferred, and the others are written without them.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from django.db import DatabaseError
 
 from distcron_app.clock import Clock
 from distcron_app.database.failures import is_lock_timeout
+from distcron_app.database.rejections import Settle, write_apart
 from distcron_app.database.rowlocks import locked_keys
 from distcron_app.models import Run
 
@@ -49,6 +50,8 @@ class BlockedRows:
         self._clock = clock
         self._find_locked = find_locked
         self._retry_at: dict[Any, float] = {}
+        # The keys that could be neither written nor settled since the last successful write.
+        self.rejected: set[Any] = set()
 
     def waiting(self) -> set[Any]:
         """Return the keys that are not to be tried yet."""
@@ -64,10 +67,12 @@ class BlockedRows:
         items: Sequence[T],
         write: Callable[[Sequence[T]], object],
         key: Callable[[T], Any] = _RUN_ID,
+        settle: Settle[T] | None = None,
     ) -> list[T]:
         """Call ``write`` with the items that are not blocked, in parts; return the others.
 
-        ``write`` must be safe to repeat after a lock timeout. Other errors are raised.
+        ``write`` must be safe to repeat after an error. An item that the database rejects goes to
+        ``settle``, and is deferred if that fails too. Other errors are raised.
         """
         batches = collections.deque([items])
         blocked: list[T] = []
@@ -77,13 +82,15 @@ class BlockedRows:
         timeouts = 0
         while batches and timeouts < _MAX_TIMEOUTS:
             batch = batches.popleft()
+            done: list[T] = []
             try:
-                if batch:
-                    write(batch)
+                blocked += self._write_apart(batch, write, key, settle, done) if batch else []
             except DatabaseError as error:
                 if not is_lock_timeout(error):
                     raise
                 timeouts += 1
+                done_keys = set(map(key, done))
+                batch = [item for item in batch if key(item) not in done_keys]
                 if culprits := self._defer_culprits([key(item) for item in batch]):
                     blocked += [item for item in batch if key(item) in culprits]
                     batches.append([item for item in batch if key(item) not in culprits])
@@ -98,6 +105,33 @@ class BlockedRows:
         results = [default]
         self.write([key], lambda _batch: results.append(action()), key=lambda item: item)
         return results[-1]
+
+    def _write_apart(
+        self,
+        batch: Sequence[T],
+        write: Callable[[Sequence[T]], object],
+        key: Callable[[T], Any],
+        settle: Settle[T] | None,
+        done: list[T],
+    ) -> list[T]:
+        """Add the written and settled items to ``done``; defer and return the rejected ones."""
+
+        def write_part(part: Sequence[T]) -> None:
+            write(part)
+            done.extend(part)
+            self.rejected.clear()
+
+        def settle_item(item: T, cause: str) -> None:
+            assert settle is not None  # noqa: S101 - otherwise this is not passed
+            settle(item, cause)
+            done.append(item)
+
+        rejected = write_apart(batch, write_part, settle and settle_item)
+        if keys := set(map(key, rejected)):
+            self.rejected |= keys
+            self.defer(keys, RETRY_SECONDS)
+            logger.warning("write_blocked keys=%s", sorted(keys)[:10])
+        return rejected
 
     def _recent(self) -> dict[Any, float]:
         oldest = self._clock.monotonic() - _FORGET_SECONDS

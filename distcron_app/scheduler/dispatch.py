@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import operator
 import random
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from uuid import UUID
 
@@ -19,6 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
+from distcron_app.lifecycle.rejected import fail_queued
 from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
@@ -34,6 +35,7 @@ from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.leases import FindLevel, Grant, LeaseRegistry
 from distcron_app.scheduler.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
 from distcron_app.scheduler.planner import Planner
+from distcron_app.scheduler.replanning import REJECTED, mark_invalid
 
 # The wait after losing every lock race in a backlog, when other work is available right away.
 BACKLOG_BACKOFF_SECONDS = 0.02
@@ -58,7 +60,8 @@ class Dispatcher:
     """Claims due schedules and queued runs for one node.
 
     Without ``may_start``, no run starts together with its claim, because Celery will execute it.
-    The dispatchers of a node's lanes share one ``gate``.
+    The dispatchers of a node's lanes share one ``gate``. ``ended_runs`` returns the ids of this
+    node's runs whose job has ended and whose outcome is about to be written.
     """
 
     def __init__(
@@ -71,7 +74,9 @@ class Dispatcher:
         may_start: bool = True,
         lane: Lane = ALL_WORK,
         gate: LockGate | None = None,
+        ended_runs: Callable[[], Collection[int]] = tuple,
     ) -> None:
+        self._ended_runs = ended_runs
         self._config = config
         self._leases = leases
         self._may_start = may_start
@@ -95,6 +100,11 @@ class Dispatcher:
         """Return True if a schedule is known to be due now, without a query."""
         return self._reader.has_preloaded_due
 
+    @property
+    def seconds_until_due(self) -> float:
+        """Return the time until a schedule is known to become due, or infinity. No query."""
+        return self._reader.preloaded_wait_seconds
+
     def tick(
         self, node_id: UUID, capacity: int, *, reserved: int = 0, shard: Shard = SINGLE_SHARD
     ) -> Tick:
@@ -116,6 +126,9 @@ class Dispatcher:
         due = [row for row in rows if row.next_run_at <= now]
         upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
         wait = self._reader.seconds_until(min(upcoming)) if upcoming else self._config.poll_seconds
+        finishing = self._finishing(due)
+        if finishing:
+            due, wait = [row for row in due if row.lock_name not in finishing], 0.0
         selected = self._select_due(due, capacity, reserved, shard)
         self._filled_capacity = len(selected) >= capacity
         if preloaded:
@@ -180,6 +193,11 @@ class Dispatcher:
             self._leases.schedules(), scopes=scopes, urgent=reserved > 0, without=blocked_levels
         )
 
+    def _finishing(self, due: Sequence[DueSchedule]) -> set[str]:
+        """Return the locks of due schedules that an ended job still holds, which is no overlap."""
+        held = self._leases.names().keys() & (row.lock_name for row in due)
+        return held and held & self._leases.names_of(self._ended_runs())
+
     def _select_due(
         self, due: Sequence[DueSchedule], capacity: int, reserved: int, shard: Shard
     ) -> list[DueSchedule]:
@@ -240,8 +258,8 @@ class Dispatcher:
             wait = 0.0
         rows = {row.pk: row for row in selected if row.pk not in foreign}
         decisions, errors = self._planner.decide(list(rows.values()))
-        invalid = [rows[pk].key for pk in errors if self._mark_invalid(rows[pk], errors[pk])]
-        claimed, lost_races = self._claim_schedules(decisions, rows, node_id)
+        invalid = self._mark_invalid(rows, errors)
+        claimed, lost_races, rejected = self._claim_schedules(decisions, rows, node_id)
         may_have_more = due_count > len(rows) or any(decision.run_at for decision in decisions)
         if may_have_more and (claimed.runs or claimed.skipped):
             wait = 0.0
@@ -254,22 +272,29 @@ class Dispatcher:
         return Tick(
             claimed=claimed,
             lost_races=lost_races,
-            invalid=tuple(invalid),
+            invalid=invalid + rejected,
             lag_seconds=(self._database_time - oldest).total_seconds(),
             wait_seconds=wait,
         )
 
-    def _mark_invalid(self, row: DueSchedule, reason: str) -> bool:
-        unchanged = Schedule.objects.filter(
-            pk=row.pk, version=row.cached.version, next_run_at=row.next_run_at
-        )
-        mark = functools.partial(unchanged.mark_invalid, reason)
-        return bool(self._blocked_schedules.call(row.pk, mark, 0))
+    def _mark_invalid(
+        self, rows: Mapping[int, DueSchedule], reasons: Mapping[int, str]
+    ) -> tuple[str, ...]:
+        """Mark schedules as invalid unless they changed after the read; return the marked keys."""
+
+        def mark(row: DueSchedule) -> bool:
+            unchanged = Schedule.objects.filter(
+                pk=row.pk, version=row.cached.version, next_run_at=row.next_run_at
+            )
+            write = functools.partial(mark_invalid, unchanged, reasons[row.pk])
+            return self._blocked_schedules.call(row.pk, write, False)
+
+        return tuple(rows[pk].key for pk in reasons if mark(rows[pk]))
 
     def _claim_schedules(
         self, decisions: Sequence[Decision], rows: Mapping[int, DueSchedule], node_id: UUID
-    ) -> tuple[Claimed, tuple[str, ...]]:
-        """Return the claims, and the keys of the schedules whose lock race was lost."""
+    ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...]]:
+        """Return the claims, the keys whose lock race was lost, and those that became invalid."""
         gate, held = self.gate, self._leases.names()
         requests = [
             gate.request_for_schedule(rows[decision.schedule_id], decision.owner_token)
@@ -290,14 +315,20 @@ class Dispatcher:
             admitted.append(decision)
             self._unconfirmed[request.owner_token] = grant or request
         parts: list[Claimed] = []
+        rejected: dict[int, str] = {}
         self._blocked_schedules.write(
             admitted,
             lambda batch: parts.append(lifecycle.claim(batch, node_id, may_start=self._may_start)),
             key=operator.attrgetter("schedule_id"),
+            settle=lambda decision, cause: rejected.update(
+                {decision.schedule_id: REJECTED % cause}
+            ),
         )
+        # Before the confirmation, so that the claims are reconciled if this fails.
+        invalid = self._mark_invalid(rows, rejected)
         claimed = _merge(parts)
         self._confirm(claimed.runs)
-        return claimed, tuple(lost_races)
+        return claimed, tuple(lost_races), invalid
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
@@ -316,6 +347,7 @@ class Dispatcher:
             list(tokens.items()),
             lambda batch: parts.append(lifecycle.claim_queued(dict(batch), node_id)),
             key=operator.itemgetter(0),
+            settle=lambda item, cause: fail_queued(item[0], cause),
         )
         claimed = _merge(parts)
         self._confirm(claimed.runs)

@@ -9,8 +9,10 @@ from collections.abc import Mapping
 from django.db import connection
 from django.utils.translation import gettext as _
 
+from distcron_app.clock import Clock
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
-from distcron_app.database.failures import describe_failure, is_outage
+from distcron_app.database.failures import describe_failure, is_contention, is_outage, is_unwritable
+from distcron_app.database.rejections import escaped
 from distcron_app.errors import ConfigurationError
 from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.event_text import describe_lock_outage
@@ -19,12 +21,26 @@ from distcron_app.scheduler.leases import FindLevel
 logger = logging.getLogger("distcron.scheduler")
 
 BACKOFF_SECONDS = (0.2, 2.0)
+# How long timeouts and deadlocks may stop the loop. A migration can hold a lock for minutes.
+CONTENTION_SECONDS = 300.0
 
 
 class NodeHealth:
-    """The loop's backoff after database errors, and the alert that is shown beside the node."""
+    """The loop's backoff after database errors, and the alert that is shown beside the node.
 
-    def __init__(self, find_level: FindLevel, log: EventLog) -> None:
+    The loop has stalled if SQL errors have stopped it for ``stall_seconds``. An unreachable or
+    read-only database does not count: a restart would only interrupt the running jobs.
+    """
+
+    def __init__(
+        self, find_level: FindLevel, log: EventLog, *, clock: Clock, stall_seconds: float
+    ) -> None:
+        self._clock = clock
+        self._stall_seconds = stall_seconds
+        self._failing_since: float | None = None
+        self.is_stalled = False
+        self._last_error = ""
+        self._rejected_count = 0
         self._find_level = find_level
         self._log = log
         self._failure_count = 0
@@ -32,8 +48,18 @@ class NodeHealth:
         self._unavailable_locks: dict[str, str] = {}
         self.database_error = ""
 
-    def database_succeeded(self) -> None:
+    def database_succeeded(self, *, has_swept: bool, rejected_count: int) -> None:
+        """Record an iteration without an error.
+
+        That is progress only if the last sweep was completed. ``rejected_count`` is the number of
+        runs in a row for which the database rejected every write.
+        """
         self._failure_count, self.database_error = 0, ""
+        self._rejected_count = rejected_count
+        if has_swept:
+            self._last_error = ""
+            # A single bad row is no reason to restart.
+            self._record_progress(self._stall_seconds if rejected_count > 1 else None)
         if self._is_unreachable:
             self._is_unreachable = False
             self._log("database_back")
@@ -46,10 +72,18 @@ class NodeHealth:
             if not self._is_unreachable:
                 self._is_unreachable = True
                 self._log("database_away", cause=self.database_error)
-        elif (cause := describe_failure(error)) != self.database_error:
-            self.database_error = cause
-            logger.error("database_error cause=%s", cause)
-            self._log("database_error", cause=cause)
+        else:
+            cause = self.database_error = describe_failure(error)
+            if cause != self._last_error:
+                self._last_error = cause
+                logger.error("database_error cause=%s", cause)
+                self._log("database_error", cause=cause)
+        if is_outage(error) or is_unwritable(error):
+            self._record_progress(None)
+        else:
+            self._record_progress(
+                CONTENTION_SECONDS if is_contention(error) else self._stall_seconds
+            )
         self._failure_count += 1
         low, high = BACKOFF_SECONDS
         delay: float = min(high, low * 2 ** min(self._failure_count, 8))
@@ -67,17 +101,38 @@ class NodeHealth:
         for name in before.keys() - unavailable.keys():
             self._log("locks_back", level=name)
 
-    def alert(self, *, clock_offset_ms: int, broker_error: str) -> str:
+    def alert(self, *, clock_offset_ms: int, broker_error: str, connection_error: str = "") -> str:
         """Return the node's problems as one line, or "" if it has none."""
         problems = [
             describe_lock_outage(name, cause, waits=self._waits(name))
             for name, cause in self._unavailable_locks.items()
         ]
+        if self._last_error:
+            # Escaped, because the heartbeat stores this line.
+            problems.append(escaped(self._last_error))
+        if self._rejected_count:
+            problems.append(_("the database rejects changes to runs; see the node's log"))
+        if connection_error:
+            problems.append(
+                _("the database refuses new connections: %s") % escaped(connection_error)
+            )
         if abs(clock_offset_ms) > CLOCK_OFFSET_ALERT_MS:
             problems.append(_("host clock is off by %d ms") % clock_offset_ms)
         if broker_error:
             problems.append(broker_error)
         return "; ".join(problems)
+
+    def _record_progress(self, stall_seconds: float | None) -> None:
+        """Continue a period without progress that may last ``stall_seconds``; None ends it."""
+        if stall_seconds is None:
+            self._failing_since = None
+            return
+        now = self._clock.monotonic()
+        self._failing_since = since = now if self._failing_since is None else self._failing_since
+        if now - since >= stall_seconds and not self.is_stalled:
+            self.is_stalled = True
+            cause = self.database_error or "every write was rejected"
+            logger.error("loop_stalled seconds=%.0f cause=%s", now - since, cause)
 
     def _waits(self, name: str) -> bool:
         """Return True if the level's schedules stay due until its lock is available."""

@@ -9,9 +9,12 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
+from typing import Any
 
 from django.db import transaction
+from django.db.models import QuerySet
 
+from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.inspection import needs_process
@@ -68,10 +71,15 @@ class IsolationPolicy:
         while self._unsaved:
             _save(*self._unsaved[0])
             del self._unsaved[0]
-        expiry = dict(IsolatedSchedule.objects.values_list("pk", "expires_at"))
+        expiry = dict(_stored().rows()) if _stored().exists() else {}
         self._isolated = {pk for pk, at in expiry.items() if at is None or at > now}
         if len(self._isolated) < len(expiry):
             IsolatedSchedule.objects.filter(expires_at__lte=now).delete()
+
+
+@compiled
+def _stored() -> QuerySet[Any, Any]:
+    return IsolatedSchedule.objects.values_list("pk", "expires_at")
 
 
 @transaction.atomic

@@ -75,6 +75,10 @@ class LeaseRegistry:
                 if entry.grant.is_exclusive
             }
 
+    def names_of(self, run_ids: Iterable[int]) -> set[str]:
+        """Return the names of the locks that these runs hold."""
+        return {grant.name for grant in map(self.grant_of, run_ids) if grant is not None}
+
     def schedules(self) -> dict[int, datetime]:
         """Return the exclusively locked schedules, each with the time of its latest claim."""
         with self._lock:

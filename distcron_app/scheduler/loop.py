@@ -17,6 +17,7 @@ from django.db import DatabaseError, InterfaceError, close_old_connections
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.database.compiled import ExistsBatch
 from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.models import Maintenance, Run
@@ -40,6 +41,7 @@ from distcron_app.scheduler.systemd import LivenessNotifier
 from distcron_app.scheduler.task_tracker import TaskTracker
 from distcron_app.scheduler.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
+from distcron_app.scheduler.workers.events import describe_fault
 
 
 class Scheduler:
@@ -59,7 +61,9 @@ class Scheduler:
         self._heartbeat = session.heartbeat
         self._pool = pool
         self._log = log
-        self._health = NodeHealth(find_level, log)
+        self._health = NodeHealth(
+            find_level, log, clock=clock, stall_seconds=config.node_lease_seconds
+        )
         self._sweeper = Sweeper(config=config, clock=clock)
         self._gate = LockGate(config, clock, find_level)
         self._supervisor = RunSupervisor(
@@ -79,16 +83,19 @@ class Scheduler:
         self._pruner = Pruner(clock=clock, log=log, shard=lambda: session.heartbeat.shard)
         self._liveness = LivenessNotifier(clock)
         self._blocked_steps = BlockedRows(clock)
+        self._sweep_queries = ExistsBatch()
         self._woken = threading.Event()
         self._status_requested = False
         self._in_maintenance = False
+        self._has_swept = True
+        self._sweep_seconds = 0.0
 
     def run(self, watchdog: Watchdog) -> int:
         """Register, loop until stopped, and return the exit code.
 
         Raise DatabaseError if the node cannot register.
         """
-        watchdog.catch_stop_signals()
+        watchdog.catch_stop_signals(self._shutdown.time_drain, self._shutdown.longest_seconds)
         signal.signal(signal.SIGUSR1, self._on_status_signal)
         self._session.start()
         listener = WakeupListener(self._on_wakeup)
@@ -120,6 +127,7 @@ class Scheduler:
             leases=session.leases,
             lane=lane,
             gate=self._gate,
+            ended_runs=supervisor.ended_runs,
         )
         slots = supervisor.loop_slots if lane.is_loop else supervisor.slots
         return Claimer(session, supervisor, slots=slots, dispatcher=dispatcher)
@@ -135,11 +143,16 @@ class Scheduler:
             self._session.cancel_lost_leases()
             try:
                 timeout = self._run_once()
-                self._health.database_succeeded()
+                self._health.database_succeeded(
+                    has_swept=self._has_swept, rejected_count=len(self._session.blocked.rejected)
+                )
             except (DatabaseError, InterfaceError) as error:
                 timeout = self._health.database_failed(error)
+            if self._health.is_stalled and not self._shutdown.is_draining:
+                # Once this node has left, others recover its runs, and it is restarted.
+                self._shutdown.begin_drain()
             if (exit_code := self._shutdown.finish_drain()) is not None:
-                return exit_code
+                return EXIT_BROKEN if self._health.is_stalled else exit_code
 
     def _run_once(self) -> float:
         """Flush outcomes, sweep, claim and start runs. Return the next poll timeout in seconds."""
@@ -153,8 +166,8 @@ class Scheduler:
             for claimer in self._claimers:
                 claimer.wake()
             self._sweeper.request_sweep()
-        if self._sweeper.is_due() and not any(each.dispatcher.is_due for each in self._claimers):
-            self._sweep()
+        if not self._is_claim_near():
+            self._keep_house()
         for slots in self._supervisor.all_slots:
             if self._in_maintenance or slots.is_blocked:
                 self._supervisor.requeue_waiting(slots)
@@ -175,8 +188,16 @@ class Scheduler:
     def _publish_status(self) -> None:
         """Update the process manager and the heartbeat. Must work without the database."""
         running, claimed = self._pool.in_flight, len(self._supervisor.waiting)
-        self._liveness.alive(f"{running} running, {claimed} claimed")
-        self._heartbeat.update_stats(running=self._pool.taken_slots)
+        if not self._health.is_stalled:
+            self._liveness.alive(f"{running} running, {claimed} claimed")
+        alert = self._health.alert(
+            clock_offset_ms=self._heartbeat.clock_offset_ms,
+            broker_error=self._publisher.error,
+            connection_error=self._sweeper.connection_error,
+        )
+        faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
+        alert = "; ".join(filter(None, dict.fromkeys([*faults, alert])))
+        self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
         if self._status_requested:
             self._status_requested = False
             self._log(
@@ -193,7 +214,30 @@ class Scheduler:
     def _flush(self) -> None:
         self._session.save_flags()
         self._session.flush(force=self._shutdown.is_draining)
+
+    def _is_claim_near(self) -> bool:
+        """Return whether a schedule is due now, or before a sweep would end.
+
+        The node sees one poll interval ahead, so this cannot delay a sweep for longer.
+        """
+        is_due = any(each.dispatcher.is_due for each in self._claimers)
+        return is_due or self._seconds_until_due < self._sweep_seconds
+
+    @property
+    def _seconds_until_due(self) -> float:
+        return min(each.dispatcher.seconds_until_due for each in self._claimers)
+
+    def _keep_house(self) -> None:
         self._blocked_steps.call("totals", self._session.totals.write, None)
+        if not self._sweeper.is_due():
+            return
+        started_at, self._has_swept = self._session.clock.monotonic(), False
+        # Both before, in case it fails, and after, so that slow sweeps leave time for the runs.
+        self._sweeper.postpone()
+        with self._sweep_queries.active():
+            self._sweep()
+        self._sweeper.postpone()
+        self._sweep_seconds, self._has_swept = self._session.clock.monotonic() - started_at, True
 
     def _reconcile(self) -> None:
         """Resolve commits whose response was lost, and reregister if declared dead."""
@@ -239,11 +283,12 @@ class Scheduler:
         """Claim and start runs in each lane. Return the next poll timeout in seconds."""
         # The lanes may compete for a concurrency key, so neither always goes first.
         random.shuffle(self._claimers)
+        self._claimers.sort(key=lambda claimer: not claimer.dispatcher.is_due)
         timeout = min([self._claim_lane(claimer) for claimer in self._claimers])
         return min(timeout, FLUSH_SECONDS) if self._session.outcomes.pending_count else timeout
 
     def _claim_lane(self, claimer: Claimer) -> float:
-        if (delay := claimer.begin_poll()) is not None:
+        if (delay := claimer.begin_poll(self._seconds_until_due)) is not None:
             return delay
         queued, tick = claimer.claim()
         self._record_tick(queued, tick)
@@ -261,11 +306,8 @@ class Scheduler:
         for key in tick.invalid:
             self._log("invalid", schedule=key)
         self._health.update_locks(self._gate.unavailable)
-        alert = self._health.alert(
-            clock_offset_ms=self._heartbeat.clock_offset_ms, broker_error=self._publisher.error
-        )
         lag_ms = round(max(each.lag_seconds for each in self._claimers) * 1000)
-        self._heartbeat.update_stats(tick_lag_ms=lag_ms, alert=alert)
+        self._heartbeat.update_stats(tick_lag_ms=lag_ms)
 
     def _on_status_signal(self, signum: int, frame: FrameType | None) -> None:
         # Only a flag: the handler may interrupt a log call that holds the console's lock.

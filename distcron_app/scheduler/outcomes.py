@@ -10,8 +10,10 @@ from typing import Any
 from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.database.rejections import write_apart
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
+from distcron_app.lifecycle.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.models import Run, Schedule
@@ -20,7 +22,7 @@ from distcron_app.scheduler.active_runs import ActiveRuns
 from distcron_app.scheduler.attempts import log_failure
 from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.event_fields import run_fields
+from distcron_app.scheduler.event_fields import failure_fields, run_fields
 from distcron_app.scheduler.progress_buffer import ProgressBuffer
 
 # A batch is written when it reaches this age or this size.
@@ -35,7 +37,7 @@ class OutcomeWriter:
     """Buffers outcomes until they are written, also across a database outage. Not thread-safe.
 
     With ``blocked``, the outcome of a locked run waits while the others are written; without it,
-    ``flush`` raises.
+    ``flush`` raises. An outcome that the database rejects is stored in a reduced form.
     """
 
     def __init__(
@@ -68,6 +70,11 @@ class OutcomeWriter:
     def pending_count(self) -> int:
         return len(self._pending)
 
+    def writable_runs(self) -> set[int]:
+        """Return the ids of the ended runs whose outcome the next flush will write."""
+        waiting = self._blocked.waiting() if self._blocked else set()
+        return {report.run_id for report in self._pending} - waiting
+
     def is_pending(self, run_id: int) -> bool:
         """Return True if the run has ended and its outcome is still to be written."""
         return any(report.run_id == run_id for report in self._pending)
@@ -98,8 +105,9 @@ class OutcomeWriter:
             return []
         reports = self._pending[: self._config.batch_size]
         if self._blocked is None:
-            self._write(reports)
-        elif deferred := self._blocked.write(reports, self._write):
+            if rejected := write_apart(reports, self._write, self._write_reduced):
+                self._write(rejected)  # Raises the error.
+        elif deferred := self._blocked.write(reports, self._write, settle=self._write_reduced):
             self._remove(deferred)
             self._pending += deferred
         written, self._written = self._written, []
@@ -116,8 +124,8 @@ class OutcomeWriter:
         self._totals.ended(Run.State.SKIPPED, self._database_time(), count)
 
     def _remove(self, reports: Sequence[Finished]) -> None:
-        removed = set(map(id, reports))
-        self._pending = [report for report in self._pending if id(report) not in removed]
+        removed = {report.run_id for report in reports}
+        self._pending = [report for report in self._pending if report.run_id not in removed]
 
     def _write(self, reports: Sequence[Finished]) -> None:
         # The last checkpoints can be stored only while their runs are still running.
@@ -131,6 +139,14 @@ class OutcomeWriter:
         self._remove(reports)
         self._written += [report.run_id for report in reports]
         self._announce(ended, result)
+
+    def _write_reduced(self, report: Finished, cause: str) -> None:
+        if not store_reduced(report, cause, lambda reduced: self._write([reduced])):
+            failed = report._replace(state="failed", reason=Run.Reason.REJECTED, error=cause)
+            log_failure(self._runs[report.run_id].claim, failed.reason, cause)
+            self._remove([report])
+            self._written.append(report.run_id)
+            self._announce([failed], FinishResult())
 
     def _needs_recovery(self, report: Finished) -> bool:
         """Return True for an interrupted job that must run at least once."""
@@ -199,6 +215,7 @@ class OutcomeWriter:
             "error": report.error,
             "late": report.run_id in result.late,
             "duration_seconds": round(run.duration_seconds, 6),
+            **(failure_fields(run.claim, report.traceback) if report.state == "failed" else {}),
         }
 
     def _send_signal(self, report: Finished, *, late: bool) -> None:

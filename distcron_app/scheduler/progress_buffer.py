@@ -8,11 +8,14 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
+from distcron_app.database.rejections import escaped, write_apart
+from distcron_app.lifecycle.progress import Tokens
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
 from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
 
 ProgressEvent = Progressed | Checkpointed | Printed
-TokensOf = Callable[[Collection[int]], Mapping[int, tuple[int, str]]]
+TokensOf = Callable[[Collection[int]], Tokens]
+Store = Callable[[Mapping[int, Any], Tokens], None]
 _WRITE_SECONDS = 1.0
 
 
@@ -73,13 +76,35 @@ class ProgressBuffer:
             self._blocked.write(run_ids, lambda part: self._store(tokens_of, set(part)), key=int)
 
     def _store(self, tokens_of: TokensOf, run_ids: Collection[int]) -> None:
-        for buffered, store in (
-            (self._progress, lifecycle.report_progress),
-            (self._checkpoints, lifecycle.store_checkpoints),
-            (self._outputs, lifecycle.store_live_output),
+        for buffered, store, store_in_ascii in (
+            (self._progress, lifecycle.report_progress, _report_escaped_progress),
+            (self._checkpoints, lifecycle.store_checkpoints, _store_checkpoints_as_text),
+            (self._outputs, lifecycle.store_live_output, _store_escaped_output),
         ):
             part: dict[int, Any] = {pk: buffered[pk] for pk in buffered if pk in run_ids}
             if part:
-                store(part, tokens_of(part))
+                _store_apart(part, tokens_of(part), store, store_in_ascii)
                 for run_id in part:
                     del buffered[run_id]
+
+
+def _store_apart(values: Mapping[int, Any], tokens: Tokens, store: Store, fallback: Store) -> None:
+    """Store the values by run id. One that the database rejects in both forms is dropped."""
+    write_apart(
+        list(values),
+        lambda run_ids: store({pk: values[pk] for pk in run_ids}, tokens),
+        lambda pk, _cause: fallback({pk: values[pk]}, tokens),
+    )
+
+
+def _report_escaped_progress(values: Mapping[int, Any], tokens: Tokens) -> None:
+    in_ascii = {pk: (percent, escaped(message)) for pk, (percent, message) in values.items()}
+    lifecycle.report_progress(in_ascii, tokens)
+
+
+def _store_checkpoints_as_text(values: Mapping[int, Any], tokens: Tokens) -> None:
+    lifecycle.store_checkpoints(values, tokens, as_text=True)
+
+
+def _store_escaped_output(values: Mapping[int, Any], tokens: Tokens) -> None:
+    lifecycle.store_live_output({pk: escaped(text) for pk, text in values.items()}, tokens)

@@ -9,12 +9,14 @@ from typing import Any
 
 from django.db import transaction
 from django.db.models import QuerySet
+from django.utils.translation import gettext_noop
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
+from distcron_app.database.rejections import escaped, rejection
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
@@ -25,6 +27,10 @@ from distcron_app.models import Schedule, ScheduleQuerySet
 BATCH = 500
 # Validation runs the job's own code, so an unchanged invalid schedule is not checked each sweep.
 RECHECK_SECONDS = 15.0
+# The reason of a schedule whose claim or plan was rejected. Only trying shows whether it still is,
+# so it stays invalid for long enough to alert. Stored in English, so that every node recognizes it.
+REJECTED = gettext_noop("The database rejected a write for this schedule: %s")
+REJECTED_SECONDS = 60.0
 
 _unplanned = compiled(Schedule.objects.unplanned)
 
@@ -58,12 +64,29 @@ def store_plan(schedule: Schedule, among: ScheduleQuerySet) -> bool:
     row = among.filter(
         pk=schedule.pk, version=schedule.version, fencing_token=schedule.fencing_token
     )
-    with transaction.atomic():
+    counts = [0]
+
+    @transaction.atomic
+    def write() -> None:
         if not lock_available(row).exists():
-            return False
+            return
         if schedule.state == Schedule.State.INVALID:
-            return bool(row.mark_invalid(schedule.state_reason))
-        return bool(row.write_plan(schedule))
+            counts.append(mark_invalid(row, schedule.state_reason))
+        else:
+            counts.append(row.write_plan(schedule))
+
+    if cause := rejection(write):
+        schedule.state, schedule.state_reason = Schedule.State.INVALID, REJECTED % cause
+        return not rejection(write) and bool(counts[-1])
+    return bool(counts[-1])
+
+
+def mark_invalid(schedules: ScheduleQuerySet, reason: str) -> bool:
+    """Return whether any was marked. The reason is escaped if the database rejects it."""
+    counts: list[int] = []
+    if rejection(transaction.atomic(lambda: counts.append(schedules.mark_invalid(reason)))):
+        return bool(schedules.mark_invalid(escaped(reason)))
+    return bool(counts[0])
 
 
 class Reactivator:
@@ -93,8 +116,9 @@ class Reactivator:
 
     def _candidates(self) -> Iterator[int]:
         now = self._clock.monotonic()
-        rows = _invalid(self._config.queues, tuple(registry.names())).rows()
-        self._recheck_at = {row: self._recheck_at.get(row, 0.0) for row in rows}
+        invalid = _invalid(self._config.queues, tuple(registry.names()))
+        rows = invalid.rows() if invalid.exists() else []
+        self._recheck_at = {row: self._recheck_at.get(row, now + _delay(row[-1])) for row in rows}
         for row in sorted(rows, key=self._recheck_at.__getitem__):
             if self._recheck_at[row] <= now:
                 self._recheck_at[row] = now + RECHECK_SECONDS
@@ -114,7 +138,11 @@ class Reactivator:
 def _invalid(queues: tuple[str, ...], jobs: tuple[str, ...]) -> QuerySet[Any, Any]:
     invalid = Schedule.objects.filter(state=Schedule.State.INVALID, job__in=jobs).order_by()
     served = invalid.filter(queue__in=queues) if queues else invalid
-    return served.values_list("pk", "version", "fencing_token")
+    return served.values_list("pk", "version", "fencing_token", "state_reason")
+
+
+def _delay(reason: str) -> float:
+    return REJECTED_SECONDS if reason.startswith(REJECTED % "") else 0.0
 
 
 def _stopped_at(schedule: Schedule) -> datetime:

@@ -11,6 +11,7 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle, signals
 from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
+from distcron_app.lifecycle.rejected import fail_owned
 from distcron_app.models import Run
 from distcron_app.scheduler.attempts import (
     build_assignment,
@@ -24,6 +25,7 @@ from distcron_app.scheduler.prefetch import PrefetchEstimator
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.slots import LoopSlots, Slots
 from distcron_app.scheduler.workers import (
+    Broken,
     Died,
     Ended,
     OverLimit,
@@ -87,7 +89,9 @@ class RunSupervisor:
         self._runs.set_starting(batch, True)
         # A locked run counts as refused; the sweep requeues it once its row is free.
         self._session.blocked.write(
-            batch, lambda runs: started.update(lifecycle.start(runs, self._session.node_id))
+            batch,
+            lambda runs: started.update(lifecycle.start(runs, self._session.node_id)),
+            settle=fail_owned,
         )
         self._runs.set_starting(batch, False)
         self._submit([run for run in batch if run.run_id in started], slots)
@@ -126,6 +130,11 @@ class RunSupervisor:
             slots.drop(dropped)
         self._session.forget(dropped)
         return sorted(dropped)
+
+    def ended_runs(self) -> set[int]:
+        """Read the workers' events now; return the ended runs that the next flush will write."""
+        self.handle_events(self._pool.poll(0))
+        return self._session.outcomes.writable_runs()
 
     def handle_events(self, events: Sequence[WorkerEvent]) -> None:
         """Handle worker events in order, batching consecutive completions."""
@@ -187,15 +196,18 @@ class RunSupervisor:
             self._handle_returned(event)
         elif isinstance(event, Recycled):
             self._log("worker_recycled", pid=event.pid, runs=event.runs, cause=event.cause)
+        elif isinstance(event, Broken):
+            self._log("worker_broken", pid=event.pid, fault=event.fault, schedules=event.schedules)
         elif not isinstance(event, Ended):
             self._session.progress.add(event)
 
     def _handle_returned(self, event: Returned) -> None:
         self.prefetch.reset()
         self.loop_slots.release(assignment.run_id for assignment in event.assignments)
+        slots = self.loop_slots if event.from_loop else self.slots
         for assignment in reversed(event.assignments):
             if assignment.run_id in self._runs:
-                self.slots.put_back(self._runs.mark_returned(assignment.run_id))
+                slots.put_back(self._runs.mark_returned(assignment.run_id))
 
     def _handle_crash(self, crash: Died) -> None:
         session = self._session

@@ -25,6 +25,7 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes, totals
+from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.scheduler import replanning
 from distcron_app.scheduler.clocks import ClockRepair
@@ -101,6 +102,7 @@ class Sweeper:
         self._gate = RecoveryGate(config, clock)
         self._reactivator = replanning.Reactivator(config, clock)
         self._clock_repair = ClockRepair(clock)
+        self._unknown_jobs = UnknownJobRuns(config, clock)
         self._zones_at = clock.monotonic()
         self._partitions_at = clock.monotonic() + _jittered(_PARTITIONS_SECONDS)
         self._partitions_thread: threading.Thread | None = None
@@ -108,8 +110,17 @@ class Sweeper:
         self._checked_failures: dict[int, int] = {}
         self._notifier = notifications.Notifier(config=config, clock=clock)
 
+    @property
+    def connection_error(self) -> str:
+        """Why the database refuses new connections, or ""."""
+        return self._notifier.connection_error
+
     def is_due(self) -> bool:
         return self._clock.monotonic() >= self._next_at
+
+    def postpone(self) -> None:
+        """Start the interval until the next sweep. Jitter keeps the nodes' sweeps apart."""
+        self._next_at = self._clock.monotonic() + _jittered(SWEEP_SECONDS)
 
     def request_sweep(self) -> None:
         """Make the next sweep due now, for example because a schedule was edited."""
@@ -127,14 +138,13 @@ class Sweeper:
 
         After an outage every heartbeat is stale, and the nodes need time to renew theirs.
         """
-        # Jitter keeps the nodes from sweeping at the same time.
-        self._next_at = self._clock.monotonic() + _jittered(SWEEP_SECONDS)
+        self.postpone()
         self._count += 1
+        # A step that is rejected or runs into a locked row is retried later; the others go ahead.
+        step, no_keys = self._blocked.call, tuple[str, ...]()
         dead: list[UUID] = []
         if database_up_seconds >= self._config.node_lease_seconds:
-            dead = nodes.declare_dead()
-        # A step that runs into a locked row is retried later, and the others go ahead.
-        step, no_keys = self._blocked.call, tuple[str, ...]()
+            dead = step("dead", nodes.declare_dead, dead)
         recovered = step(
             "recover", lambda: lifecycle.recover(self._gate.still_executing), Recovered()
         )
@@ -145,30 +155,28 @@ class Sweeper:
         )
         cancelled = step("deleted", lifecycle.cancel_without_schedule, 0)
         expired = step("expire", lifecycle.expire, 0)
+        step("unknown jobs", self._unknown_jobs.end, 0)
         step("backfills", lifecycle.finish_backfills, 0)
         is_draining = nodes.is_draining(node_id)
         if self._count % _CLEANUP_EVERY == 0:
-            nodes.prune_nodes()
-            totals.prune(database_now())
-            notifications.prune_notifications()
+            step("cleanup", _clean_up, None)
         self._start_partition_maintenance()
         for dead_id in dead:
             signals.emit(signals.node_dead, node_id=dead_id)
         result = SweepResult(
             dead=tuple(dead),
-            recovered=Recovered(
-                requeued=recovered.requeued + strays.requeued,
-                lost=recovered.lost + strays.lost,
-                followers_skipped=recovered.followers_skipped + strays.followers_skipped,
-            ),
+            recovered=recovered + strays,
             cancelled=cancelled,
             expired=expired,
-            invalid=replanning.plan_unplanned() + self._plan_with_newer_zones(),
+            invalid=step("plan", replanning.plan_unplanned, no_keys)
+            + step("zones", self._plan_with_newer_zones, no_keys),
             resumed=_resume_expired_pauses(self._blocked),
             paused=self._pause_failing(),
             replanned=step("clock", self._clock_repair.repair, no_keys),
             # A draining node would not claim them, and they would turn invalid again.
-            reactivated=() if is_draining else self._reactivator.reactivate(),
+            reactivated=()
+            if is_draining
+            else step("invalid", self._reactivator.reactivate, no_keys),
             maintenance=_active_maintenance().queryset.first()
             if _active_maintenance().exists()
             else None,
@@ -177,6 +185,8 @@ class Sweeper:
         if database_up_seconds >= self._config.node_lease_seconds:
             # After an outage, outcomes are written late, and an earlier scan would miss them.
             self._notifier.poll()
+        elif database_up_seconds:
+            self._notifier.stand_by()
         return result
 
     def _plan_with_newer_zones(self) -> tuple[str, ...]:
@@ -241,6 +251,12 @@ def _failing() -> models.QuerySet[Any]:
         outcome_state=Subquery(outcomes.values("state")[:1]),
     )
     return watched.filter(outcome_state__in=_FAILURES)
+
+
+def _clean_up() -> None:
+    nodes.prune_nodes()
+    totals.prune(database_now())
+    notifications.prune_notifications()
 
 
 def _maintain_partitions() -> None:

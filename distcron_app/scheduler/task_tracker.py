@@ -14,10 +14,12 @@ from distcron_app import signals
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
+from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.failure_log import FailureRecord
 from distcron_app.lifecycle import Finished, FinishResult
+from distcron_app.lifecycle.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import Run
 from distcron_app.scheduler import task_outcomes
@@ -109,9 +111,18 @@ class TaskTracker:
         delay = min((now - run.started_at).total_seconds() / 10, _MAX_POLL_SECONDS)
         self._poll_at[run.pk] = self._clock.monotonic() + delay
         report = task_outcomes.check(run, now, self._session.config.task_result_seconds)
-        if report is not None and (result := finish_sent(report)):
-            self._written.append(_Written(run, report, result))
-            task_outcomes.revoke_abandoned(run, report)
+
+        def write(outcome: Finished) -> None:
+            if result := finish_sent(outcome):
+                self._written.append(_Written(run, outcome, result))
+                task_outcomes.revoke_abandoned(run, outcome)
+
+        if report is not None:
+            write_apart(
+                [report],
+                lambda _all: write(report),
+                lambda _one, cause: store_reduced(report, cause, write),
+            )
 
     def _announce(self, run: Run, report: Finished, result: FinishResult) -> None:
         session, key = self._session, run.schedule.key if run.schedule else run.schedule_name

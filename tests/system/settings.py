@@ -11,6 +11,11 @@ from project.settings import *  # noqa: F403
 
 INSTALLED_APPS = [*INSTALLED_APPS, "tests.system.app"]  # noqa: F405
 SECRET_KEY = "tests-only"
+if os.environ.get("DATABASE_URL", "").startswith("mariadb"):
+    import pymysql
+
+    pymysql.version_info = (2, 2, 7, "final", 0)
+    pymysql.install_as_MySQLdb()
 USE_TZ = os.environ.get("DISTCRON_SYSTEM_USE_TZ", "1") == "1"
 if os.environ.get("DISTCRON_SYSTEM_HEALTH_CHECKS") == "0":
     DATABASES["default"]["CONN_HEALTH_CHECKS"] = False  # noqa: F405

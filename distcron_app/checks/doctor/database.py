@@ -37,7 +37,8 @@ _LATENCY_SAMPLES = 5
 _POSTGRES_SETTINGS = """
 SELECT name, setting FROM pg_settings WHERE name IN (
   'fsync', 'full_page_writes', 'synchronous_commit', 'transaction_isolation',
-  'synchronous_standby_names', 'max_connections', 'superuser_reserved_connections')
+  'synchronous_standby_names', 'max_connections', 'superuser_reserved_connections',
+  'server_encoding')
 UNION ALL SELECT 'in_recovery', pg_is_in_recovery()::text
 UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication
 UNION ALL SELECT 'used_connections', count(*)::text FROM pg_stat_activity
@@ -52,6 +53,12 @@ _MARIADB_TABLES = """
 SELECT table_name FROM information_schema.tables
 WHERE table_schema = DATABASE() AND table_name LIKE 'distcron\\_%' AND engine <> 'InnoDB'
 ORDER BY table_name
+"""
+_MARIADB_CHARSETS = """
+SELECT DISTINCT character_set_name FROM information_schema.columns
+WHERE table_schema = DATABASE() AND table_name LIKE 'distcron\\_%'
+  AND character_set_name IS NOT NULL
+UNION SELECT @@character_set_client
 """
 _INDEX_NAME = re.compile(r'(?:INDEX|CONSTRAINT) "(\w+)"')
 # Not filtered by table: names are unique, and with partitioning some indexes are on the first
@@ -139,6 +146,8 @@ def _mariadb_settings(cursor: Any) -> dict[str, str]:
     values = {name: str(value) for name, value in cursor.fetchall()}
     cursor.execute("SHOW STATUS LIKE 'Threads_connected'")
     values["used_connections"] = str(cursor.fetchone()[1])
+    cursor.execute(_MARIADB_CHARSETS)
+    values["character_sets"] = " ".join(sorted(name for (name,) in cursor.fetchall()))
     return values
 
 

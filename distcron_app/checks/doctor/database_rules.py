@@ -79,25 +79,27 @@ def evaluate_indexes(missing: Sequence[str], runs: int) -> Finding:
 
 
 def evaluate_database(info: DatabaseInfo) -> list[Finding]:
-    """Evaluate durability, isolation level, read-only mode and replication."""
+    """Evaluate durability, isolation level, read-only mode, replication and encoding."""
     findings = list(_DURABILITY[info.vendor](info))
     if not findings:
         text = _("commits are flushed to disk")
         findings = [Finding(code="database.durability", level=OK, text=text)]
-    return [*findings, *_isolation(info), *_read_only(info), *_replication(info)]
+    return [*findings, *_isolation(info), *_read_only(info), *_replication(info), *_encoding(info)]
 
 
 def evaluate_connections(
-    info: DatabaseInfo, slots: Sequence[int], *, idle_count: int = 0
+    info: DatabaseInfo, slots: Sequence[int], *, idle_count: int = 0, has_alerts: bool = False
 ) -> list[Finding]:
     """Warn if the nodes could exceed the connection limit. ``slots`` has one entry per node.
 
     Workers may keep ``idle_count`` more connections while all slots are busy, at most one per slot.
+    If it ``has_alerts`` to send, each node keeps one more.
     """
     limit = info.number("max_connections") - info.number("superuser_reserved_connections")
     if limit <= 0:
         return []
-    required = sum(slots) + min(idle_count, sum(slots)) + _CONNECTIONS_PER_NODE * len(slots)
+    per_node = _CONNECTIONS_PER_NODE + has_alerts
+    required = sum(slots) + min(idle_count, sum(slots)) + per_node * len(slots)
     used = info.number("used_connections")
     params = {
         "limit": group_digits(limit),
@@ -254,5 +256,25 @@ def _not_durable(code: str, text: str, fix: str) -> Finding:
         level=PROBLEM,
         text=text,
         consequence=_("A power failure can lose a claim, and that run would execute twice."),
+        fix=fix,
+    )
+
+
+def _encoding(info: DatabaseInfo) -> Iterator[Finding]:
+    names = info.settings.get("server_encoding") or info.settings.get("character_sets", "")
+    limited = [name for name in names.split() if name not in ("UTF8", "utf8mb4")]
+    if not limited:
+        return
+    fix = _("Convert the tables to utf8mb4, and use that character set for the connection.")
+    if info.vendor == "postgresql":
+        fix = _("Restore the data into a database that was created with ENCODING 'UTF8'.")
+    yield Finding(
+        code="database.encoding",
+        level=WARNING,
+        text=_("the encoding %s cannot store all characters") % ", ".join(limited),
+        consequence=_(
+            "Such characters are stored escaped in a run's output, error and result, and a "
+            "schedule that contains one cannot be saved."
+        ),
         fix=fix,
     )

@@ -23,6 +23,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.database.instants import database_now
+from distcron_app.notifications.events import has_recipients
 
 
 def diagnose(
@@ -92,8 +93,9 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     alive = alive_nodes(now)
     # While a separate process has a slot, a shared worker may still hold that slot's connection.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
+    slots, has_alerts = [node.slots for node in alive], config.ping_url or has_recipients(config)
     return [
-        *evaluate_connections(info, [node.slots for node in alive], idle_count=idle_count),
+        *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
         *evaluate_clocks(
             [(_("this host"), offset_ms), *((node.name, node.clock_offset_ms) for node in alive)]
         ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -52,6 +53,8 @@ _OWN_JOBS_SECONDS = 2.0
 # A few preloaded schedules are read again if the node is later than this. Another node may already
 # have finished them, so the lock would be free and the claim wasted.
 _PRELOAD_MAX_DELAY = timedelta(milliseconds=10)
+# Far from the database, the limit is the time that the queries of another poll would take.
+_POLL_QUERIES = 3
 # For this long, each schedule of a burst is left to the node that has it in its shard.
 HEAD_START = timedelta(milliseconds=250)
 
@@ -71,6 +74,7 @@ class DueReader:
         # The database's time at the last query, and the monotonic time of that query.
         self._queried_time = EPOCH
         self._queried_at = 0.0
+        self._round_trip = timedelta(0)
         self._own_jobs_until = 0.0
 
     def skip_unknown_jobs(self) -> bool:
@@ -139,7 +143,14 @@ class DueReader:
             return False
         late = self._database_time - self._preloaded[0].next_run_at
         is_burst = len(self._preloaded) > self._config.slots
-        return timedelta(0) <= late <= (HEAD_START if is_burst else _PRELOAD_MAX_DELAY)
+        limit = HEAD_START if is_burst else _PRELOAD_MAX_DELAY
+        return timedelta(0) <= late <= max(limit, _POLL_QUERIES * self._round_trip)
+
+    @property
+    def preloaded_wait_seconds(self) -> float:
+        """Return the time until the first preloaded schedule is due; infinity if none is ahead."""
+        seconds = self.seconds_until(self._preloaded[0].next_run_at) if self._preloaded else 0.0
+        return seconds or math.inf
 
     def take_preloaded(self) -> list[DueSchedule]:
         """Remove and return the preloaded schedules once the first is due, without a query.
@@ -244,7 +255,8 @@ class DueReader:
         rows = schedules.rows(limit)
         if len(rows) < _FEW_ROWS:
             # So few rows transfer instantly, so the time was spent waiting for the database.
-            queried_at = self._clock.monotonic()
+            sent_at, queried_at = queried_at, self._clock.monotonic()
+            self._round_trip = timedelta(seconds=queried_at - sent_at)
         known = self._cache.load({row[0]: row[1] for row in rows})
         times = {each: from_microseconds(each) for each in {row[-2] for row in rows}}
         now = from_microseconds(rows[0][-1]) if rows else EPOCH

@@ -187,7 +187,9 @@ def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
     assert "dc-state--blocked" in listed.text
     badge_url = admin_client.get(schedule.get_absolute_url()).context["badge"]
     assert "blocked" in admin_client.get(badge_url).text
-    assert [each.code for each in check_schedules(get_config())] == ["schedules.blocked"]
+    # The demo's schedule in code is not synced to the test database.
+    codes = [each.code for each in check_schedules(get_config())]
+    assert codes == ["schedules.blocked", "schedules.sync"]
     check()
     for event, count in (("blocked", 1), ("late", 0)):
         assert len(admin_client.get(f"/cron/notifications/?event={event}").context["rows"]) == count

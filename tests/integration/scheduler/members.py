@@ -45,7 +45,7 @@ class Counting(MemoryLockBackend):
 class Member:
     """A node without a process: a dispatcher with its own row and leases."""
 
-    def __init__(self, backend: LockBackend, config: Config = CONFIG) -> None:
+    def __init__(self, backend: LockBackend, config: Config = CONFIG, **options) -> None:
         self.clock = OffsetClock()
         self.row: Node = make_node()
         self.leases = LeaseRegistry(15_000, clock=self.clock)
@@ -54,6 +54,7 @@ class Member:
             clock=self.clock,
             find_level=lambda name: Level(name=name, parts=("memory",), backend=backend),
             leases=self.leases,
+            **options,
         )
 
     def tick(self, capacity: int = 100) -> dispatch.Tick:

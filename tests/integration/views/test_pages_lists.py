@@ -288,7 +288,7 @@ FIRST = {
     "/cron/calendar/": 5,
     "/cron/queue/": 7,
     "/cron/failures/": 7,
-    "/cron/health/": 38,
+    "/cron/health/": 44,
     "/cron/": 18,
     "/cron/schedules/{schedule.pk}/": 15,
     "/cron/schedules/{schedule.pk}/?fragment=live": 10,

@@ -152,6 +152,13 @@ def greet(context: JobContext, text: str, gate: str) -> str:
 
 
 @job
+def celebrate() -> str:
+    """Write and return text that only a database in UTF-8 can store."""
+    print("done 🎉")
+    return "café"
+
+
+@job
 def recite(context: JobContext, counts: list[int], gate: str) -> int:
     """Print lines up to each of the counts, and wait after each for the next file ``gate-N``."""
     printed = 0

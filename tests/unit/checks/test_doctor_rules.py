@@ -440,6 +440,11 @@ def test_idle_connections_count_up_to_one_per_slot(idle_count: int, needed: int)
     assert finding.text.endswith(f"up to {needed}")
 
 
+def test_each_node_keeps_a_connection_for_alerts():
+    (finding,) = evaluate_connections(database("postgresql", POSTGRES), [16, 16], has_alerts=True)
+    assert finding.text.endswith("up to 38")
+
+
 def test_database_without_connections_has_no_connection_limit() -> None:
     assert evaluate_connections(database("sqlite", SQLITE), [16]) == []
 

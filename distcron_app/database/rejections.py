@@ -1,0 +1,58 @@
+"""Keep a row that the database rejects from failing the rest of its batch."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from django.db import DatabaseError
+
+from distcron_app.database.failures import is_rejection
+
+logger = logging.getLogger("distcron.database")
+
+T = TypeVar("T")
+# Writes what can be written of an item, given the cause of its rejection.
+Settle = Callable[[T, str], object]
+
+_CAUSE_LENGTH = 200
+
+
+def write_apart(
+    items: Sequence[T], write: Callable[[Sequence[T]], object], settle: Settle[T] | None = None
+) -> list[T]:
+    """Call ``write`` with all items, or in ever smaller parts if the database rejects one.
+
+    An item that is rejected alone goes to ``settle``. Return the items for which that was rejected
+    too. Both functions must write atomically. Outages and contention are raised.
+    """
+    cause = rejection(lambda: write(items))
+    if not cause:
+        return []
+    if len(items) > 1:
+        halves = items[: len(items) // 2], items[len(items) // 2 :]
+        return [item for half in halves for item in write_apart(half, write, settle)]
+    logger.warning("write_rejected cause=%s", cause)
+    is_settled = settle is not None and not rejection(lambda: settle(items[0], cause))
+    return [] if is_settled else list(items)
+
+
+def rejection(write: Callable[[], object]) -> str:
+    """Call ``write``, and return why the database rejected it, in ASCII, or "" if it did not."""
+    try:
+        write()
+    except DatabaseError as error:
+        if not is_rejection(error):
+            raise
+        return escaped(str(error).strip().partition("\n")[0] or repr(error))[:_CAUSE_LENGTH]
+    return ""
+
+
+def escaped(text: str) -> str:
+    r"""Return text that a database of any encoding can store.
+
+    >>> escaped("café 🎉")
+    'caf\\xe9 \\U0001f389'
+    """
+    return text.encode("ascii", "backslashreplace").decode()

@@ -1,0 +1,51 @@
+"""Writes that store text in ASCII if the database rejects it, so that no alert is held up."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Any
+
+from django.db import transaction
+from django.db.models import QuerySet
+
+from distcron_app.database.rejections import escaped, rejection, write_apart
+from distcron_app.models import Incident, Notification
+
+logger = logging.getLogger("distcron.notifications")
+
+_BATCH = 500
+_TEXT_LENGTH = 500  # of Notification.error and Notification.answer
+
+
+def insert(rows: Sequence[Any]) -> None:
+    """Insert new notifications or incidents. One that is rejected even in ASCII is left out."""
+    if rows:
+        for row in write_apart(rows, _insert, _insert_escaped):
+            logger.error("notification_rejected schedule=%s", row.schedule_id)
+
+
+def update(rows: QuerySet[Notification], **values: Any) -> None:
+    """Update the rows with values that may contain a service's response."""
+    write = transaction.atomic()(rows.update)
+    if rejection(lambda: write(**values)):
+        write(**{name: _in_ascii(value, _TEXT_LENGTH) for name, value in values.items()})
+
+
+def _insert(rows: Sequence[Any]) -> None:
+    with transaction.atomic():
+        type(rows[0]).objects.bulk_create(rows, _BATCH, ignore_conflicts=True)
+
+
+def _insert_escaped(row: Any, _cause: str) -> None:
+    row.facts = {name: _in_ascii(value) for name, value in row.facts.items()}
+    if isinstance(row, Incident):
+        row.recipients = _in_ascii(row.recipients)
+    _insert([row])
+
+
+def _in_ascii(value: Any, length: int | None = None) -> Any:
+    if isinstance(value, list):
+        # Recipients. An escaped address would be a different one.
+        return [name for name in value if name.isascii()]
+    return escaped(value)[:length] if isinstance(value, str) else value

@@ -73,9 +73,7 @@ class Watchdog:
         self._writer.shutdown(socket.SHUT_WR)
         self._writer.close()
 
-    def catch_stop_signals(
-        self, on_stop: Callable[[], None] = lambda: None, exit_seconds: float = math.inf
-    ) -> None:
+    def catch_stop_signals(self, on_stop: Callable[[], None], exit_seconds: float) -> None:
         """Count SIGTERM and SIGINT from now on, instead of exiting on them.
 
         The first one calls ``on_stop`` in a new thread, and leaves the process ``exit_seconds``.

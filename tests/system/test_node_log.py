@@ -3,6 +3,7 @@
 import json
 import os
 import resource
+import socket
 import subprocess
 import sys
 
@@ -143,6 +144,15 @@ def test_text_log_prints_a_failure_once_with_its_traceback(cluster):
     failures = [line for line in unindented if "no route" in line]
     assert len(failures) == node.text.count("Traceback") == 50
     assert all(" ERROR " in line for line in failures)
+
+
+def test_socket_like_that_of_the_journal_does_not_prevent_forking(launch):
+    ours, theirs = socket.socketpair()
+    ours.settimeout(PATIENCE_SECONDS)
+    with ours, theirs, ours.makefile() as log:
+        launch("--log", "json", stdout=theirs)
+        events = (json.loads(line)["event"] for line in log)
+        assert "workers_spawned" not in list(iter(events.__next__, "started"))
 
 
 def test_error_at_startup_is_json(cluster):

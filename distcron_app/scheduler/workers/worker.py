@@ -172,8 +172,8 @@ class Worker(abc.ABC):
         has_failed = outcome.state == "failed"
         if not self._leaking and self._leaks.is_exhausted(has_failed=has_failed):
             culprit = self._leaks.culprit()
-            suspects = {each.schedule_key for each in [assignment, *self._contexts.copy().values()]}
-            self._leaking = [culprit] if culprit else sorted(suspects)
+            others = {each.schedule_key for each in self._contexts.copy().values()}
+            self._leaking = [culprit] if culprit else sorted({assignment.schedule_key, *others})
             self._events.put(["broken", "no_descriptors", self._leaking])
         if not (self._leaking and has_failed):
             return outcome

@@ -948,13 +948,17 @@ class TcpProxy:
 
     def refuse(self) -> None:
         """Cut all connections and refuse new ones."""
+        self.refuse_new()
+        self.cut()
+
+    def refuse_new(self) -> None:
+        """Refuse new connections. The open ones keep working."""
         listener, self._listener = self._listener, None
         if listener is not None:
             # Wakes the thread in accept(), which close() alone does not.
             with contextlib.suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)
             listener.close()
-        self.cut()
 
     def partition(self) -> None:
         """Block traffic in both directions, but keep every connection open."""

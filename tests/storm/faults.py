@@ -1,5 +1,7 @@
 """The kinds of fault. Each is a generator: break, yield the duration in seconds, repair."""
 
+import contextlib
+import resource
 import signal
 import time
 from dataclasses import dataclass
@@ -44,6 +46,43 @@ def deploy_or_roll_back(member):
     member.release = "new" if member.release == "old" else "old"
     member.process.popen.terminate()
     yield 5
+
+
+@fault("nodes")
+def terminate_all_processes(node):
+    send(node.pids(), signal.SIGTERM)
+    yield 5
+
+
+@fault("nodes")
+def fill_log(node):
+    """The log cannot grow, as on a full disk."""
+    process = node.process
+
+    def limit(size):
+        with contextlib.suppress(ProcessLookupError):
+            if process.is_running:
+                resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+
+    limit(0)
+    yield 5
+    limit(resource.RLIM_INFINITY)
+
+
+@fault("nodes")
+def refuse_new_database_connections(node):
+    node.database.refuse_new()
+    yield LONG
+    node.database.accept()
+
+
+@fault("nodes")
+def add_latency(node):
+    for proxy in (node.database, node.redis):
+        proxy.delay_seconds, proxy.jitter_seconds = 0.12, 0.06
+    yield LONG
+    for proxy in (node.database, node.redis):
+        proxy.delay_seconds = proxy.jitter_seconds = 0
 
 
 @fault("nodes")
@@ -147,6 +186,14 @@ def kill_celery(worker):
 def crash_in_job(host):
     (host.path / "crash").touch()
     yield 0
+
+
+@fault("host")
+def reject_outcomes(host):
+    """While this file exists, jobs return a result, which a trigger rejects."""
+    (host.path / "return-result").touch()
+    yield 4
+    (host.path / "return-result").unlink()
 
 
 EDIT = """

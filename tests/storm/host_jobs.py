@@ -52,6 +52,7 @@ def traced(ctx):
 def work(ctx, seconds: float = 0):
     with traced(ctx):
         threading.Event().wait(seconds)  # ignores requests to stop
+    return "rejected" if os.path.exists("return-result") else None
 
 
 @job

@@ -39,6 +39,16 @@ WORK = [
     {"job": "shop.added_later", "queue": "celery"},
 ]
 HANGING = {"job": "shop.program", "arguments": {"seconds": 9999}, "run_timeout_seconds": 3}
+REJECT_RESULTS = {
+    "postgresql": """
+        CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'storm'; END $$;
+        CREATE TRIGGER reject BEFORE UPDATE ON distcron_run
+        FOR EACH ROW WHEN (NEW.result = '"rejected"') EXECUTE FUNCTION reject()""",
+    "mysql": """
+        CREATE TRIGGER reject BEFORE UPDATE ON distcron_run FOR EACH ROW
+        IF NEW.result = 'rejected' THEN
+        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'storm'; END IF""",
+}
 
 
 def create_load(host):
@@ -153,6 +163,7 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
         fleet = Fleet(make_host, stack, DATABASES[database]())
         host = fleet.host
         create_load(host)
+        host.query(REJECT_RESULTS[database])
         first = next_times(host)
         fleet.wait_for(lambda: all(each.is_ready() for each in fleet.members), "the fleet")
         history = inject_faults(fleet)
@@ -173,6 +184,7 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
             "kinds_of_fault": len({each.kind for each in history}),
             "occurrences": len(planned),
             "attempts": len(read_effects(host, "begin")),
+            "rejected_outcomes": sum("storm" in run["error"] for run in host.runs()),
             "overlaps": len(read_effects(host, "overlap")),
             **{name: len(found) for name, found in violations.items()},
             "rows": Counter(f"{run['state']} {run['reason']}".strip() for run in host.runs()),
@@ -180,3 +192,4 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
     print(json.dumps(figures))
     assert not any(violations.values()), str({k: found[:20] for k, found in violations.items()})
     assert figures["rows"]["lost node_died"], "No fault hit a running job."
+    assert figures["rejected_outcomes"], "No outcome was rejected."

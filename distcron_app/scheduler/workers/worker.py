@@ -35,6 +35,8 @@ from distcron_app.scheduler.workers.sender import EventSender
 
 # A spawned worker loads the code that is on disk, which may be newer than the node's.
 _PROTOCOL = " ".join(("2", *Assignment._fields, *Outcome._fields))
+# Its nodes send fewer commands and options, and know no "broken" event.
+_PREVIOUS_PROTOCOL = f"1{_PROTOCOL[1:]}"
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4
 
@@ -47,6 +49,7 @@ class WorkerOptions(NamedTuple):
     transact: Transact | None
     # The node reads the workers' standard streams; see ``log_relay``.
     relays_log: bool = False
+    reports_leaks: bool = True
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
@@ -56,10 +59,12 @@ class WorkerOptions(NamedTuple):
     @classmethod
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
-        if values[0] != _PROTOCOL:
+        if values[0] not in (_PROTOCOL, _PREVIOUS_PROTOCOL):
             raise SystemExit("distcron was upgraded while this node was running. Restart the node.")
-        threads, output_limit_bytes, path, relays_log = values[1:]
-        return cls(threads, output_limit_bytes, path and import_string(path), relays_log)
+        threads, output_limit_bytes, path = values[1:4]
+        is_current = values[0] == _PROTOCOL
+        transact = path and import_string(path)
+        return cls(threads, output_limit_bytes, transact, is_current and values[4], is_current)
 
 
 class Worker(abc.ABC):
@@ -170,7 +175,8 @@ class Worker(abc.ABC):
     def _check_descriptors(self, assignment: Assignment, outcome: Outcome) -> Outcome:
         """Ask to be replaced if no descriptors are left, and then explain that in a failure."""
         has_failed = outcome.state == "failed"
-        if not self._leaking and self._leaks.is_exhausted(has_failed=has_failed):
+        may_report = self._options.reports_leaks and not self._leaking
+        if may_report and self._leaks.is_exhausted(has_failed=has_failed):
             culprit = self._leaks.culprit()
             others = {each.schedule_key for each in self._contexts.copy().values()}
             self._leaking = [culprit] if culprit else sorted({assignment.schedule_key, *others})

@@ -25,6 +25,7 @@ from distcron_app.queries.serializers import (
     serialize_schedule,
 )
 from distcron_app.transfer import COLUMNS
+from distcron_app.transfer.deploy_problems import problems_of
 from distcron_app.transfer.saving import save_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
@@ -87,7 +88,10 @@ class ScheduleDetail(Endpoint):
 
     def get(self, request: HttpRequest, key: str) -> HttpResponse:
         schedule = find_schedule(key)
-        payload: dict[str, Any] = {"occurrences": _upcoming(schedule)}
+        payload: dict[str, Any] = {
+            "occurrences": _upcoming(schedule),
+            "problems": [str(problem) for problem in problems_of(schedule)],
+        }
         if self.has_perm("distcron.view_run"):
             runs = run_page(runs_matching(schedule_id=schedule.pk)).rows
             payload["runs"] = [serialize_run(run) for run in runs[:_RUNS]]

@@ -121,7 +121,7 @@ ERROR = optional(
 SAVED = optional(record(key=STRING, etag=STRING), schedule=shared.SCHEDULE, settings=OBJECT)
 UPDATED = optional(SAVED, changed=array(STRING))
 SCHEDULE_DETAILS = optional(
-    record(SAVED["properties"], occurrences=array(shared.OCCURRENCE)),
+    record(SAVED["properties"], occurrences=array(shared.OCCURRENCE), problems=array(STRING)),
     runs=array(shared.RUN),
     changes=array(shared.AUDIT_ENTRY),
 )

@@ -88,7 +88,7 @@ class Scheduler:
         self._status_requested = False
         self._in_maintenance = False
         self._has_swept = True
-        self._sweep_seconds = 0.0
+        self._housekeeping_seconds = 0.0
 
     def run(self, watchdog: Watchdog) -> int:
         """Register, loop until stopped, and return the exit code.
@@ -216,28 +216,32 @@ class Scheduler:
         self._session.flush(force=self._shutdown.is_draining)
 
     def _is_claim_near(self) -> bool:
-        """Return whether a schedule is due now, or before a sweep would end.
-
-        The node sees one poll interval ahead, so this cannot delay a sweep for longer.
-        """
-        is_due = any(each.dispatcher.is_due for each in self._claimers)
-        return is_due or self._seconds_until_due < self._sweep_seconds
+        """Return whether a schedule is due now, or before housekeeping that can wait would end."""
+        if any(each.dispatcher.is_due for each in self._claimers):
+            return True
+        return (
+            self._seconds_until_due < self._housekeeping_seconds and not self._sweeper.is_overdue()
+        )
 
     @property
     def _seconds_until_due(self) -> float:
         return min(each.dispatcher.seconds_until_due for each in self._claimers)
 
     def _keep_house(self) -> None:
-        self._blocked_steps.call("totals", self._session.totals.write, None)
+        """Write the totals and sweep, if a sweep is due."""
         if not self._sweeper.is_due():
             return
         started_at, self._has_swept = self._session.clock.monotonic(), False
         # Both before, in case it fails, and after, so that slow sweeps leave time for the runs.
         self._sweeper.postpone()
+        self._blocked_steps.call("totals", self._session.totals.write, None)
         with self._sweep_queries.active():
             self._sweep()
         self._sweeper.postpone()
-        self._sweep_seconds, self._has_swept = self._session.clock.monotonic() - started_at, True
+        self._has_swept = True
+        # It falls slowly, because only some passes write the totals.
+        seconds = self._session.clock.monotonic() - started_at
+        self._housekeeping_seconds = max(seconds, (seconds + 3 * self._housekeeping_seconds) / 4)
 
     def _reconcile(self) -> None:
         """Resolve commits whose response was lost, and reregister if declared dead."""

@@ -118,6 +118,10 @@ class Sweeper:
     def is_due(self) -> bool:
         return self._clock.monotonic() >= self._next_at
 
+    def is_overdue(self) -> bool:
+        """Return whether the sweep was requested, or has been due for a whole interval."""
+        return self._clock.monotonic() >= self._next_at + SWEEP_SECONDS
+
     def postpone(self) -> None:
         """Start the interval until the next sweep. Jitter keeps the nodes' sweeps apart."""
         self._next_at = self._clock.monotonic() + _jittered(SWEEP_SECONDS)

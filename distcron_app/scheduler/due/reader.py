@@ -55,6 +55,9 @@ _OWN_JOBS_SECONDS = 2.0
 _PRELOAD_MAX_DELAY = timedelta(milliseconds=10)
 # Far from the database, the limit is the time that the queries of another poll would take.
 _POLL_QUERIES = 3
+# Between two reads, the loop may poll other lanes, write outcomes and sweep.
+_ITERATION_QUERIES = 20
+_MAX_ITERATION_SECONDS = 5
 # For this long, each schedule of a burst is left to the node that has it in its shard.
 HEAD_START = timedelta(milliseconds=250)
 
@@ -114,7 +117,7 @@ class DueReader:
         if len(rows) < limit:
             # Enough for every node's shard.
             limit = min(batch_size, limit * shard.nodes)
-            soon = oldest_due(self._schedule_filter(without, self._config.poll_seconds))
+            soon = oldest_due(self._schedule_filter(without, self._lookahead_seconds))
             found = self._read(soon, limit)
             if _is_upcoming(found):
                 if len(found) == limit < batch_size:
@@ -175,6 +178,12 @@ class DueReader:
 
     def seconds_until(self, at: datetime) -> float:
         return max(0.0, (at - self._database_time).total_seconds())
+
+    @property
+    def _lookahead_seconds(self) -> float:
+        """Return the time until the next read. It grows in whole seconds, to reuse the SQL."""
+        iteration = _ITERATION_QUERIES * self._round_trip.total_seconds()
+        return self._config.poll_seconds + min(round(iteration), _MAX_ITERATION_SECONDS)
 
     @property
     def _database_time(self) -> datetime:

@@ -34,6 +34,7 @@ BENCHMARKS: Mapping[str, int] = {
     "memory": 4,
     "pages": 3,
     "failover": 6,
+    "latency": 8,
     "scale": 10,
 }
 

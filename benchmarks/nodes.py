@@ -58,6 +58,8 @@ class Nodes:
         self.database = database or PostgresServer()
         self.folder = Path(tempfile.mkdtemp(prefix="distcron-bench-nodes-"))
         self.trace = self.folder / "trace"
+        # Replaces variables of ``environment`` for the commands and nodes that start from now on.
+        self.overrides: Mapping[str, str] = {}
         self._options = options
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._stack = contextlib.ExitStack()
@@ -94,6 +96,7 @@ class Nodes:
             "REDIS_URL": "" if isinstance(self.database, SqliteFile) else self.redis.url,
             "DISTCRON_BENCH_TRACE": str(self.trace),
             "DISTCRON_BENCH_LOCKS": str(self.folder / "locks"),
+            **self.overrides,
         }
 
     def manage(self, *arguments: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 if os.environ["DATABASE_URL"].startswith("mariadb"):
@@ -11,15 +12,22 @@ if os.environ["DATABASE_URL"].startswith("mariadb"):
     pymysql.version_info = (2, 2, 7, "final", 0)
     pymysql.install_as_MySQLdb()
 
+from project.service_urls import cache_settings
 from project.settings import *  # noqa: F403
 
 INSTALLED_APPS = [*INSTALLED_APPS, "benchmarks"]  # noqa: F405
 # Django's defaults, which the project overrides.
 DATABASES["default"].update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=False)  # noqa: F405
+_QUORUM = {
+    f"quorum-{number}": cache_settings(url)["distcron"]
+    for number, url in enumerate(json.loads(os.environ.get("DISTCRON_BENCH_QUORUM", "[]")))
+}
+CACHES = {**CACHES, **_QUORUM}  # noqa: F405
 # Do not create the project's own schedules.
 DISTCRON = {
     **DISTCRON,  # noqa: F405
     "SYNC_ON_MIGRATE": False,
+    "QUORUM_ALIASES": list(_QUORUM),
     # Used when Redis is not configured.
     "LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"],
 }

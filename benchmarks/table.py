@@ -109,6 +109,7 @@ def render(results: Results) -> dict[str, str]:
         "query": _ranking("System", _QUERY_ROWS, rates),
         "other-jobs": _ranking("Job", _OTHER_JOB_ROWS, rates),
         "noop": _ranking("System", _NOOP_ROWS, rates),
+        "latency": _distant_node(results.get("L1", {})),
         "databases": _databases(results.get("W6", {})),
         "soak": _soak(results.get("W5", {})),
         "targets": _table(["", "Measurement", "Result", "Target", "Status"], _target_rows(results)),
@@ -225,6 +226,20 @@ def _row(label: str, value: float, unit: str, peers: Mapping[str, float] | None 
         if name != "distcron"
     )
     return label, f"{format_number(value)}{unit}", "; ".join(others)
+
+
+def _distant_node(result: Mapping[str, Any]) -> str:
+    header = ("Round trip and lock level", "Ran", "Median start delay (s)", "Longest (s)")
+    rows = (
+        (
+            name,
+            f"{case['ran']} of {case['due']}",
+            format_number(case["median_seconds"]),
+            format_number(case["worst_seconds"]),
+        )
+        for name, case in result.get("delays", {}).items()
+    )
+    return _table(header, rows)
 
 
 def _environments(results: Results) -> str:

@@ -180,8 +180,8 @@ WITHOUT: list[tuple[str, str, dict[str, Any]]] = [
         {"faults": 1, "kinds": {"edit_back"}, "occurrences": 2, "prunes": True},
     ),
 ]
-# Unmodelled transitions: start jitter, manual runs and expiry.
-NOT_MODELLED = {("", "queued"), ("queued", "skipped")}
+# Unmodelled transitions: start jitter, manual runs, expiry, and runs that fail before they start.
+NOT_MODELLED = {("", "queued"), ("queued", "skipped"), ("queued", "failed"), ("claimed", "failed")}
 
 
 def run(protocol: Protocol, *, with_twins: bool = True) -> Explored[World]:

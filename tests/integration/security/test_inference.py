@@ -1,4 +1,4 @@
-"""What a user can read is the same whatever the value of a secret is."""
+"""Responses do not depend on the value of a secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Benchmark no-op jobs on Celery workers, beside a plain Celery task (target W8).
+"""Benchmark no-op jobs on Celery workers, beside a plain Celery task.
 
     python -m benchmarks.celery_workers [--quick] [--rounds 3] [--tasks 4000]
 

@@ -1,4 +1,4 @@
-"""Benchmark nodes that contend for one schedule (target P8).
+"""Benchmark nodes that contend for one schedule.
 
     python -m benchmarks.contention [--quick] [--nodes 10] [--seconds 60]
 
@@ -50,20 +50,20 @@ class _Run:
 def main() -> None:
     options = read_options(__doc__, {"nodes": 10, "seconds": 60}, {"nodes": 3, "seconds": 10})
     environment = machine(**server_versions())
-    progress("P8: starting the servers")
+    progress("starting the servers")
     postgres = PostgresServer(logs_statements=True)
     with Nodes(
         options.nodes, "--processes", "1", "--log", "json", "-v", "2", database=postgres
     ) as nodes:
-        progress(f"P8: starting {options.nodes} nodes")
+        progress(f"starting {options.nodes} nodes")
         nodes.start()
         started = f"{datetime.now(UTC)}"
-        progress(f"P8: {options.nodes} nodes contend for {options.seconds} s")
+        progress(f"{options.nodes} nodes contend for {options.seconds} s")
         expected = _add_schedule(nodes, options.seconds)
         nodes.finish(expected[-1])
         # Give the losers of the last race time to finish.
         time.sleep(1.0)
-        progress("P8: recording idle statements")
+        progress("recording idle statements")
         ended = f"{datetime.now(UTC)}"
         time.sleep(IDLE_SECONDS)
         statements = read_statements(nodes.postgres.statements, nodes.names)
@@ -83,7 +83,7 @@ def main() -> None:
             "losers_statements": len(wasted),
             "lost_at_the_lock": nodes.count("stood_back"),
         }
-    show(f"P8, {options.nodes} nodes", {"distcron": counts})
+    show(f"{options.nodes} nodes", {"distcron": counts})
     results = {
         **counts,
         "not_succeeded": [

@@ -1,4 +1,4 @@
-"""Benchmark MySQL, MariaDB and SQLite against PostgreSQL (target W6).
+"""Benchmark MySQL, MariaDB and SQLite against PostgreSQL.
 
     python -m benchmarks.databases [--quick] [--rounds 3] [--backlog 10000] [--lead 4]
 
@@ -59,12 +59,12 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         clusters = {}
         for name, database_class in DATABASES.items():
-            progress(f"W6: starting {name}")
+            progress(f"starting {name}")
             clusters[name] = stack.enter_context(Nodes(2, database=database_class()))
             prepare(clusters[name], options.backlog)
         for number in range(1, options.rounds + 1):
             for name, nodes in clusters.items():
-                progress(f"W6, round {number} of {options.rounds}: {name}")
+                progress(f"round {number} of {options.rounds}: {name}")
                 rates[name].append(options.backlog / time_burst(nodes, options.lead))
         for nodes in clusters.values():
             nodes.drain()
@@ -119,7 +119,7 @@ def as_utc(value: datetime | str) -> datetime:
 
 
 def targets(rates: Mapping[str, Sequence[float]], errors: Mapping[str, int]) -> list[Target]:
-    """Evaluate W6, given each round's runs per second."""
+    """Evaluate the targets, given each round's runs per second."""
     results = [
         ratio_target(
             BASELINE,

@@ -1,4 +1,4 @@
-"""Benchmark failover from a node that dies or drains (target P11).
+"""Benchmark failover from a node that dies or drains.
 
     python -m benchmarks.failover [--quick] [--rounds 5] [--schedules 2000]
 
@@ -46,10 +46,10 @@ def main() -> None:
     environment = machine(**server_versions())
     killed, drained = [], []
     for number in range(1, options.rounds + 1):
-        progress(f"P11, round {number} of {options.rounds}: a node is killed")
+        progress(f"round {number} of {options.rounds}: a node is killed")
         with Nodes(2) as nodes:
             killed.append(seconds_after_kill(nodes))
-        progress(f"P11, round {number} of {options.rounds}: a node drains")
+        progress(f"round {number} of {options.rounds}: a node drains")
         with Nodes(2) as nodes:
             drained.append(seconds_to_drain(nodes, options.schedules))
     results = {
@@ -110,7 +110,7 @@ def seconds_to_drain(nodes: Nodes, schedules: int) -> float:
 
 
 def targets(killed: Sequence[float], drained: Sequence[float]) -> list[Target]:
-    """Evaluate P11 on the slowest round."""
+    """Evaluate the targets on the slowest round."""
     return [
         target("failover after SIGKILL, worst round", [max(killed)], LEASE_SECONDS + 5, unit="s"),
         target("drain after SIGTERM, worst round", [max(drained)], 1.0, unit="s"),

@@ -1,4 +1,4 @@
-"""Benchmark what distcron and its peers cost the project that installs them (target F1).
+"""Benchmark what distcron and its peers cost the project that installs them.
 
     python -m benchmarks.footprint [--quick] [--rounds 7] [--settle 25] [--seconds 40]
 
@@ -66,13 +66,13 @@ def main() -> None:
         projects = {name: host_project(each, server, cache) for name, each in SYSTEMS.items()}
         for number in range(options.rounds + 1):
             for name, project in projects.items():
-                progress(f"F1, {name}, round {number} of {options.rounds}")
+                progress(f"{name}, round {number} of {options.rounds}")
                 values = {**start_web_process(project), **migrate(project, server)}
                 if number:  # Round 0 caches the bytecode.
                     record(name, values)
         for name, system in SYSTEMS.items():
             if system.programs:
-                progress(f"F1, {name}, idle")
+                progress(f"{name}, idle")
                 migrate(projects[name], server)
                 with projects[name].running(*system.programs):
                     time.sleep(options.settle)
@@ -125,7 +125,7 @@ def compare(rounds: Rounds) -> dict[str, dict[str, float]]:
 
 
 def targets(rounds: Rounds) -> list[Target]:
-    """Evaluate F1."""
+    """Evaluate the targets."""
     start, first = rounds["start_seconds"], rounds["migrate_seconds"]
     return [
         ratio_target(BASELINE, "start-up", start["distcron"], start[BASELINE], 1.35, unit="s"),

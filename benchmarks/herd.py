@@ -1,4 +1,4 @@
-"""Benchmark many schedules due in the same second against celery beat (target P2).
+"""Benchmark many schedules due in the same second against celery beat.
 
     python -m benchmarks.herd [--quick] [--rounds 3] [--most 100000]
 
@@ -53,11 +53,11 @@ def main() -> None:
             with Nodes(2, "--processes", "1") as nodes:
                 nodes.start()
                 for size in sizes:
-                    progress(f"P2, round {number} of {options.rounds}: {size:,}, {delivery}")
+                    progress(f"round {number} of {options.rounds}: {size:,}, {delivery}")
                     rounds[size].append(time_burst(nodes, delivery, size))
                 nodes.drain()
                 errors.update(nodes.verify_runs(sum(sizes)))
-        progress(f"P2, round {number} of {options.rounds}: {PEER_SIZE:,}, celery beat")
+        progress(f"round {number} of {options.rounds}: {PEER_SIZE:,}, celery beat")
         beats[PEER_SIZE].append(beat_seconds(PEER_SIZE))
     results = {
         name: {f"{size}": round(summary(each).median, 3) for size, each in rounds.items()}
@@ -87,7 +87,7 @@ def time_burst(nodes: Nodes, delivery: str, count: int) -> float:
 
 
 def targets(ours: Mapping[str, Rounds], beats: Sequence[float]) -> list[Target]:
-    """Evaluate P2, given each round's duration in seconds."""
+    """Evaluate the targets, given each round's duration in seconds."""
     results = []
     for delivery, rounds in ours.items():
         rates, theirs = (

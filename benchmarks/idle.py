@@ -1,4 +1,4 @@
-"""Benchmark an idle node (target P3).
+"""Benchmark an idle node.
 
     python -m benchmarks.idle [--quick] [--rounds 5] [--seconds 20] [--ticks 2000]
 
@@ -38,7 +38,7 @@ def main() -> None:
         nodes.start()
         existing = 0
         for size in SIZES:
-            progress(f"P3, {size:,} schedules")
+            progress(f"{size:,} schedules")
             nodes.add_schedules(
                 f"idle-{size}",
                 size - existing,
@@ -49,7 +49,7 @@ def main() -> None:
             existing = size
             time.sleep(SETTLED_SECONDS)
             for number in range(1, options.rounds + 1):
-                progress(f"P3, {size:,} schedules, round {number} of {options.rounds}")
+                progress(f"{size:,} schedules, round {number} of {options.rounds}")
                 percent[size].append(cpu_percent(nodes, options.seconds))
                 ticks[size].append(nodes.call("ticking.median_tick_ms", options.ticks))
         nodes.drain()
@@ -74,7 +74,7 @@ def cpu_percent(nodes: Nodes, seconds: float) -> float:
 
 
 def targets(percent: Rounds, ticks: Rounds) -> list[Target]:
-    """Evaluate P3, given the CPU percentages and the p50 tick durations in ms."""
+    """Evaluate the targets, given the CPU percentages and the p50 tick durations in ms."""
     baseline, *larger = SIZES
     return [
         target(f"share of a core, {SIZES[-1]:,} schedules", percent[SIZES[-1]], 1.0, unit="%"),

@@ -1,4 +1,4 @@
-"""Benchmark the start delay (target P4).
+"""Benchmark the start delay.
 
     python -m benchmarks.lag [--quick] [--rounds 5] [--schedules 1000] [--instants 100]
 
@@ -38,14 +38,14 @@ def main() -> None:
         nodes.start()
         together = []
         for number in range(1, options.rounds + 1):
-            progress(f"P4, round {number} of {options.rounds}: {options.schedules:,} at once")
+            progress(f"round {number} of {options.rounds}: {options.schedules:,} at once")
             name = f"round-{number}"
             at = next_start()
             nodes.add_schedules(
                 name, options.schedules, job="benchmarks.noop", kind="once", run_at=at
             )
             together.append(start_delays(nodes, name, at))
-        progress(f"P4: one schedule for {options.instants} s")
+        progress(f"one schedule for {options.instants} s")
         first = next_start()
         last = first + timedelta(seconds=options.instants - 1)
         nodes.add_schedules(
@@ -98,7 +98,7 @@ def percentiles(rounds: Sequence[Sequence[float]], percent: float) -> list[float
 
 
 def targets(together: Sequence[Sequence[float]], alone: Sequence[float]) -> list[Target]:
-    """Evaluate P4, given the start delays of each burst and of the single schedule."""
+    """Evaluate the targets, given the start delays of each burst and of the single schedule."""
     limits: Mapping[int, float] = {50: 0.1, 99: 1.0}
     return [
         *(

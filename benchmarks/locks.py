@@ -1,14 +1,14 @@
-"""Benchmark distcron's locks against other libraries (targets P5 and P6).
+"""Benchmark distcron's locks against other libraries.
 
     python -m benchmarks.locks [--quick] [p5] [p6] [--rounds 9] [--samples 500]
 
-Starts its own Redis servers. Prints one JSON line per target, and tables on stderr. P5 needs
-redlock-py and pottery.
+Starts its own Redis servers. Prints one JSON line per target, and tables on stderr. The quorum
+case needs redlock-py and pottery.
 
-- P5: an uncontended "quorum" lock on 3 and 5 instances, against redlock-py, pottery and a bare
+- p5: an uncontended "quorum" lock on 3 and 5 instances, against redlock-py, pottery and a bare
   SET NX PX to all instances. Also with one of 3 instances hung (SIGSTOP), both on an open
   connection and during the handshake of a new one.
-- P6: an uncontended "standard" lock, against redis-py's Lock, django-redis's cache.lock and a bare
+- p6: an uncontended "standard" lock, against redis-py's Lock, django-redis's cache.lock and a bare
   SET NX PX. Also 1,000 names in one call, against pipelined and sequential SET NX PX.
 
 Contenders alternate within a round, and ratios are computed per round, so that machine load affects
@@ -90,7 +90,7 @@ def main() -> None:
         report("locks", name.upper(), options, environment, results, targets)
 
 
-# --- P5 ---------------------------------------------------------------------------
+# --- quorum locks -----------------------------------------------------------------
 
 
 def measure_quorum(options: argparse.Namespace, stack: contextlib.ExitStack) -> Measured:
@@ -100,7 +100,7 @@ def measure_quorum(options: argparse.Namespace, stack: contextlib.ExitStack) -> 
     environment = machine("redlock-py", "pottery", **server_versions())
     measured = {
         count: measure_uncontended(
-            quorum_contenders(servers[:count]), options, f"P5, {count} instances"
+            quorum_contenders(servers[:count]), options, f"{count} instances"
         )
         for count in (3, 5)
     }
@@ -130,7 +130,7 @@ def measure_hung(servers: Sequence[RedisServer], options: argparse.Namespace) ->
     ]
     os.kill(servers[0].pid, signal.SIGSTOP)
     try:
-        return measure_uncontended(contenders, options, "P5, 1 of 3 instances hung")
+        return measure_uncontended(contenders, options, "1 of 3 instances hung")
     finally:
         os.kill(servers[0].pid, signal.SIGCONT)
         for backend in backends.values():
@@ -181,7 +181,7 @@ def bare_fanout(servers: Sequence[RedisServer]) -> Contender:
 def quorum_targets(
     acquired: Mapping[str, Sequence[float]], hung: Mapping[str, Sequence[float]]
 ) -> list[Target]:
-    """Evaluate P5, given the p50 acquire latency of each round in ms."""
+    """Evaluate the targets, given the p50 acquire latency of each round in ms."""
     ours = acquired["distcron"]
     what = "acquire over 3 instances, p50"
     return [
@@ -191,7 +191,7 @@ def quorum_targets(
     ]
 
 
-# --- P6 ---------------------------------------------------------------------------
+# --- standard locks ---------------------------------------------------------------
 
 
 def measure_standard(options: argparse.Namespace, stack: contextlib.ExitStack) -> Measured:
@@ -199,7 +199,7 @@ def measure_standard(options: argparse.Namespace, stack: contextlib.ExitStack) -
     server = stack.enter_context(RedisServer())
     use_servers({"distcron": server, "default": server})
     environment = machine("django-redis", **server_versions())
-    measured = measure_uncontended(standard_contenders(server), options, "P6, one lock")
+    measured = measure_uncontended(standard_contenders(server), options, "one lock")
     batches = measure_batches(server, options)
     results = {
         "ms": figures(measured),
@@ -254,7 +254,7 @@ def measure_batches(server: RedisServer, options: argparse.Namespace) -> Rounds:
     rates: Rounds = {strategy.name: [] for strategy in strategies}
     names = [f"schedule:{number}" for number in range(NAMES_IN_ONE_CALL)]
     for done in range(options.rounds):
-        progress(f"P6, {NAMES_IN_ONE_CALL} names, round {done + 1} of {options.rounds}")
+        progress(f"{NAMES_IN_ONE_CALL} names, round {done + 1} of {options.rounds}")
         elapsed: Rounds = {strategy.name: [] for strategy in strategies}
         for strategy in rotated(strategies, done) * BATCHES:
             elapsed[strategy.name].append(batch_seconds(client, strategy, names))
@@ -306,7 +306,7 @@ def batch_seconds(client: redis.Redis, strategy: Batch, names: Sequence[str]) ->
 def standard_targets(
     acquired: Mapping[str, Sequence[float]], batches: Mapping[str, Sequence[float]]
 ) -> list[Target]:
-    """Evaluate P6, given the p50 acquire latencies in ms and the names per second."""
+    """Evaluate the targets, given the p50 acquire latencies in ms and the names per second."""
     ours, theirs = acquired["distcron"], acquired["redis-py"]
     what = f"{NAMES_IN_ONE_CALL:,} names in one call"
     return [

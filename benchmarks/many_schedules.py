@@ -1,4 +1,4 @@
-"""Benchmark writing many schedules at two sizes, beside django-celery-beat (target M1).
+"""Benchmark writing many schedules at two sizes, beside django-celery-beat.
 
     python -m benchmarks.many_schedules [--quick] [--rounds 1] [--schedules 20000]
 
@@ -33,7 +33,7 @@ def main() -> None:
     with RedisServer() as cache, PostgresServer() as server:
         for size in sizes * options.rounds:
             for name in ("distcron", "django-celery-beat"):
-                progress(f"M1, {name}, {size:,} schedules")
+                progress(f"{name}, {size:,} schedules")
                 project = host_project(SYSTEMS[name], server, cache)
                 migrate(project, server)
                 timings = json.loads(project.run(["-m", "benchmarks.host.bulk", str(size)]))
@@ -47,7 +47,7 @@ def main() -> None:
 
 
 def targets(cpu_ms: Rounds, seconds: Rounds) -> list[Target]:
-    """Evaluate M1."""
+    """Evaluate the targets."""
     most = max(cpu_ms[_CREATE])
     return [
         *(

@@ -1,4 +1,4 @@
-"""Benchmark the memory use of an idle node (target P9).
+"""Benchmark the memory use of an idle node.
 
     python -m benchmarks.memory [--quick] [--rounds 3] [--ticks 100000]
 
@@ -30,7 +30,7 @@ def main() -> None:
     environment = machine(**server_versions())
     baseline, parents = [], []
     for number in range(1, options.rounds + 1):
-        progress(f"P9, round {number} of {options.rounds}: an idle node")
+        progress(f"round {number} of {options.rounds}: an idle node")
         with Nodes(1) as nodes:
             nodes.start()
             time.sleep(SETTLED_SECONDS)
@@ -38,7 +38,7 @@ def main() -> None:
             baseline.append(baseline_mib(nodes))
             nodes.drain()
     with Nodes(0) as nodes:
-        progress(f"P9: {options.ticks:,} ticks")
+        progress(f"{options.ticks:,} ticks")
         growth = nodes.call("ticking.grown_mb", options.ticks)
     results = {
         "node_mib": round(summary(parents).median, 1),
@@ -82,7 +82,7 @@ def resident_mib(pid: int) -> float:
 def targets(
     parents: Sequence[float], baseline: Sequence[float], growth: float, ticks: int
 ) -> list[Target]:
-    """Evaluate P9, given each round's RSS in MiB and the growth in MB."""
+    """Evaluate the targets, given each round's RSS in MiB and the growth in MB."""
     overhead = [parent - setup for parent, setup in zip(parents, baseline, strict=True)]
     return [
         target("idle main process, above django.setup()", overhead, 12, unit="MiB"),

@@ -1,4 +1,4 @@
-"""Benchmark the dashboard and admin with a large history (target P10).
+"""Benchmark the dashboard and admin with a large history.
 
     python -m benchmarks.pages [--quick] [--rounds 5] [--runs 1000000]
 
@@ -106,13 +106,13 @@ def main() -> None:
     )
     environment = machine(**server_versions())
     with Nodes(1) as nodes:
-        progress("P10: creating a template run")
+        progress("creating a template run")
         template = first_run(nodes)
-        progress(f"P10: {options.runs:,} runs")
+        progress(f"{options.runs:,} runs")
         with nodes.postgres.connect() as connection:
             fill(connection, template, options.runs)
             add_related_rows(connection)
-        progress("P10: timing the pages")
+        progress("timing the pages")
         at = datetime.now(UTC) - timedelta(seconds=options.runs // 2)
         schedule = nodes.postgres.value("SELECT id FROM distcron_schedule WHERE key = 's-7'")
         pages = dashboard_urls(schedule, template + options.runs // 2, at)
@@ -294,7 +294,7 @@ def targets(
     seconds: Mapping[str, Sequence[float]],
     counting: Sequence[str],
 ) -> list[Target]:
-    """Evaluate P10 for each page, the slowest run list and unbounded counts."""
+    """Evaluate the targets for each page, the slowest run list and unbounded counts."""
     lists = seconds.keys() - set(pages.values())
     slowest = max((seconds[each] for each in lists), key=lambda each: summary(each).median)
     return [

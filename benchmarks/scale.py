@@ -1,4 +1,4 @@
-"""Benchmark claiming with up to 100 nodes and a million schedules (P12).
+"""Benchmark claiming with up to 100 nodes and a million schedules.
 
     python -m benchmarks.scale [--quick] [--most 100] [--seconds 10] [--schedules 1000000]
 
@@ -57,10 +57,10 @@ def main() -> None:
     rounds += [(min(SMALL_BATCH_NODES, options.most), batch) for batch in SMALL_BATCHES]
     results = []
     with Nodes(0, database=PostgresServer(counts_statements=True)) as nodes:
-        progress(f"P12: adding {options.schedules:,} schedules")
+        progress(f"adding {options.schedules:,} schedules")
         add_schedules(nodes, options.schedules)
         for count, batch in rounds:
-            progress(f"P12: {count} nodes that claim {batch:,} at a time")
+            progress(f"{count} nodes that claim {batch:,} at a time")
             results.append(measure(nodes, count, batch, options.seconds))
     show(
         "claims",

@@ -1,4 +1,4 @@
-"""Benchmark sustained load with pruning (target W5).
+"""Benchmark sustained load with pruning.
 
     python -m benchmarks.soak [--quick] [--seconds 1800] [--rate 0]
 
@@ -76,7 +76,7 @@ def main() -> None:
     interval = max(MIN_INTERVAL_SECONDS, math.ceil(options.seconds / MAX_OCCURRENCES))
     occurrences = max(WINDOWS, options.seconds // interval)
     progress("")
-    print(f"W5: {rate:,} runs/s for {interval * occurrences:,} s", file=sys.stderr)
+    print(f"{rate:,} runs/s for {interval * occurrences:,} s", file=sys.stderr)
     samples, counts = soak(rate * interval, interval=interval, occurrences=occurrences)
     means = window_means(samples)
     show("window", means)
@@ -93,7 +93,7 @@ def main() -> None:
 
 def measure_noop_rate(rounds: int) -> int:
     """Return the median rate at which two default nodes work through a backlog."""
-    progress("W5: measuring the no-op rate")
+    progress("measuring the no-op rate")
     with Nodes(2) as nodes:
         backlogs, backlog = Backlogs(nodes), Backlog("noop", NOOP_BACKLOG, {"job": JOB})
         rates = [backlogs.measure(backlog, NOOP_SECONDS)["per_second"] for _ in range(rounds)]
@@ -199,7 +199,7 @@ def window_means(samples: Sequence[Figures]) -> dict[str, Figures]:
 
 
 def targets(means: Mapping[str, Figures], offered: int, counts: Mapping[str, int]) -> list[Target]:
-    """Evaluate W5."""
+    """Evaluate the targets."""
     last, middle = means["last"], means["middle"]
     rate = last["per_second"]
     baselines = {"the start": means["first"]["per_second"], "the offered rate": offered}

@@ -1,4 +1,4 @@
-"""Benchmark cron evaluation against croniter and cronsim (target P7).
+"""Benchmark cron evaluation against croniter and cronsim.
 
     python -m benchmarks.timetable [--quick] [--rounds 5] [--starts 2000] [--schedules 100000]
 
@@ -67,7 +67,7 @@ def main() -> None:
     starts = [NOW + timedelta(seconds=rng.randrange(365 * 86_400)) for _ in range(options.starts)]
     results: dict[str, list[float]] = {"distcron": [], "croniter": [], "cronsim": []}
     for number in range(1, options.rounds + 1):
-        progress(f"P7, round {number} of {options.rounds}")
+        progress(f"round {number} of {options.rounds}")
         for name, us in side_by_side(starts).items():
             results[name].append(us)
     bulk = measure_schedules(list(random_schedules(rng, options.schedules)))
@@ -84,7 +84,7 @@ def main() -> None:
 
 
 def targets(results: Mapping[str, Sequence[float]], schedules: int, seconds: float) -> list[Target]:
-    """Evaluate P7, given the microseconds per call and the seconds for all schedules."""
+    """Evaluate the targets, given the microseconds per call and the seconds for all schedules."""
     rates = {name: [1e6 / us for us in each] for name, each in results.items()}
     what = "next times"
     return [

@@ -1,4 +1,4 @@
-"""Benchmark throughput by kind of job, beside other libraries (targets W1 to W4 and W7).
+"""Benchmark throughput by kind of job, beside other libraries.
 
     python -m benchmarks.workloads [--quick] [--rounds 3] [--seconds 4] [case …]
 

@@ -33,6 +33,8 @@ highlight_language = "text"
 
 html_theme = "furo"
 html_title = f"{project} {release}"
+html_favicon = str(ROOT / "distcron_app/static/distcron_app/icon.svg")
+html_search_scorer = str(ROOT / "docs/search_scorer.js")
 html_copy_source = False
 html_show_copyright = False
 html_use_index = False

@@ -87,6 +87,11 @@ def is_contention(error: BaseException) -> bool:
     )
 
 
+def is_deadlock(error: BaseException) -> bool:
+    """Return True if the database ended the transaction to resolve a deadlock."""
+    return sqlstate(error) == "40P01" or _mysql_code(error) == 1213
+
+
 def is_lock_timeout(error: BaseException) -> bool:
     """Return True if a statement gave up waiting for a row or table lock."""
     return sqlstate(error) == "55P03" or _mysql_code(error) == 1205

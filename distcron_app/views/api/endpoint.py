@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, ClassVar
 
 from django import forms
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.utils.decorators import method_decorator
 from django.utils.translation import gettext as _
@@ -17,7 +17,6 @@ from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 
 from distcron_app import operations
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.forms.actions import ActionForm, action_form
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
@@ -96,10 +95,8 @@ class Endpoint(PublicEndpoint):
         if request.method not in _WRITE_METHODS or request.method not in self.methods():
             return super().handle(request, *args, **kwargs)
         self.body = self._write_parameters()
-        with transaction.atomic() if self.is_atomic else contextlib.nullcontext():
-            if self.is_atomic:
-                reserve_write(Schedule)
-                self.is_replay = idempotency.register(request, self.body)
+        scope = idempotency.atomic(request, self.body) if self.is_atomic else nullcontext(False)
+        with scope as self.is_replay:
             response = super().handle(request, *args, **kwargs)
         clear_caches()
         if self.is_replay:

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.db import connection
+from django.db.models.signals import post_save
 from django.http import HttpResponse
 from django.test import Client
 from django.urls import include, path
@@ -16,6 +17,7 @@ from django.urls import include, path
 from distcron_app import operations
 from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
+from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
 
@@ -133,6 +135,58 @@ def test_one_concurrent_request_wins(api):
         responses = concurrently(lambda number: api(line, {field: str(number)}, None, headers))  # noqa: B023
         assert sorted(response.get("code", "") for response in responses) == ["", code, code]
     assert Run.objects.count() == 1
+
+
+def sessions_inserting_a_key():
+    sessions = {
+        "postgresql": "pg_stat_activity WHERE datname = current_database() AND state = 'active'"
+        " AND query",
+        "mysql": "information_schema.processlist WHERE db = database() AND info",
+    }
+    with connection.cursor() as cursor:
+        cursor.execute(
+            f"SELECT count(*) FROM {sessions[connection.vendor]} LIKE %s",
+            ["INSERT INTO _distcron_idempotencykey%"],
+        )
+        return cursor.fetchone()[0]
+
+
+@pytest.mark.databases("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("schedule", "code", "runs"), [("close", "", 1), ("gone", "not_found", 0)])
+def test_requests_that_wait_for_a_key_get_the_outcome_of_the_first(api, schedule, code, runs):
+    make_schedule("close")
+    stored, both_are_waiting = threading.Event(), threading.Event()
+
+    def hold(**_):
+        stored.set()
+        assert both_are_waiting.wait(30)
+
+    def send(number):
+        headers = {"Idempotency-Key": f"deploy-{number:04}"}
+        try:
+            return api(f"POST schedules/{schedule}/run", {"reason": "deploy"}, None, headers)
+        finally:
+            connection.close()
+
+    post_save.connect(hold, IdempotencyKey)
+    try:
+        # InnoDB's locks depend on the order of a request's two rows, which differs between keys.
+        for number in range(8):
+            stored.clear()
+            both_are_waiting.clear()
+            IdempotencyKey.objects.all().delete()
+            Run.objects.all().delete()
+            with ThreadPoolExecutor(3) as pool:
+                requests = [pool.submit(send, number)]
+                assert stored.wait(30)
+                requests += [pool.submit(send, number), pool.submit(send, number)]
+                wait_for(lambda: sessions_inserting_a_key() == 2)
+                both_are_waiting.set()
+            assert [request.result().get("code", "") for request in requests] == [code] * 3
+            assert Run.objects.count() == runs
+    finally:
+        post_save.disconnect(hold, IdempotencyKey)
 
 
 def test_a_schedule_in_code_is_protected(api):

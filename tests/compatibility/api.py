@@ -6,6 +6,8 @@ import importlib
 import inspect
 import pkgutil
 import re
+import tomllib
+from pathlib import Path
 
 from django.apps import apps
 from django.core.management import load_command_class
@@ -25,6 +27,8 @@ DOCUMENTED = [
     *(f"distcron_app.errors.{name}" for name in errors.__all__),
     *(f"distcron_app.schedules.{name}" for name in schedules.__all__),
     *(f"distcron_app.testing.{name}" for name in testing.__all__),
+    "distcron_app.forms.CronField.__init__",
+    "distcron_app.schedules.Entry.__init__",
     "distcron_app.jobs.builtin.management_command",
     "distcron_app.jobs.builtin.shell_command",
     "distcron_app.locks.Held",
@@ -34,7 +38,7 @@ DOCUMENTED = [
 
 def describe_api():
     parts = (exports, signatures, options, models, commands, exit_codes, routes, http_api, events)
-    return {line for part in parts for line in part()}
+    return {line for part in (*parts, identifiers) for line in part()}
 
 
 def exports():
@@ -154,3 +158,19 @@ def routes():
 def events():
     for _name, reporter in inspect.getmembers(console, inspect.isclass):
         yield from (f"event {name[4:]}" for name in dir(reporter) if name.startswith("_on_"))
+
+
+def identifiers():
+    """Yield the names that settings and monitoring use. Other tests match the pages to the code."""
+    package = Path(distcron_app.__file__).parent
+    for path in package.rglob("*.py"):
+        yield from (f"check {id}" for id in re.findall(r'"(distcron\.[EW]\d+)"', path.read_text()))
+    pages = package.parent / "docs/reference"
+    for code in re.findall(r"(?m)^\| `([a-z]+\.[a-z_]+)`", (pages / "doctor.md").read_text()):
+        yield f"doctor {code}"
+    metric = r"(?m)^\| `(distcron_\w+)` \| (\w+) \|([^|]*)\|"
+    for name, kind, labels in re.findall(metric, (pages / "metrics.md").read_text()):
+        yield f"metric {name} {kind}"
+        yield from (f"metric {name} label {label}" for label in re.findall(r"`(\w+)`", labels))
+    project = tomllib.loads((package.parent / "pyproject.toml").read_text())["project"]
+    yield from (f"extra {name}" for name in project["optional-dependencies"])

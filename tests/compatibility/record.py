@@ -27,7 +27,7 @@ def main():
     commit = git("rev-parse", "--verify", revision).decode().strip()
     if any(commit.startswith(release.commit) for release in RELEASES):
         parser.error("This commit is already recorded, and records never change.")
-    archive = git("archive", commit, "distcron_app")
+    archive = git("archive", commit, "distcron_app", "docs/reference", "pyproject.toml")
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
         Path(directory, "record").mkdir()

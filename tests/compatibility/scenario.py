@@ -19,7 +19,7 @@ from django.test import Client
 from django.utils import timezone
 
 import distcron_app
-from distcron_app import models
+from distcron_app import cron, models, schedules
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
 from tests.compatibility import IDEMPOTENT_REQUEST, ROOT
@@ -51,6 +51,11 @@ def record():
             node.kill()
     client = Client(headers={"Authorization": f"Bearer {token}"})
     assert client.post("/cron/api/schedules/monthly/run", **IDEMPOTENT_REQUEST).status_code == 200
+    bulk = {"filter": {"key_prefix": "digest-"}, "reason": "Mail is down"}
+    for _step in ("count", "act"):
+        response = client.post("/cron/api/bulk/pause", bulk, content_type="application/json")
+        bulk["cursor"] = response.json()["cursor"]
+    assert response.json()["changed"] == 2
     ctl("maintenance", "on", "--reason", "Upgrade")
     assert Client().get("/metrics").status_code == 200
 
@@ -117,6 +122,16 @@ def create_schedules():
     create("interrupted", job="compatibility.resume")
     create("isolated", job="compatibility.handler")
     create("stalled", job="compatibility.added", kind="interval", interval_seconds=1, max_runs=1)
+    for name in ("production", "staging"):
+        create(name, kind="cron", cron="0 6 * * *", environments=name)
+    ctl("add", "command", "manage.py check --tag models", "0 5 1 1 *")
+    schedules.apply(
+        [
+            schedules.Entry(f"digest-{n}", "compatibility.report", cron("0 7 * * mon"))
+            for n in (1, 2)
+        ],
+        remove_others="digest-",
+    )
     Path("crontab").write_text("0 4 1 1 * python manage.py check\n")
     ctl("import-crontab", "crontab", "--source", "web-1", "--timezone", "UTC", "--yes")
 
@@ -127,14 +142,17 @@ def create_history():
     failing = Schedule.objects.get(key="failing")
     failing.kind, failing.interval_seconds, failing.max_runs = "interval", 1, 1
     failing.save()
-    for key in ("nightly", "deleted", "recoverable", "interrupted"):
+    for key in ("nightly", "command", "staging", "deleted", "recoverable", "interrupted"):
         ctl("run", key)
     ctl("backfill", "nightly", "--from", "2025-03-01", "--to", "2025-03-03", "--yes")
+    ctl("backfill", "staging", "--from", "2025-03-01", "--to", "2025-03-01", "--yes")
     wait_until(models.Notification.objects.exclude(sent_at=None).exists)
-    wait_until(models.Backfill.objects.filter(state="done").exists)
+    wait_until(lambda: not models.Backfill.objects.exclude(state="done"))
     wait_until(models.RunTotal.objects.exists)
     wait_until(lambda: Run.objects.filter(finished_at=None).count() == 2)
-    ctl("silence", str(Run.objects.get(state="failed").pk), "--until", "+2h", "--reason", "Known")
+    failed = str(Run.objects.get(state="failed").pk)
+    ctl("silence", failed, "--until", "+2h", "--reason", "Known")
+    ctl("silence", failed, "--by-job", "--until", "+3h", "--reason", "Known everywhere")
     ctl("run", "isolated")
     wait_until(models.IsolatedSchedule.objects.exists)
     wait_until(models.Incident.objects.exclude(alerted_at=None).exists)

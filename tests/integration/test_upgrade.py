@@ -33,8 +33,12 @@ def release(request):
 
 
 @pytest.fixture(autouse=True)
-def _allow_recorded_command(settings):
-    settings.DISTCRON = {**settings.DISTCRON, "MANAGEMENT_COMMANDS": ["check"]}
+def _use_recorded_settings(settings):
+    settings.DISTCRON = {
+        **settings.DISTCRON,
+        "ENVIRONMENT": "production",
+        "MANAGEMENT_COMMANDS": ["check"],
+    }
 
 
 @functools.cache
@@ -153,6 +157,9 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
         # This job only succeeds in a separate process.
         ctl("run", "isolated")
         expected.add("isolated")
+    if Schedule.objects.filter(environments="production"):
+        ctl("run", "command")
+        expected |= {"command", "production"}
 
     run_node_until(
         lambda: expected <= set(succeeded.all()) and not Run.objects.filter(finished_at=None),
@@ -161,7 +168,7 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
 
     assert expected <= set(succeeded)
     assert new_runs.get(schedule__key="once").state == "skipped"  # past the catch-up window
-    assert not new_runs.filter(schedule__key__in=["paused", "pruned"])
+    assert not new_runs.filter(schedule__key__in=["paused", "pruned", "staging", "digest-1"])
     assert Run.objects.get(pk=queued.pk).state == "succeeded"
     assert Run.objects.get(schedule__key="interrupted").state == "lost"
     recovered = Run.objects.get(schedule__key="recoverable")
@@ -195,14 +202,14 @@ def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
 @pytest.mark.parametrize("other_body", [{}, {"data": {"reason": "another"}}, {"data": {}}])
 def test_released_idempotency_key_still_replays(release, client, other_body):
     insert_released_rows(release)
-    runs = Run.objects.count()
+    counts = (Run.objects.count(), IdempotencyKey.objects.count())
 
     url = reverse("distcron:api_run_schedule", args=["monthly"])
     headers = IDEMPOTENT_REQUEST["headers"] | authorization(release)
     response = client.post(url, **IDEMPOTENT_REQUEST | other_body | {"headers": headers})
 
     assert response.status_code == 200
-    assert (Run.objects.count(), IdempotencyKey.objects.count()) == (runs, 1)
+    assert (Run.objects.count(), IdempotencyKey.objects.count()) == counts
 
 
 @pytest.mark.parametrize("name", ["export.json", "export.yaml"])

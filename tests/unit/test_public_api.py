@@ -23,9 +23,9 @@ def test_released_names_and_signatures_still_exist():
         assert sorted(missing) == [], release
 
 
-def test_records_of_both_010_releases_are_found():
+def test_records_of_the_releases_are_found():
     migrations = {release.commit: len(release.checksums) for release in RELEASES}
-    assert migrations.items() >= {"3a15c24": 10, "569c4cb9": 18}.items()
+    assert migrations.items() >= {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24}.items()
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)

@@ -1,40 +1,57 @@
-"""CPU time limits that tolerate busy and slow machines."""
-
-from __future__ import annotations
+"""Limits on the work of a block that do not depend on the machine's speed."""
 
 import gc
-import time
-from collections.abc import Iterator
+import signal
+import sys
 from contextlib import contextmanager
 
-__all__ = ["within"]
+import pytest
 
-# The CPU time of ``_known_work`` on the reference machine.
-_KNOWN_SECONDS = 0.004
+__all__ = ["at_most_calls", "hang_guard"]
+
+HANG_SECONDS = 60
 
 
 @contextmanager
-def within(seconds: float) -> Iterator[None]:
-    """Fail if the block exceeds a limit on thread CPU time, scaled to the machine's speed.
+def at_most_calls(limit):
+    """Fail if this thread calls more than ``limit`` Python and built-in functions in the block.
 
-    Garbage collection is disabled, because it would scan objects left by earlier tests.
+    The count varies with the versions of Python and Django, so allow at least twice the current
+    one. Work inside one built-in call, such as matching a regular expression, is not counted.
     """
+    calls = 0
+
+    def count(frame, event, argument):
+        nonlocal calls
+        if event in ("call", "c_call"):
+            calls += 1
+
+    previous = sys.getprofile()
+    # A collection would run the finalizers of objects left by earlier tests.
     gc.disable()
-    began = time.thread_time()
+    sys.setprofile(count)
     try:
         yield
-        spent = time.thread_time() - began
-        if spent >= seconds:
-            slowness = max(1.0, _known_work() / _KNOWN_SECONDS)
-            assert spent < seconds * slowness, f"{spent:.3f} s, {slowness:.1f} times as slow here"
     finally:
+        sys.setprofile(previous)
         gc.enable()
+    assert calls <= limit, f"The block made {calls} calls; the limit is {limit}."
 
 
-def _known_work() -> float:
-    """Return the CPU time of a fixed calibration workload."""
-    began = time.thread_time()
-    total = 0
-    for number in range(100_000):
-        total += number
-    return time.thread_time() - began
+@contextmanager
+def hang_guard():
+    """Interrupt and fail a block that hangs. Only the main thread can use it.
+
+    This is not a speed limit. Arrange the test so that the fault would block for many minutes.
+    """
+
+    def fail(*_):
+        pytest.fail(f"The block still ran after {HANG_SECONDS} s.")
+
+    previous = signal.signal(signal.SIGALRM, fail)
+    signal.alarm(HANG_SECONDS)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+        signal.signal(signal.SIGALRM, previous)

@@ -21,7 +21,7 @@ import distcron_app
 from distcron_app.admin.preview import MAX_PER_MINUTE, Note, Preview, build_preview
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Run, Schedule
-from tests.cost import within
+from tests.cost import at_most_calls
 from tests.factories import make_run, make_schedule, make_user
 from tests.messages import Terms, has_terms
 
@@ -278,13 +278,13 @@ HOSTILE_RULES = [
 
 
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
-def test_a_hostile_text_costs_less_than_50_ms(rule: str) -> None:
+def test_a_hostile_text_takes_little_work(rule: str) -> None:
     place = "America/St_Johns"
     build_preview(
         posted(cron="0 1 29 2 mon#5", timezone=place), None
     )  # fills the caches of zone data
     data = posted(cron=rule, timezone=place)
-    with within(0.05):
+    with at_most_calls(100_000):
         build_preview(data, None)
 
 
@@ -295,11 +295,11 @@ def test_a_hostile_rule_gets_an_inert_response(admin: Client, rule: str) -> None
     assert "<script" not in answer.text
 
 
-def test_a_response_takes_less_than_30_ms(admin: Client) -> None:
+def test_a_response_takes_little_work(admin: Client) -> None:
     calendar = holidays(date(2027, 1, 17))
     sent = typed(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", calendar=calendar.pk)
     admin.post(reverse(PREVIEW), sent)
-    with within(0.03):
+    with at_most_calls(100_000):
         admin.post(reverse(PREVIEW), sent)
 
 

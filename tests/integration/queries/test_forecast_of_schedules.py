@@ -11,7 +11,7 @@ import pytest
 
 from distcron_app.models import Calendar, Schedule
 from distcron_app.queries import forecast
-from tests.cost import within
+from tests.cost import at_most_calls
 from tests.factories import make_schedule
 
 pytestmark = pytest.mark.django_db
@@ -124,7 +124,7 @@ def test_the_busiest_minutes_come_first_and_the_earlier_of_equal_ones() -> None:
     ]
 
 
-def test_a_thousand_schedules_are_counted_by_one_query_in_less_than_300_ms(
+def test_a_thousand_schedules_are_counted_by_one_query_with_little_work(
     django_assert_num_queries: Any,
 ) -> None:
     numbers = random.Random(7)
@@ -140,6 +140,6 @@ def test_a_thousand_schedules_are_counted_by_one_query_in_less_than_300_ms(
         for number in range(1000)
     )
     forecast.build_forecast(NOW)  # parses the rules and reads the zones
-    with within(0.3), django_assert_num_queries(1):
+    with at_most_calls(300_000), django_assert_num_queries(1):
         found = forecast.build_forecast(NOW)
     assert found.schedules == 1000

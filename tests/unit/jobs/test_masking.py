@@ -13,7 +13,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import key_problem
 from distcron_app.jobs.masking import MASK, mask, mask_problem, masked_arguments
 from distcron_app.jobs.restoring import ExposedSecret
-from tests.cost import within
+from tests.cost import at_most_calls, hang_guard
 
 SECRET = "hunter2"
 
@@ -175,10 +175,21 @@ def test_submitting_masked_arguments_unchanged_changes_nothing(value):
     assert registry.restore_secrets(masked_arguments(stored), "", stored, "") == stored
 
 
-@pytest.mark.parametrize("piece", ["a", "A", "a-", "://a:", "pwd=", 'pwd="', "-u ", "@"])
+REPEATED = ["a", "A", "a-", "://a:", "pwd=", 'pwd="', "-u ", "@"]
+
+
+@pytest.mark.parametrize("piece", REPEATED)
 def test_long_repetitive_text_is_scanned_quickly(piece):
-    with within(1):
+    with at_most_calls(300_000):
         assert masked_arguments({"value": piece * (65_536 // len(piece)) + "="})["value"]
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("piece", REPEATED)
+def test_no_pattern_backtracks_over_repetitive_text(piece):
+    """At this length, a pattern that takes quadratic time needs about 10**12 steps."""
+    with hang_guard():
+        assert masked_arguments({"value": piece * (1_500_000 // len(piece)) + "="})["value"]
 
 
 class TestDeclarations:

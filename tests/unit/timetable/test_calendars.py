@@ -12,7 +12,7 @@ from distcron_app.timetable import Cron, Interval, Once, Timetable, Union
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.events import Event
 from tests import oracle
-from tests.cost import within
+from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 
 NEW_YORK = "America/New_York"
@@ -185,11 +185,12 @@ class TestExcluding:
         with pytest.raises(ValueError, match="has no time zone"):
             Excluding(timetable=self.DAILY, exclusions=WEEKEND).next_after(naive)
 
+    @pytest.mark.tier("ci")
     def test_excluding_all_days_gives_no_occurrences(self) -> None:
         never = Exclusions(weekdays=frozenset(range(1, 8)))
         for action in ("skip", "next", "previous"):
             rule = Excluding(timetable=self.DAILY, exclusions=never, action=action)
-            with within(1):
+            with at_most_calls(1_000_000):
                 assert rule.next_after(utc("2026-01-01")) is None
                 assert rule.previous_before(utc("2026-01-01")) is None
 

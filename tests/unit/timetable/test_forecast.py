@@ -15,7 +15,7 @@ from distcron_app.timetable import (
     forecast,
 )
 from tests import oracle
-from tests.cost import within
+from tests.cost import at_most_calls
 
 ZONES = ["Asia/Jakarta", "UTC", "America/New_York", "Australia/Lord_Howe", "Asia/Kathmandu"]
 DAYS = [
@@ -88,8 +88,9 @@ def test_naive_start_is_refused() -> None:
         forecast.counts([], datetime(2026, 1, 1))  # noqa: DTZ001
 
 
-def test_a_thousand_timetables_take_less_than_150_ms() -> None:
+@pytest.mark.tier("ci")
+def test_a_thousand_timetables_take_little_work() -> None:
     timetables = mixed(random.Random("speed"), 1000)
     forecast.counts(timetables, utc(DAYS[0]))  # parses the rules and reads the zones
-    with within(0.15):
+    with at_most_calls(1_000_000):
         forecast.counts(timetables, utc(DAYS[0]))

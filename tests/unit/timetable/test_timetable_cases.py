@@ -10,7 +10,7 @@ import pytest
 
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
-from tests.cost import within
+from tests.cost import at_most_calls
 
 CASES = json.loads((Path(__file__).parents[2] / "cases" / "cron.json").read_text("utf-8"))
 
@@ -47,7 +47,7 @@ def test_case(case: dict[str, Any]) -> None:
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case_is_computed_quickly(case: dict[str, Any]) -> None:
     answer(case, 1)  # fills the caches of zone data
-    with within(0.05):
+    with at_most_calls(50_000):
         answer(case, 1)
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
-from tests.cost import within
+from tests.cost import at_most_calls
 
 INPUTS = int(os.environ.get("DISTCRON_FUZZ_INPUTS", "1500"))
 TOKENS = st.sampled_from(
@@ -36,8 +36,8 @@ TEXTS = st.one_of(NEARLY, st.lists(TOKENS, max_size=14).map("".join), st.text(ma
     suppress_health_check=list(HealthCheck),
 )
 @given(TEXTS)
-def test_any_text_is_a_timetable_or_refused_within_50_ms(text: str) -> None:
-    with within(0.05):
+def test_any_text_is_a_timetable_or_refused_with_little_work(text: str) -> None:
+    with at_most_calls(100_000):
         try:
             built = timetable.build(kind="cron", cron=text)
         except TimetableError as error:

@@ -11,7 +11,7 @@ import pytest
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import canonical, fields
-from tests.cost import within
+from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 
 
@@ -147,8 +147,8 @@ def test_value_that_is_not_text_is_refused(value: object) -> None:
         "0 0 */29 2 1#4",
     ],
 )
-def test_hostile_text_is_handled_within_50_ms(text: str) -> None:
-    with within(0.05):
+def test_hostile_text_is_handled_with_little_work(text: str) -> None:
+    with at_most_calls(50_000):
         try:
             timetable.build(kind="cron", cron=text)
         except TimetableError as error:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from distcron_app.timetable import Cron, Interval, Once, Plan, Span, plan
-from tests.cost import within
+from tests.cost import at_most_calls
 
 GRACE = timedelta(seconds=30)
 DAILY = Cron(expression="0 3 * * *", timezone="UTC")
@@ -241,10 +241,10 @@ def test_naive_datetimes_are_refused() -> None:
         plan(DAILY, due_from=naive, now=utc("2026-01-01T03:00"), misfire_grace=GRACE)
 
 
-def test_week_of_a_once_a_second_interval_is_planned_within_50_ms() -> None:
+def test_week_of_a_once_a_second_interval_is_planned_with_little_work() -> None:
     due_from = utc("2026-01-01T00:00")
     rule = Interval(seconds=1, anchor=due_from)
-    with within(0.05):
+    with at_most_calls(50_000):
         found = plan(rule, due_from=due_from, now=utc("2026-01-08T00:00"), misfire_grace=GRACE)
     assert found == Plan(
         run=utc("2026-01-08T00:00"),
@@ -254,8 +254,8 @@ def test_week_of_a_once_a_second_interval_is_planned_within_50_ms() -> None:
     )
 
 
-def test_year_of_a_per_minute_rule_is_planned_within_100_ms() -> None:
-    with within(0.1):
+def test_year_of_a_per_minute_rule_is_planned_with_little_work() -> None:
+    with at_most_calls(50_000):
         found = plan(
             EVERY_MINUTE,
             due_from=utc("2025-01-01T00:00"),

@@ -7,7 +7,7 @@ import pytest
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import zones
-from tests.cost import within
+from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 
 
@@ -69,7 +69,7 @@ def test_host_local_zone_is_rejected_with_a_specific_error(name: str) -> None:
     ],
 )
 def test_name_that_is_not_a_place_is_refused_quickly(name: str) -> None:
-    with within(0.05), pytest.raises(TimetableError) as caught:
+    with at_most_calls(100_000), pytest.raises(TimetableError) as caught:
         timetable.check_timezone(name)
     assert caught.value.field == "timezone"
     assert len(str(caught.value)) < 200

@@ -48,6 +48,11 @@ class FrozenClock(Clock):
     def advance(self, seconds):
         self._elapsed += timedelta(seconds=seconds)
 
+    def replace_all(self, monkeypatch):
+        """Make every ``Clock`` of this process read this one."""
+        monkeypatch.setattr(Clock, "now", lambda _: self.now())
+        monkeypatch.setattr(Clock, "monotonic", lambda _: self.monotonic())
+
     def execute(self, execute, sql, params, many, context):
         """Run a statement at this clock's time; for ``connection.execute_wrapper()``."""
         pattern, literal = _CLOCK_SQL[context["connection"].vendor]

@@ -14,12 +14,13 @@ from tests.services import ClockedValkey, TcpProxy, tcp_proxy
 
 LOCK_DATABASE = 9
 REJOIN_MS = 60_000
-LONG_TIMEOUT_SECONDS = 20
+# Far longer than a hang guard, so that a test fails if it waits for a silent instance.
+LONG_TIMEOUT_SECONDS = 600
 MARKER = "{test:lock}-born"
 
 
 def patient(caches: dict[str, Any]) -> dict[str, Any]:
-    """Return ``CACHES`` with long timeouts, for tests in which every server responds.
+    """Return ``CACHES`` with timeouts that do not expire during a test.
 
     A busy machine can exceed the default of 0.5 s. The timeouts are in the URL, so that other tests
     do not share these connections.
@@ -42,7 +43,7 @@ def quorum_caches(ports: Sequence[int]) -> dict[str, Any]:
 class Farm:
     """Independent Redis instances (r1, r2, ...), each behind its own proxy.
 
-    ``backend()`` creates a client node; ``direct`` bypasses the proxies.
+    ``backend()`` creates a client node; its timeouts do not expire during a test.
     """
 
     def __init__(self, servers: Sequence[ClockedValkey], settings: Any, stack: ExitStack) -> None:
@@ -50,6 +51,7 @@ class Farm:
         self.proxies: list[TcpProxy] = []
         self._settings = settings
         self._stack = stack
+        self._is_patient = True
         self.use(self.ports)
 
     @property
@@ -64,7 +66,9 @@ class Farm:
 
     def use(self, ports: Sequence[int]) -> None:
         """Point the aliases at these ports."""
-        self._settings.CACHES = quorum_caches(ports)
+        self._ports_in_use = ports
+        caches = quorum_caches(ports)
+        self._settings.CACHES = patient(caches) if self._is_patient else caches
         self._settings.DISTCRON = {
             "NAMESPACE": "test",
             "NODE_NAME": "node-a",
@@ -72,9 +76,10 @@ class Farm:
             "LOCK_TTL_SECONDS": REJOIN_MS / 1000,
         }
 
-    def use_long_timeouts(self) -> None:
-        """Make a wait for a silent instance far longer than any delay of a busy machine."""
-        self._settings.CACHES = patient(self._settings.CACHES)
+    def use_default_timeouts(self) -> None:
+        """Give up on a silent instance after 0.5 s. On a slow machine, any call may then fail."""
+        self._is_patient = False
+        self.use(self._ports_in_use)
 
     def use_proxies(self) -> list[TcpProxy]:
         """Put a proxy in front of each server."""

@@ -10,7 +10,7 @@ import dataclasses
 import random
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from distcron_app.clock import Clock
@@ -38,7 +38,9 @@ class Fuzz:
     def __init__(self, farm: Farm, *, jitter_seconds: float, quorum: int | None = None) -> None:
         self.spans: list[Held] = []
         self.unavailable = 0
+        self.faults = 0
         self._farm = farm
+        farm.use_default_timeouts()
         for proxy in farm.use_proxies():
             proxy.jitter_seconds = jitter_seconds
         self._backends = [
@@ -48,8 +50,8 @@ class Fuzz:
             backend.quorum = quorum or backend.quorum
         self._is_over = threading.Event()
 
-    def run(self, seconds: float, *, until_it_overlaps: bool = False) -> None:
-        """Run, with one instance at a time killed, stopped or cut off."""
+    def run(self, seconds: float, *, until: Callable[[], object] = lambda: False) -> None:
+        """Kill, stop or cut off one instance at a time, for ``seconds`` or until ``until()``."""
         threads = [
             threading.Thread(target=self._hold, args=(number, backend))
             for number, backend in enumerate(self._backends)
@@ -57,8 +59,9 @@ class Fuzz:
         for thread in threads:
             thread.start()
         end = time.monotonic() + seconds
-        while time.monotonic() < end and not (until_it_overlaps and self.overlaps):
+        while time.monotonic() < end and not until():
             self._break_one()
+            self.faults += 1
         self._is_over.set()
         for thread in threads:
             thread.join()

@@ -63,6 +63,8 @@ T = TypeVar("T")
 HOST = "127.0.0.1"
 # Bounds the number of open descriptors; older ports are bound or no longer used.
 MAX_RESERVATIONS = 64
+# Longer than the 30 s for which a sentinel does nothing after it was stalled (TILT mode).
+FAILOVER_SECONDS = 120
 _reservations: list[int] = []
 # An environment variable, set in the quick tier, which must pass with only Python installed.
 BUNDLED_ONLY = "TEST_BUNDLED_SERVERS_ONLY"
@@ -235,7 +237,7 @@ class RedisServer(_Server):
     @contextlib.contextmanager
     def client(self, database: int = 0) -> Iterator[redis.Redis]:
         """Provide a separate client for inspecting the server."""
-        client = redis.Redis.from_url(self.url_of(database), socket_timeout=5, protocol=2)
+        client = redis.Redis.from_url(self.url_of(database), socket_timeout=30, protocol=2)
         try:
             yield client
         finally:
@@ -500,7 +502,11 @@ class SentinelTrio:
                 stack.enter_context(_SentinelServer(primary.port, self._down_after_ms))
                 for _ in range(3)
             ]
-            wait_for(self._is_complete, 20, "the sentinels to know each other and the replicas")
+            wait_for(
+                self._is_complete,
+                FAILOVER_SECONDS,
+                "the sentinels to know each other and the replicas",
+            )
             self._stack = stack.pop_all()
         return self
 
@@ -519,9 +525,15 @@ class SentinelTrio:
         primary = self.primary
         return [s for s in self.servers if s is not primary and s.is_running]
 
+    def detect_failures_after(self, milliseconds: int) -> None:
+        """Change how long a server must be silent before the sentinels replace it."""
+        for sentinel in self.sentinels:
+            with sentinel.client() as client:
+                client.sentinel_set(self.SERVICE, "down-after-milliseconds", milliseconds)
+
     def wait_for_new_primary(self, old: RedisServer) -> RedisServer:
         """Return the writable primary that replaces ``old``."""
-        return wait_for(lambda: self._successor(old), 20, "the failover")
+        return wait_for(lambda: self._successor(old), FAILOVER_SECONDS, "the failover")
 
     def _successor(self, old: RedisServer) -> RedisServer | None:
         primary = self.primary
@@ -598,7 +610,14 @@ class RedisCluster:
             owner = self.owner_of(key)
             return None if owner is old else owner
 
-        return wait_for(successor, 20, "the failover")
+        return wait_for(successor, FAILOVER_SECONDS, "the failover")
+
+    def detect_failures_after(self, milliseconds: int) -> None:
+        """Change how long a server must be silent before the others give it up."""
+        for server in self.servers:
+            if server.is_running:
+                with server.client() as client:
+                    client.config_set("cluster-node-timeout", milliseconds)
 
     def is_complete(self) -> bool:
         """Return whether all servers know each other and the owner of each slot."""
@@ -623,7 +642,7 @@ class RedisCluster:
                 client.execute_command("CLUSTER SET-CONFIG-EPOCH", number + 1)
                 if server is not first:
                     client.execute_command("CLUSTER MEET", HOST, first.port, first.bus_port)
-        wait_for(self.is_complete, 20, "the cluster to form")
+        wait_for(self.is_complete, what="the cluster to form")
         for number, replica in enumerate(self.servers[3:]):
             self._follow(replica, self.servers[number % 3])
 
@@ -632,7 +651,7 @@ class RedisCluster:
             identity = client.execute_command("CLUSTER MYID").decode()
         with replica.client() as client:
             client.execute_command("CLUSTER REPLICATE", identity)
-        wait_for(lambda: _is_in_sync(replica), 20, "the replica's first sync")
+        wait_for(lambda: _is_in_sync(replica), what="the replica's first sync")
 
     def _knows_all(self, server: RedisServer) -> bool:
         with server.client() as client:
@@ -681,7 +700,7 @@ class PostgresCluster(_Server):
             user="postgres",
             dbname=database,
             autocommit=True,
-            connect_timeout=2,
+            connect_timeout=30,
         )
 
     def start(self) -> None:
@@ -707,7 +726,7 @@ class PostgresCluster(_Server):
         for child in children:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
-        wait_for(lambda: not any(map(_is_alive, children)), 10, "the end of the server's children")
+        wait_for(lambda: not any(map(_is_alive, children)), what="the end of the server's children")
 
     def restart(self, *, immediate: bool = False) -> None:
         """Restart; ``immediate`` leaves the recovery to the next start."""
@@ -803,7 +822,7 @@ class PgBouncer(_Server):
     def answers(self) -> bool:
         """Return whether a connection is accepted."""
         try:
-            psycopg.connect(self.url, connect_timeout=2).close()
+            psycopg.connect(self.url, connect_timeout=30).close()
         except psycopg.OperationalError:
             return False
         return True
@@ -831,7 +850,7 @@ class MariaServer(_Server):
     def cursor(self) -> Iterator[Any]:
         """Provide a cursor on a new connection, with no database selected."""
         connection = pymysql.connect(
-            host=HOST, port=self.port, user="root", password="", autocommit=True, connect_timeout=2
+            host=HOST, port=self.port, user="root", password="", autocommit=True, connect_timeout=30
         )
         with connection, connection.cursor() as cursor:
             yield cursor
@@ -916,6 +935,9 @@ class TcpProxy:
 
     ``delay_seconds`` delays all server data, and ``jitter_seconds`` adds a random delay per chunk
     without reordering. If a reply is dropped, the server has still processed the request.
+
+    ``connections`` counts the accepted connections. ``round_trips`` counts the requests that were
+    the first on their connection or followed a reply.
     """
 
     def __init__(self, target_port: int) -> None:
@@ -923,6 +945,8 @@ class TcpProxy:
         self.delay_seconds = 0.0
         self.jitter_seconds = 0.0
         self.dropped = 0
+        self.connections = 0
+        self.round_trips = 0
         self._target_port = target_port
         self._trigger: bytes | None = None
         self._hang = False
@@ -931,6 +955,8 @@ class TcpProxy:
         self._mutex = threading.Lock()
         self._open = threading.Event()
         self._open.set()
+        self._delivers = threading.Event()
+        self._delivers.set()
         self._listener: socket.socket | None = None
         atexit.register(self.close)
 
@@ -964,6 +990,10 @@ class TcpProxy:
         """Block traffic in both directions, but keep every connection open."""
         self._open.clear()
 
+    def hold_replies(self) -> None:
+        """Pass requests on, but keep the replies until ``heal()``."""
+        self._delivers.clear()
+
     def silence(self) -> None:
         """Discard all requests on the open connections, as a stuck pooler does. New ones work."""
         with self._mutex:
@@ -972,6 +1002,7 @@ class TcpProxy:
     def heal(self) -> None:
         """Restore traffic, delivering buffered data first."""
         self._open.set()
+        self._delivers.set()
 
     def cut(self) -> None:
         """Close all connections at both ends."""
@@ -1012,6 +1043,11 @@ class TcpProxy:
     def _register(self, client: socket.socket, server: socket.socket) -> None:
         with self._mutex:
             self._links.append((client, server))
+            self.connections += 1
+
+    def _count_round_trip(self) -> None:
+        with self._mutex:
+            self.round_trips += 1
 
     def _takes(self, request: bytes) -> bool:
         """Return whether this request's reply is to be dropped, once."""
@@ -1036,6 +1072,7 @@ class _Link:
         self._client = client
         self._server = server
         self._mute = threading.Event()
+        self._awaits_reply = False
         self._replies: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
 
     def start(self) -> None:
@@ -1048,6 +1085,9 @@ class _Link:
             while data := self._client.recv(65536):
                 if self._client in self._proxy._silenced:
                     continue
+                if not self._awaits_reply:
+                    self._awaits_reply = True
+                    self._proxy._count_round_trip()
                 if self._proxy._takes(data):
                     self._mute.set()
                 self._proxy._open.wait()
@@ -1074,6 +1114,8 @@ class _Link:
                     break
                 time.sleep(max(0.0, due - time.monotonic()))
                 self._proxy._open.wait()
+                self._proxy._delivers.wait()
+                self._awaits_reply = False
                 self._client.sendall(data)
         _shut(self._client, self._server)
 

@@ -8,10 +8,13 @@ import pytest
 from django.db import connections
 
 from distcron_app.clock import Clock
+from distcron_app.locks import advisory, session
 from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.locks.redis import RedisLockBackend
 from project.service_urls import cache_settings, database_settings
+from tests.clock import FrozenClock
 from tests.quorum import LOCK_DATABASE, farm, five_valkeys, make_farm
+from tests.redis_timeouts import redis_timeouts
 from tests.services import (
     MariaServer,
     PostgresCluster,
@@ -26,7 +29,19 @@ from tests.services import (
     valkey_server,
 )
 
-__all__ = ["LOCK_DATABASE", "farm", "five_valkeys", "make_farm"]
+__all__ = ["LOCK_DATABASE", "farm", "five_valkeys", "make_farm", "redis_timeouts"]
+
+# Only a test starts a failover: a server that is merely slow is not given up.
+NEVER_MS = 600_000
+
+
+@pytest.fixture
+def stopped_clock(monkeypatch) -> FrozenClock:
+    """Stop every ``Clock`` of this process. Waiting threads soon notice ``advance()``."""
+    clock = FrozenClock()
+    clock.replace_all(monkeypatch)
+    monkeypatch.setattr(Clock, "wait", lambda _, event, seconds: event.wait(min(seconds, 0.01)))
+    return clock
 
 
 @pytest.fixture(scope="session")
@@ -46,7 +61,7 @@ def shared_valkey() -> Iterator[RedisServer]:
 @pytest.fixture(scope="session")
 def shared_trio() -> Iterator[SentinelTrio]:
     """A shared Sentinel trio. Tests must not inject faults into it."""
-    with sentinel_trio(down_after_ms=60_000) as trio:
+    with sentinel_trio(down_after_ms=NEVER_MS) as trio:
         yield trio
 
 
@@ -54,10 +69,7 @@ def shared_trio() -> Iterator[SentinelTrio]:
 def shared_cluster() -> Iterator[RedisCluster]:
     """A shared Cluster of three primaries. Tests must not inject faults into it."""
     with redis_cluster() as cluster:
-        # A paused or starved primary must not be marked as failed for the tests that follow.
-        for server in cluster.servers:
-            with server.client() as client:
-                client.config_set("cluster-node-timeout", 60_000)
+        cluster.detect_failures_after(NEVER_MS)
         yield cluster
 
 
@@ -71,7 +83,7 @@ def own_redis() -> Iterator[RedisServer]:
 @pytest.fixture
 def own_trio() -> Iterator[SentinelTrio]:
     """A Sentinel trio for one test."""
-    with sentinel_trio() as trio:
+    with sentinel_trio(down_after_ms=NEVER_MS) as trio:
         yield trio
 
 
@@ -79,11 +91,12 @@ def own_trio() -> Iterator[SentinelTrio]:
 def own_cluster() -> Iterator[RedisCluster]:
     """A Cluster of three primaries without replicas for one test."""
     with redis_cluster() as cluster:
+        cluster.detect_failures_after(NEVER_MS)
         yield cluster
 
 
 @pytest.fixture
-def use_caches(settings) -> Callable[[dict[str, Any]], None]:
+def use_caches(settings, redis_timeouts) -> Callable[[dict[str, Any]], None]:
     """Override CACHES, and close the lock connections after the test."""
 
     def use(caches: dict[str, Any]) -> None:
@@ -149,8 +162,11 @@ def own_postgres() -> Iterator[PostgresCluster]:
 
 
 @pytest.fixture
-def use_database() -> Iterator[Callable[..., str]]:
-    """Point the ``locks`` alias at a URL and return the alias."""
+def use_database(monkeypatch) -> Iterator[Callable[..., str]]:
+    """Point the ``locks`` alias at a URL and return the alias. Its sessions do not time out."""
+    monkeypatch.setattr(session, "_CONNECT_SECONDS", 600)
+    monkeypatch.setattr(session, "_RESPONSE_SECONDS", 600)
+    monkeypatch.setattr(advisory, "_PREPARE", advisory._PREPARE.replace("'3s'", "'600s'"))
 
     def use(url: str, **options: Any) -> str:
         given = {**connections.settings["default"], **database_settings(url, Path())}

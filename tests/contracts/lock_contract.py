@@ -23,11 +23,28 @@ from tests.services import wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 LONG = 60_000
+HALF = LONG // 2
 SHORT = 150
 
 
 def take(backend: LockBackend, *names: str, ttl_ms: int = LONG) -> dict[str, Any]:
     return backend.acquire({name: new_owner_token() for name in names}, ttl_ms)
+
+
+def short_ttls() -> list[int]:
+    """Return ever longer TTLs, for a step that needs a short lease but must finish within it."""
+    return [SHORT * 2**step for step in range(9)]
+
+
+def take_briefly(backend: LockBackend, name: str = "schedule:1") -> Any:
+    """Return a lease that soon expires. A quorum grants none that is shorter than its vote."""
+    attempts = (take(backend, name, ttl_ms=ttl_ms) for ttl_ms in short_ttls())
+    return next(filter(None, attempts))[name]
+
+
+def elapsed_ms(started: float) -> float:
+    """Return an upper bound that allows for the server's rounding."""
+    return (Clock().monotonic() - started) * 1000 + 50
 
 
 def spawn_node(**given: Any) -> subprocess.Popen[str]:
@@ -42,12 +59,11 @@ def spawn_node(**given: Any) -> subprocess.Popen[str]:
 
 class LockContract:
     batch_size = 1201
-    short_ms = SHORT
     # Lock acquisitions by each of eight threads or three processes.
     rounds = int(os.environ.get("DISTCRON_LOCK_ROUNDS", "30"))
     # The lock level in ``node_settings`` that subprocesses use.
     level = "standard"
-    # The clock drift allowance that is subtracted from a 10 s lease.
+    # The clock drift allowance that is subtracted from a 60 s lease.
     drift_seconds = 0.0
 
     @pytest.fixture
@@ -95,10 +111,10 @@ class LockContract:
 
     def test_lease_is_counted_from_before_the_request(self, backend):
         before = Clock().monotonic()
-        lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
+        lease = take(backend, "schedule:1")["schedule:1"]
         end = lease.expires_at + self.drift_seconds
-        assert before + 10 <= end <= Clock().monotonic() + 10
-        assert backend.inspect(["schedule:1"])["schedule:1"].ttl_ms <= 10_000
+        assert before + 60 <= end <= Clock().monotonic() + 60
+        assert backend.inspect(["schedule:1"])["schedule:1"].ttl_ms <= LONG
 
     def test_empty_batch_wins_nothing(self, backend):
         assert backend.acquire({}, LONG) == {}
@@ -155,24 +171,26 @@ class LockContract:
         assert take(other, "schedule:1") == {}
 
     def test_late_release_leaves_the_next_holder_alone(self, backend, other):
-        late = take(backend, "schedule:1", ttl_ms=self.short_ms)["schedule:1"]
+        late = take_briefly(backend)
         self.wait_until_expired(late, backend)
         take(other, "schedule:1")
         assert backend.release([late]) == set()
         assert take(backend, "schedule:1") == {}
 
     def test_renew_extends_the_expiry(self, backend):
-        lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
+        lease = take(backend, "schedule:1", ttl_ms=HALF)["schedule:1"]
+        started = Clock().monotonic()
         renewed = backend.renew([lease], LONG)["schedule:1"]
         assert renewed.owner_token == lease.owner_token
-        assert renewed.expires_at > lease.expires_at + 40
-        assert backend.inspect(["schedule:1"])["schedule:1"].ttl_ms > 50_000
+        assert renewed.expires_at > lease.expires_at + 29
+        assert backend.inspect(["schedule:1"])["schedule:1"].ttl_ms >= LONG - elapsed_ms(started)
 
     def test_renewed_lock_outlives_its_first_ttl(self, backend, other):
-        backend.ping()  # Connect first, so that connecting does not use up the TTL.
-        lease = take(backend, "schedule:1", ttl_ms=1000)["schedule:1"]
-        assert set(backend.renew([lease], LONG)) == {"schedule:1"}
-        self.wait_until_end(lease)
+        for ttl_ms in short_ttls():
+            won = take(backend, "schedule:1", ttl_ms=ttl_ms)
+            if backend.renew(won.values(), LONG):
+                break
+        self.wait_until_end(won["schedule:1"])
         assert take(other, "schedule:1") == {}
 
     def test_renew_with_a_foreign_token_is_lost(self, backend, other):
@@ -187,7 +205,7 @@ class LockContract:
         assert backend.renew(won.values(), LONG) == {}
 
     def test_renew_after_expiry_is_lost(self, backend):
-        lease = take(backend, "schedule:1", ttl_ms=self.short_ms)["schedule:1"]
+        lease = take_briefly(backend)
         self.wait_until_expired(lease, backend)
         assert backend.renew([lease], LONG) == {}
 
@@ -197,25 +215,27 @@ class LockContract:
         assert set(backend.renew(won.values(), LONG)) == {"schedule:2"}
 
     def test_expired_lock_can_be_won(self, backend, other):
-        lease = take(backend, "schedule:1", ttl_ms=self.short_ms)["schedule:1"]
+        lease = take_briefly(backend)
         self.wait_until_expired(lease, backend)
         assert set(take(other, "schedule:1")) == {"schedule:1"}
 
     def test_inspect_shows_holder_note_and_ttl(self, backend, other):
+        started = Clock().monotonic()
         lease = take(backend, "schedule:1")["schedule:1"]
         info = other.inspect(["schedule:1", "schedule:2"])["schedule:1"]
         assert (info.name, info.owner_token) == ("schedule:1", lease.owner_token)
         assert info.note == "node-a"
-        assert 50_000 < info.ttl_ms <= 60_000
+        assert LONG - elapsed_ms(started) <= info.ttl_ms <= LONG
 
     def test_inspect_omits_free_names(self, backend):
         take(backend, "schedule:1")
         assert set(backend.inspect(["schedule:1", "schedule:2"])) == {"schedule:1"}
 
     def test_age_counts_from_the_first_grant(self, backend, other):
+        started = Clock().monotonic()
         lease = take(backend, "schedule:1")["schedule:1"]
         first = self.seen(backend, other).age_ms
-        assert 0 <= first < 5000
+        assert 0 <= first <= elapsed_ms(started)
         backend.renew([lease], LONG)
         wait_for(
             lambda: self.seen(backend, other).age_ms >= first + 50,
@@ -230,21 +250,21 @@ class LockContract:
         assert self.seen(backend, other).renewals == 2
 
     def test_granted_ttl_is_that_of_the_last_grant(self, backend, other):
-        lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
-        assert self.seen(backend, other).granted_ms == 10_000
+        lease = take(backend, "schedule:1", ttl_ms=HALF)["schedule:1"]
+        assert self.seen(backend, other).granted_ms == HALF
         backend.renew([lease], LONG)
         assert self.seen(backend, other).granted_ms == 60_000
 
     def test_next_holder_restarts_the_count(self, backend, other):
-        first = take(backend, "schedule:1", ttl_ms=10_000)
+        first = take(backend, "schedule:1", ttl_ms=HALF)
         backend.renew(first.values(), LONG)
         wait_for(lambda: backend.held()[0].age_ms >= 100, what="the lock to get older")
         backend.release(first.values())
         before = Clock().monotonic()
-        take(other, "schedule:1", ttl_ms=20_000)
+        take(other, "schedule:1", ttl_ms=45_000)
         (info,) = self.seen_by(other, backend).held()
-        assert (info.granted_ms, info.renewals) == (20_000, 0)
-        assert info.age_ms < (Clock().monotonic() - before) * 1000 + 50
+        assert (info.granted_ms, info.renewals) == (45_000, 0)
+        assert info.age_ms < elapsed_ms(before)
 
     def test_held_lists_the_locks_of_all_nodes_by_name(self, backend, other):
         take(other, "schedule:2")
@@ -252,7 +272,7 @@ class LockContract:
         assert [info.name for info in other.held()] == ["schedule:1", "schedule:2"]
 
     def test_held_omits_released_and_expired_locks(self, backend, other):
-        short = take(backend, "schedule:1", ttl_ms=self.short_ms)["schedule:1"]
+        short = take_briefly(backend)
         backend.release(take(backend, "schedule:2").values())
         self.wait_until_expired(short, backend)
         assert other.held() == []

@@ -1,8 +1,9 @@
 """A subprocess that uses ``lock()``: ``python -m tests.contracts.named_holder '{...}'``.
 
 ``{"settings": {...}, "do": "check"}`` takes the lock "export", prints ``held``, waits for a
-line of its input, and prints what ``check()`` then raises. ``"fork"`` does the same in a
-forked child, which then leaves the block. ``"count"`` adds one to the number in the file
+line of its input, moves its clock forward by the seconds on that line, and prints what ``check()``
+then raises. ``"fork"`` does the same in a forked child, which then leaves the block; the parent
+lets more than a TTL pass before it checks too. ``"count"`` adds one to the number in the file
 ``counter``, ``times`` times in each of ``threads`` threads.
 """
 
@@ -12,10 +13,13 @@ import json
 import os
 import sys
 import threading
+import time
 from pathlib import Path
 from typing import Any
 
 NAME = "export"
+# Seconds. It only runs out on a clock that a test moves.
+TTL = 600
 
 
 def count(counter: Path, times: int) -> None:
@@ -23,7 +27,7 @@ def count(counter: Path, times: int) -> None:
     from distcron_app.locks import lock
 
     for _ in range(times):
-        with lock(NAME, ttl=30, wait=120):
+        with lock(NAME, ttl=TTL, wait=120):
             # Not atomic, so concurrent callers would lose an increment.
             counter.write_text(str(int(counter.read_text()) + 1))
 
@@ -35,6 +39,19 @@ def count_in_threads(counter: Path, *, times: int, threads: int) -> None:
         thread.start()
     for thread in started:
         thread.join()
+
+
+def renew_past_the_ttl(clock: Any, *locks: Any) -> None:
+    """Advance a stopped clock beyond the TTL, and let the locks be renewed after each third."""
+    for _ in range(4):
+        clock.advance(TTL / 3)
+        # Not wait_for(): its module takes long to import.
+        for _ in range(6000):
+            if all(held._lease.expires_at == clock.monotonic() + TTL for held in locks):
+                break
+            time.sleep(0.01)
+        else:
+            raise AssertionError("Timed out waiting for a renewal.")
 
 
 def check(held: Any) -> None:
@@ -53,18 +70,24 @@ def main(given: dict[str, Any]) -> None:
     from django.conf import settings
 
     settings.configure(USE_I18N=False, **given["settings"])
+    from distcron_app.clock import Clock
     from distcron_app.locks import lock
+    from tests.clock import FrozenClock
 
     if given["do"] == "count":
         count_in_threads(Path(given["counter"]), times=given["times"], threads=given["threads"])
         return
-    with lock(NAME, ttl=given.get("ttl", 30)) as held:
+    clock = FrozenClock()
+    Clock.monotonic = lambda _: clock.monotonic()
+    Clock.wait = lambda _, event, seconds: event.wait(min(seconds, 0.01))
+    with lock(NAME, ttl=TTL) as held:
         if given["do"] == "fork" and (child := os.fork()):
             os.waitpid(child, 0)
+            renew_past_the_ttl(clock, held)
             check(held)
             return
         print("held", flush=True)
-        sys.stdin.readline()
+        clock.advance(float(sys.stdin.readline()))
         check(held)
 
 

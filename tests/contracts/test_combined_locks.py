@@ -149,14 +149,21 @@ def test_release_frees_the_first_lock_during_a_database_outage(gate, breakable, 
     assert names(gate) == []
 
 
-def test_lease_is_the_one_that_ends_first(both, gate, database):
-    wanted = {"schedule:1": "5eed"}
-    lease = both.acquire(wanted, LONG)["schedule:1"]
-    first = gate.acquire(wanted, LONG + 5000)["schedule:1"]
-    second = database.acquire(wanted, LONG + 5000)["schedule:1"]
-    assert lease.expires_at < first.expires_at < second.expires_at
+def test_lease_is_the_one_that_ends_first(both, gate, database, stopped_clock, monkeypatch):
+    def slowly(call):
+        def slow_call(*args):
+            stopped_clock.advance(1)
+            return call(*args)
+
+        return slow_call
+
+    for part in (gate, database):
+        monkeypatch.setattr(part, "acquire", slowly(part.acquire))
+        monkeypatch.setattr(part, "renew", slowly(part.renew))
+    lease = take(both, "schedule:1")["schedule:1"]
+    assert lease.expires_at == stopped_clock.monotonic() + 59
     renewed = both.renew([lease], LONG)["schedule:1"]
-    assert lease.expires_at < renewed.expires_at < first.expires_at
+    assert renewed.expires_at == stopped_clock.monotonic() + 59
 
 
 def test_lock_held_only_in_the_database_is_listed(both, stranger):
@@ -187,4 +194,4 @@ def test_critical_level_combines_a_fast_lock_and_the_database(own_postgres, use_
     query = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"
     with own_postgres.connect() as link:
         # The server notices the end of a session a moment later.
-        wait_for(lambda: link.execute(query).fetchone() == (0,), 10, "the lock to be gone")
+        wait_for(lambda: link.execute(query).fetchone() == (0,), what="the lock to be gone")

@@ -14,11 +14,14 @@ import psycopg
 import pytest
 from django.db import connections
 
+from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
+from distcron_app.locks import session
 from distcron_app.locks.database import pooling_problem
 from project.service_urls import database_settings
 from tests.clock import ManualClock
-from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
+from tests.contracts.lock_contract import LONG, SHORT, LockContract, elapsed_ms, spawn_node, take
+from tests.cost import hang_guard
 from tests.services import maria_server, pgbouncer, postgres_cluster, tcp_proxy, wait_for
 
 pytestmark = pytest.mark.tier("ci")
@@ -28,12 +31,6 @@ _namespaces = (f"test{number}" for number in itertools.count())
 
 def through(proxy, server):
     return server.url.replace(f":{server.port}/", f":{proxy.port}/")
-
-
-def has_session(server, pid):
-    with server.connect() as link:
-        query = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = %s)"
-        return link.execute(query, [pid]).fetchone()[0]
 
 
 class SessionContract(LockContract):
@@ -82,12 +79,13 @@ class SessionContract(LockContract):
         return holder
 
     def test_inspect_shows_holder_note_and_ttl(self, backend):
+        started = Clock().monotonic()
         lease = take(backend, "schedule:1")["schedule:1"]
         backend.renew([lease], LONG)
         info = backend.inspect(["schedule:1", "schedule:2"])["schedule:1"]
         assert (info.owner_token, info.note) == (lease.owner_token, "node-a")
-        assert 50_000 < info.ttl_ms <= info.granted_ms == 60_000
-        assert 0 <= info.age_ms < 10_000
+        assert LONG - elapsed_ms(started) <= info.ttl_ms <= info.granted_ms == 60_000
+        assert 0 <= info.age_ms <= elapsed_ms(started)
         assert info.renewals == 1
 
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
@@ -214,7 +212,7 @@ class SessionContract(LockContract):
         won = take(backend, "schedule:1", "schedule:2")
         assert other.force_release("schedule:1") is True
         # The server ends the session asynchronously.
-        wait_for(lambda: set(take(other, "schedule:2")) == {"schedule:2"}, 10, "the other lock")
+        wait_for(lambda: set(take(other, "schedule:2")) == {"schedule:2"}, what="the other lock")
         assert backend.renew(won.values(), LONG) == {}
 
     def test_force_release_of_a_local_lock_keeps_the_others(self, backend):
@@ -262,7 +260,7 @@ class TestPostgresLocks(SessionContract):
     @pytest.fixture
     def end_session(self, ask):
         def end_session(backend):
-            ((ended,),) = ask("SELECT pg_terminate_backend(%s, 5000)", backend._session.id)
+            ((ended,),) = ask("SELECT pg_terminate_backend(%s, 60000)", backend._session.id)
             assert ended
 
         return end_session
@@ -323,18 +321,16 @@ class TestPostgresLocks(SessionContract):
         take(strange, "schedule:1")
         assert other.inspect(["schedule:1"])["schedule:1"].note == "a?|b??"
 
-    def test_session_outlives_the_time_limits_of_the_server(
+    def test_session_is_exempt_from_the_idle_timeout_of_the_server(
         self, own_postgres, use_database, start
     ):
         with own_postgres.connect() as link:
-            link.execute("ALTER ROLE postgres SET idle_session_timeout = '2s'")
+            link.execute("ALTER ROLE postgres SET idle_session_timeout = '1h'")
+        with own_postgres.connect() as link:
+            assert link.execute("SHOW idle_session_timeout").fetchone() == ("1h",)
         backend = start(use_database(own_postgres.url))
-        lease = take(backend, "schedule:1")["schedule:1"]
-        with own_postgres.connect() as link, pytest.raises(Exception, match="idle-session"):
-            pid = link.info.backend_pid
-            wait_for(lambda: not has_session(own_postgres, pid), what="the end of an idle session")
-            link.execute("SELECT 1")
-        assert set(backend.renew([lease], LONG)) == {"schedule:1"}
+        take(backend, "schedule:1")
+        assert backend._session.query("SHOW idle_session_timeout") == [("0",)]
 
     def test_vanished_client_is_noticed_within_half_a_minute(self, backend):
         backend.ping()
@@ -467,20 +463,32 @@ def test_unavailable_database_is_retried_once_a_second(own_postgres, use_databas
 
 
 @pytest.mark.parametrize("call", ["acquire", "renew", "ping"])
-def test_unresponsive_postgresql_fails_after_one_timeout(own_postgres, use_database, start, call):
-    with tcp_proxy(own_postgres.port) as proxy:
-        backend = start(
-            use_database(own_postgres.url.replace(str(own_postgres.port), str(proxy.port)))
-        )
+def test_unresponsive_postgresql_fails_after_one_timeout(
+    shared_postgres, use_database, start, monkeypatch, call
+):
+    with tcp_proxy(shared_postgres.port) as proxy:
+        backend = start(use_database(through(proxy, shared_postgres)), next(_namespaces))
         won = take(backend, "schedule:1")
         proxy.drop_next_reply(hang=True)
-        started = time.monotonic()
-        if call == "renew":
-            assert backend.renew(won.values(), LONG) == {}
-        else:
-            with pytest.raises(LockUnavailable):
-                backend.ping() if call == "ping" else take(backend, "schedule:2")
-        assert 4.5 < time.monotonic() - started < 10
+        timeouts = []
+
+        class Timer(threading.Timer):
+            """Expires as soon as a reply is lost, unless it is cancelled first."""
+
+            def run(self):
+                wait_for(lambda: proxy.dropped > len(timeouts) or self.finished.is_set())
+                if not self.finished.is_set():
+                    timeouts.append(self.interval)
+                    self.function(*self.args)
+
+        monkeypatch.setattr(threading, "Timer", Timer)
+        with hang_guard():
+            if call == "renew":
+                assert backend.renew(won.values(), LONG) == {}
+            else:
+                with pytest.raises(LockUnavailable):
+                    backend.ping() if call == "ping" else take(backend, "schedule:2")
+        assert (timeouts, proxy.connections) == ([session._RESPONSE_SECONDS], 1)
         assert backend.renew(won.values(), LONG) == {}
 
 
@@ -488,10 +496,17 @@ def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database
     with tcp_proxy(shared_maria.port) as proxy:
         backend = start(use_database(through(proxy, shared_maria)))
         won = take(backend, "schedule:1")
+        driver = backend._session._wrapper.connection
+        assert driver._read_timeout == session._RESPONSE_SECONDS
+        driver._read_timeout = 0.1
         proxy.drop_next_reply(hang=True)
-        started = time.monotonic()
-        assert backend.renew(won.values(), LONG) == {}
-        assert 4.5 < time.monotonic() - started < 10
+        with hang_guard():
+            assert backend.renew(won.values(), LONG) == {}
+        assert proxy.connections == 1
+
+
+def test_sessions_time_out_within_five_seconds():
+    assert (session._CONNECT_SECONDS, session._RESPONSE_SECONDS) == (3, 5)
 
 
 def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database, start):
@@ -499,13 +514,12 @@ def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database
         backend = start(use_database(through(proxy, shared_postgres)))
         backend.ping()
         names = [f"schedule:{number}" for number in range(1000)]
-        proxy.delay_seconds = 1.5
-        started = time.monotonic()
+        before = proxy.round_trips
         won = take(backend, *names)
         assert len(won) == 1000
         assert len(backend.renew(won.values(), LONG)) == 1000
         assert len(backend.release(won.values())) == 1000
-        assert (time.monotonic() - started) // proxy.delay_seconds == 3
+        assert proxy.round_trips - before == 3
 
 
 def test_batch_that_overflows_the_lock_table_acquires_nothing(use_database, start):

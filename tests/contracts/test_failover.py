@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 import redis.cluster
 
-from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import get_backend, wakeup
 from tests.contracts.conftest import (
     LOCK_DATABASE,
+    NEVER_MS,
     cluster_caches,
     lock_backend,
     sentinel_caches,
 )
-from tests.contracts.lock_contract import LONG, take
-from tests.services import redis_cluster, wait_for
+from tests.contracts.lock_contract import take
+from tests.services import FAILOVER_SECONDS, redis_cluster, wait_for
 
 pytestmark = pytest.mark.tier("ci")
 
 KEY = "{test:lock}:schedule:1"
 TAG = "{test:lock}"
-# Two socket timeouts of 0.5 s, plus a margin for a busy machine.
-ONE_CALL_SECONDS = 3
+# A lease must outlast the slowest failover.
+LONG = 600_000
 
 
 @pytest.fixture
@@ -49,14 +47,19 @@ def cluster(own_cluster, use_caches):
 
 
 def answer(call):
-    """Return the result of ``call``, or None if the backend is unavailable. Never blocks."""
-    started = time.monotonic()
+    """Return the result of ``call``, or None if the backend is unavailable."""
     try:
         return call()
     except LockUnavailable:
         return None
-    finally:
-        assert time.monotonic() - started < ONE_CALL_SECONDS
+
+
+def fail_over(trio, old):
+    """Let the sentinels replace the dead primary ``old``."""
+    trio.detect_failures_after(1000)
+    new = trio.wait_for_new_primary(old)
+    trio.detect_failures_after(NEVER_MS)
+    return new
 
 
 def wait_for_key(servers, key=KEY, database=LOCK_DATABASE):
@@ -76,94 +79,102 @@ def lose_key(servers, key=KEY):
 
 def test_sentinel_failover_keeps_a_replicated_lock(trio):
     backend, other = lock_backend(), lock_backend("node-b")
-    won = take(backend, "schedule:1")
+    won = take(backend, "schedule:1", ttl_ms=LONG)
     wait_for_key(trio.replicas())
-    trio.primary.kill9()
-    started = time.monotonic()
-    renewed = wait_for(lambda: answer(lambda: backend.renew(won.values(), LONG)), 20, "a failover")
-    assert time.monotonic() - started < 10
-    assert set(renewed) == {"schedule:1"}
+    old = trio.primary
+    old.kill9()
+    assert answer(lambda: backend.renew(won.values(), LONG)) is None
+    fail_over(trio, old)
+    assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
     assert take(other, "schedule:1") == {}
 
 
 def test_promoted_primary_without_the_key_grants_the_lock_to_one_new_holder(trio):
     """The old holder's renewal fails, and the key keeps the other's token."""
     backend, other = lock_backend(), lock_backend("node-b")
-    won = take(backend, "schedule:1")
+    won = take(backend, "schedule:1", ttl_ms=LONG)
     old, replicas = trio.primary, trio.replicas()
     wait_for_key(replicas)
     lose_key(replicas)
     old.kill9()
-    taken = wait_for(lambda: answer(lambda: take(other, "schedule:1")), 20, "the other's lock")
+    new = fail_over(trio, old)
+    taken = take(other, "schedule:1")
     assert backend.renew(won.values(), LONG) == {}
     assert backend.release(won.values()) == set()
-    with trio.wait_for_new_primary(old).client(LOCK_DATABASE) as client:
+    with new.client(LOCK_DATABASE) as client:
         assert client.get(KEY).startswith(taken["schedule:1"].owner_token.encode())
 
 
 def test_after_a_failover_any_node_can_lock_within_the_ttl(trio):
     """Also when the holder is gone, and again by the first one afterwards."""
     backend, other = lock_backend(), lock_backend("node-b")
-    lease = take(backend, "schedule:1", ttl_ms=4000)["schedule:1"]
+    take(backend, "schedule:1", ttl_ms=LONG)
     wait_for_key(trio.replicas())
-    trio.primary.kill9()
-    won = wait_for(lambda: answer(lambda: take(other, "schedule:1")), 20, "the other's lock")
-    assert lease.expires_at - 0.5 < Clock().monotonic() < lease.expires_at + 6
+    old = trio.primary
+    with old.client(LOCK_DATABASE) as client:
+        expires_at = client.pexpiretime(KEY)
+    old.kill9()
+    with fail_over(trio, old).client(LOCK_DATABASE) as client:
+        assert client.pexpiretime(KEY) == expires_at > 0
+        assert take(other, "schedule:1") == {}
+        client.pexpire(KEY, 1)
+    won = wait_for(lambda: take(other, "schedule:1"), what="the other's lock")
     assert other.release(won.values()) == {"schedule:1"}
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
 def test_breaker_closes_automatically_after_a_failover(trio):
     guarded = get_backend()
-    won = take(guarded, "schedule:1")
-    trio.primary.kill9()
+    won = take(guarded, "schedule:1", ttl_ms=LONG)
+    old = trio.primary
+    old.kill9()
     for _ in range(2):
         with pytest.raises(LockUnavailable):
             guarded.renew(won.values(), LONG)
     assert guarded.state == "open"
-    wait_for(lambda: guarded.state == "closed", 20, "the breaker to close")
+    fail_over(trio, old)
+    wait_for(lambda: guarded.state == "closed", FAILOVER_SECONDS, "the breaker to close")
     guarded.renew(won.values(), LONG)
     guarded.close()
 
 
-def test_planned_failover_is_followed_while_the_old_primary_still_takes_writes(trio):
+def test_planned_failover_is_followed_while_the_old_primary_still_takes_writes(
+    trio, redis_timeouts
+):
     backend = lock_backend()
     take(backend, "schedule:1")
     old = trio.primary
+    with old.client() as client:
+        # The sentinels would demote the old primary about eight seconds after the failover.
+        client.execute_command("ACL SETUSER default -replicaof -slaveof")
     with trio.sentinels[0].client() as client:
         client.execute_command("SENTINEL FAILOVER", trio.SERVICE)
-    started = time.monotonic()
-    # The sentinels demote the old primary about eight seconds later.
-    with trio.wait_for_new_primary(old).client(LOCK_DATABASE) as client:
-
-        def is_locked_there() -> bool:
-            answer(lambda: take(backend, "schedule:2"))
-            return bool(client.exists("{test:lock}:schedule:2"))
-
-        wait_for(is_locked_there, 10, "a lock on the new primary")
+    new = trio.wait_for_new_primary(old)
+    redis_timeouts.seconds += 1
+    take(backend, "schedule:2")
+    with new.client(LOCK_DATABASE) as client:
+        assert client.exists("{test:lock}:schedule:2")
     with old.client() as client:
         assert client.info("replication")["role"] == "master"
-    assert time.monotonic() - started < 5
 
 
-def test_locks_work_while_all_sentinels_are_down(trio):
+def test_locks_work_while_all_sentinels_are_down(trio, redis_timeouts):
     backend = lock_backend()
-    won = take(backend, "schedule:1")
+    won = take(backend, "schedule:1", ttl_ms=LONG)
     for sentinel in trio.sentinels:
         sentinel.kill9()
-    later = time.monotonic() + 1.2
-    wait_for(lambda: time.monotonic() > later, what="the next look at the sentinels")
+    redis_timeouts.seconds += 1  # The sentinels are asked once a second.
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
 
-def test_hung_sentinel_costs_one_timeout(shared_trio, use_caches):
+def test_hung_sentinel_costs_one_timeout(shared_trio, use_caches, redis_timeouts):
     use_caches(sentinel_caches(shared_trio))
-    shared_trio.sentinels[0].pause()
-    backend = lock_backend()
-    started = time.monotonic()
-    assert set(take(backend, "schedule:1")) == {"schedule:1"}
-    assert time.monotonic() - started < ONE_CALL_SECONDS
-    shared_trio.sentinels[0].resume()
+    redis_timeouts.pause(shared_trio.sentinels[0])
+    try:
+        assert set(take(lock_backend(), "schedule:1")) == {"schedule:1"}
+    finally:
+        redis_timeouts.resume(shared_trio.sentinels[0])
+    assert redis_timeouts.expired == [0.5]
 
 
 def test_backend_is_unavailable_if_no_sentinel_responds(trio):
@@ -179,72 +190,90 @@ def test_wakeup_continues_after_a_failover(trio):
     calls = []
     listener = wakeup.WakeupListener(lambda: calls.append(1))
     listener.start()
-    assert listener.ready.wait(5)
-    trio.primary.kill9()
+    assert listener.ready.wait(60)
+    old = trio.primary
+    old.kill9()
     wait_for(lambda: not listener.ready.is_set(), what="the loss to be noticed")
-    assert listener.ready.wait(20)
+    fail_over(trio, old)
+    assert listener.ready.wait(FAILOVER_SECONDS)
     wait_for(lambda: calls, what="the look after the reconnect")
     seen = len(calls)
     wakeup.wake_nodes()
     wait_for(lambda: len(calls) > seen, what="the announcement")
-    listener.stop()
+    listener.stop(timeout=60)
 
 
 def test_cluster_continues_without_a_primary_of_other_slots(cluster):
     owner = cluster.owner_of(TAG)
     backend = lock_backend()
-    won = take(backend, "schedule:1")
+    won = take(backend, "schedule:1", ttl_ms=LONG)
     lost = next(server for server in cluster.servers if server is not owner)
     lost.kill9()
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
     assert set(take(backend, "schedule:2")) == {"schedule:2"}
     assert backend.release(won.values()) == {"schedule:1"}
-    wait_for(lambda: _is_failed(owner, lost), 10, "the cluster to give the primary up")
-    assert set(take(backend, "schedule:1")) == {"schedule:1"}
+    cluster.detect_failures_after(500)
+    wait_for(lambda: _is_failed(owner, lost), what="the cluster to give the primary up")
+    cluster.detect_failures_after(NEVER_MS)
+    won = wait_for(lambda: answer(lambda: take(backend, "schedule:1")), what="the other primaries")
+    assert set(won) == {"schedule:1"}
 
 
-def test_cluster_without_the_primary_of_the_locks_is_unavailable_until_it_is_back(cluster):
+def test_cluster_without_the_primary_of_the_locks_is_unavailable_until_it_is_back(
+    cluster, monkeypatch
+):
     owner = cluster.owner_of(TAG)
     backend = lock_backend()
     take(backend, "schedule:1")
     owner.kill9()
+    connect, ports = redis.Connection._connect, []
+    monkeypatch.setattr(
+        redis.Connection, "_connect", lambda self: ports.append(self.port) or connect(self)
+    )
     for _ in range(3):
-        started = time.monotonic()
+        ports.clear()
         with pytest.raises(LockUnavailable):
             take(backend, "schedule:2")
-        assert time.monotonic() - started < ONE_CALL_SECONDS
+        # Two attempts, and after each a request for the slot map.
+        assert ports.count(owner.port) <= 4
     owner.start()
-    won = wait_for(lambda: answer(lambda: take(backend, "schedule:2")), 10, "the primary")
+    won = wait_for(lambda: answer(lambda: take(backend, "schedule:2")), what="the primary")
     assert set(won) == {"schedule:2"}
 
 
-def test_cluster_whose_primary_hangs_is_unavailable_in_bounded_time(lasting_cluster):
+def test_cluster_whose_primary_hangs_is_unavailable_in_bounded_time(
+    lasting_cluster, redis_timeouts
+):
     owner = lasting_cluster.owner_of(TAG)
     backend = lock_backend()
     take(backend, "schedule:1")
-    owner.pause()
-    started = time.monotonic()
-    with pytest.raises(LockUnavailable):
-        take(backend, "schedule:2")
-    assert time.monotonic() - started < ONE_CALL_SECONDS
-    owner.resume()
+    redis_timeouts.pause(owner)
+    try:
+        with pytest.raises(LockUnavailable):
+            take(backend, "schedule:2")
+    finally:
+        redis_timeouts.resume(owner)
+    assert 0 < sum(redis_timeouts.expired) <= 1.5
 
 
 def test_cluster_keeps_the_lock_on_a_promoted_replica(use_caches):
     with redis_cluster(replicas=1) as cluster:
+        cluster.detect_failures_after(NEVER_MS)
         use_caches(cluster_caches(cluster))
         backend, other = lock_backend(), lock_backend("node-b")
-        won = take(backend, "schedule:1")
+        won = take(backend, "schedule:1", ttl_ms=LONG)
         owner = cluster.owner_of(TAG)
         replica = cluster.servers[3 + cluster.servers.index(owner)]
         _wait_for_offset(replica, owner)
         owner.kill9()
+        cluster.detect_failures_after(500)
+        assert cluster.wait_for_new_owner(TAG, owner) is replica
+        cluster.detect_failures_after(NEVER_MS)
         renewed = wait_for(
-            lambda: answer(lambda: backend.renew(won.values(), LONG)), 20, "the failover"
+            lambda: answer(lambda: backend.renew(won.values(), LONG)), what="the new owner"
         )
         assert set(renewed) == {"schedule:1"}
         assert take(other, "schedule:1") == {}
-        assert cluster.wait_for_new_owner(TAG, owner) is replica
 
 
 def test_cluster_is_found_through_another_node(own_cluster, use_caches):
@@ -267,7 +296,7 @@ def test_unreachable_cluster_is_unavailable(own_cluster, use_caches):
     assert caught.value.refused is False
     for server in own_cluster.servers:
         server.start()
-    wait_for(lambda: answer(lambda: take(lock_backend(), "schedule:1")), 10, "the cluster")
+    wait_for(lambda: answer(lambda: take(lock_backend(), "schedule:1")), what="the cluster")
 
 
 def test_slot_that_moves_is_followed(cluster):
@@ -299,8 +328,8 @@ def test_unserved_slot_is_found_again(lasting_cluster):
             take(backend, "schedule:2")
     with owner.client() as client:
         client.execute_command("CLUSTER ADDSLOTS", slot)
-    wait_for(lambda: answer(lambda: take(backend, "schedule:2")), 10, "the slot")
-    wait_for(lambda: lasting_cluster.is_complete(), 10, "all servers to know it")
+    wait_for(lambda: answer(lambda: take(backend, "schedule:2")), what="the slot")
+    wait_for(lambda: lasting_cluster.is_complete(), what="all servers to know it")
 
 
 def test_large_batch_after_script_flush_in_a_cluster(lasting_cluster):
@@ -316,10 +345,10 @@ def test_wakeup_works_in_a_cluster(lasting_cluster):
     calls = []
     listener = wakeup.WakeupListener(lambda: calls.append(1))
     listener.start()
-    assert listener.ready.wait(5)
+    assert listener.ready.wait(60)
     wakeup.wake_nodes()
     wait_for(lambda: calls == [1], what="the announcement")
-    listener.stop()
+    listener.stop(timeout=60)
 
 
 def _is_failed(asked, lost) -> bool:

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -14,14 +14,18 @@ from distcron_app.locks.memory import MemoryLockBackend
 from project.service_urls import cache_settings
 from tests.clock import ManualClock
 from tests.contracts.conftest import LOCK_DATABASE, cluster_caches, lock_backend, sentinel_caches
-from tests.contracts.lock_contract import LONG, SHORT, LockContract, spawn_node, take
+from tests.contracts.lock_contract import (
+    HALF,
+    LONG,
+    SHORT,
+    LockContract,
+    elapsed_ms,
+    short_ttls,
+    spawn_node,
+    take,
+)
 from tests.quorum import Farm, patient, quorum_caches
 from tests.services import valkey_server, wait_for
-
-
-def elapsed_ms(started):
-    """Return an upper bound that allows for the server's rounding."""
-    return (Clock().monotonic() - started) * 1000 + 5
 
 
 class RedisContract(LockContract):
@@ -42,7 +46,7 @@ class RedisContract(LockContract):
     def backend(self, server, database, caches, use_caches):
         with server.client(database) as client:
             client.flushdb()
-        use_caches(patient(caches))
+        use_caches(caches)
         return lock_backend()
 
     @pytest.fixture
@@ -55,14 +59,14 @@ class RedisContract(LockContract):
 
     def test_new_lock_shows_its_grant(self, backend):
         started = Clock().monotonic()
-        take(backend, "schedule:1", ttl_ms=5000)
+        take(backend, "schedule:1", ttl_ms=HALF)
         info = backend.inspect(["schedule:1"])["schedule:1"]
-        assert (info.granted_ms, info.renewals) == (5000, 0)
+        assert (info.granted_ms, info.renewals) == (HALF, 0)
         assert 0 <= info.age_ms <= elapsed_ms(started)
 
     def test_renewed_lock_shows_the_last_grant_and_the_age_since_the_first(self, backend):
         started = Clock().monotonic()
-        won = take(backend, "schedule:1", ttl_ms=5000)
+        won = take(backend, "schedule:1", ttl_ms=HALF)
         wait_for(lambda: backend.inspect(won)["schedule:1"].age_ms >= 30, what="an age of 30 ms")
         for _ in range(11):
             assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
@@ -77,12 +81,12 @@ class RedisContract(LockContract):
         """Renewal compares the owner token."""
         late = take(backend, "schedule:1", ttl_ms=SHORT)["schedule:1"]
         self.wait_until_expired(late, backend)
-        lease = take(other, "schedule:1", ttl_ms=10_000)["schedule:1"]
+        lease = take(other, "schedule:1", ttl_ms=HALF)["schedule:1"]
         assert backend.renew([late], LONG) == {}
         with server.client(database) as client:
             key = "{test:lock}:schedule:1"
             assert client.get(key).startswith(lease.owner_token.encode())
-            assert client.pttl(key) <= 10_000
+            assert client.pttl(key) <= HALF
 
     def test_index_drops_expired_locks(self, backend, server, database):
         lease = take(backend, "schedule:1", ttl_ms=SHORT)["schedule:1"]
@@ -142,17 +146,20 @@ class TestClusterLocks(RedisContract):
 
 
 class QuorumContract(LockContract):
-    drift_seconds = 0.102
+    drift_seconds = 0.602
     level = "quorum"
     instance_count = 3
-    # A lock is not granted if connecting and voting take longer than its TTL.
-    short_ms = 1500
 
     @pytest.fixture
-    def farm(self, make_farm, settings):
-        farm = make_farm(self.instance_count)
-        settings.CACHES = patient(quorum_caches(farm.ports))
-        return farm
+    def farm(self, make_farm):
+        self.instances = make_farm(self.instance_count)
+        return self.instances
+
+    def wait_until_expired(self, lease, holder):
+        """Wait for every instance, including those whose votes came after the quorum's."""
+        holder.members()
+        super().wait_until_expired(lease, holder)
+        wait_for(lambda: not any(self.instances.values(lease.name)), what="the last keys' end")
 
     @pytest.fixture
     def backend(self, farm):
@@ -201,20 +208,22 @@ def test_three_new_instances_form_a_quorum_that_survives_the_loss_of_one(setting
     with ExitStack() as stack:
         servers = [stack.enter_context(valkey_server()) for _ in range(3)]
         farm = Farm(servers, settings, stack)
-        farm.use_long_timeouts()
-        backend, other = (farm.backend(rejoin_ms=2000, note=note) for note in ("a", "b"))
         servers[0].kill9()
 
-        def excludes_the_other_node():
-            with suppress(LockUnavailable):
-                won = take(backend, "schedule:1", ttl_ms=2000)
-                refused = not take(other, "schedule:1", ttl_ms=2000)
-                is_still_held = backend.renew(won.values(), 2000)
-                if is_still_held:
-                    assert refused
-                return is_still_held
+        def holds_against_another_node(ttl_ms):
+            backend, other = (farm.backend(rejoin_ms=ttl_ms, note=note) for note in "ab")
+            for node in (backend, other):
+                wait_for(
+                    lambda node=node: [each.state for each in node.members()].count("up") == 2,
+                    what="the end of the quarantine",
+                )
+            won = take(backend, "schedule:1", ttl_ms=ttl_ms)
+            refused = not take(other, "schedule:1", ttl_ms=ttl_ms)
+            is_still_held = bool(backend.renew(won.values(), ttl_ms))
+            assert refused or not is_still_held
+            return is_still_held
 
-        assert set(wait_for(excludes_the_other_node)) == {"schedule:1"}
+        assert any(map(holds_against_another_node, short_ttls()))
 
 
 class TestMemoryLocks(LockContract):
@@ -283,6 +292,7 @@ class TestFileLocks(LockContract):
         assert other.held() == []
         assert set(take(other, "schedule:1")) == {"schedule:1"}
 
+    @pytest.mark.tier("ci")
     def test_paused_holder_keeps_its_lock(self, holder, other):
         holder.send_signal(signal.SIGSTOP)
         assert take(other, "schedule:1") == {}
@@ -295,6 +305,7 @@ class TestFileLocks(LockContract):
         backend.inspect([])
         assert set(take(other, "schedule:1")) == {"schedule:1"}
 
+    @pytest.mark.tier("ci")
     def test_forked_child_does_not_keep_the_lock(self, node_settings, other):
         node = spawn_node(settings=node_settings, hold="schedule:1", fork=True)
         assert node.stdout.readline() == "held\n"

@@ -30,7 +30,7 @@ SESSION_BOUND = in_ci("database", "file+database")
 
 
 @pytest.fixture
-def backend(request, settings, use_database, tmp_path, django_db_blocker):
+def backend(request, settings, use_database, tmp_path, django_db_blocker, redis_timeouts):
     """The backend of the level "tested", built from the backends in the parameter."""
     parts = request.param.split("+")
     config = {"LOCK_DIRECTORY": str(tmp_path / "locks"), "LOCK_LEVELS": {"tested": parts}}
@@ -41,7 +41,7 @@ def backend(request, settings, use_database, tmp_path, django_db_blocker):
     if "database" in parts:
         config["LOCK_DATABASE"] = use_database(request.getfixturevalue("shared_postgres").url)
     settings.CACHES = patient(copy.deepcopy(settings.CACHES))
-    settings.DISTCRON = {**settings.DISTCRON, "NAMESPACE": "test", **config}
+    settings.DISTCRON = {**settings.DISTCRON, "NAMESPACE": "test", "LOCK_TTL_SECONDS": 60, **config}
     with django_db_blocker.unblock():
         yield get_level("tested").backend
 
@@ -68,8 +68,8 @@ def test_hold_outlasts_a_failed_block_until_an_operator_releases_it(backend):
 
 @pytest.mark.parametrize("backend", EXPIRING + SESSION_BOUND, indirect=True)
 def test_lock_is_free_when_the_hold_ends_and_not_before(backend):
-    earliest = Clock().monotonic() + 0.5
-    with lock("report", ttl=60, level="tested", hold_at_least=0.5):
+    earliest = Clock().monotonic() + 0.2
+    with lock("report", ttl=60, level="tested", hold_at_least=0.2):
         pass
     wait_for(is_free, what="the end of the hold")
     assert Clock().monotonic() >= earliest
@@ -86,11 +86,12 @@ def test_block_that_outlasts_the_hold_releases_at_its_end(backend):
 
 
 @pytest.mark.parametrize("backend", ["redis", *in_ci("redlock")], indirect=True)
-def test_renewal_does_not_shorten_the_hold(backend):
+def test_renewal_does_not_shorten_the_hold(backend, stopped_clock):
     def info():
         return backend.inspect([NAME])[NAME]
 
-    with lock("report", ttl=4, level="tested", hold_at_least=HOUR):
+    with lock("report", ttl=60, level="tested", hold_at_least=HOUR):
+        stopped_clock.advance(20)
         wait_for(lambda: info().renewals > 1, what="a renewal")
         wait_for(lambda: info().ttl_ms > 60_000, what="the hold")
     assert not is_free()

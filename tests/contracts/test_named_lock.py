@@ -23,22 +23,19 @@ from distcron_app.errors import (
 from distcron_app.locks import get_backend, lock, named_lock_name
 from project.service_urls import cache_settings
 from tests.contracts.conftest import LOCK_DATABASE
-from tests.contracts.lock_contract import ROOT
-from tests.contracts.named_holder import NAME, count_in_threads
+from tests.contracts.lock_contract import ROOT, elapsed_ms
+from tests.contracts.named_holder import NAME, TTL, count_in_threads, renew_past_the_ttl
+from tests.cost import hang_guard
 from tests.messages import assert_mentions
 from tests.quorum import patient
 from tests.services import tcp_proxy, wait_for
 
 THREAD = "distcron-locks"
+KEY = "{distcron:lock}:name:export"
 
 
 def renewers() -> list[threading.Thread]:
     return [thread for thread in threading.enumerate() if thread.name == THREAD]
-
-
-def wait_until(seconds_from_now: float) -> None:
-    end = Clock().monotonic() + seconds_from_now
-    wait_for(lambda: Clock().monotonic() >= end, seconds_from_now + 5, "the time to pass")
 
 
 def end_by_force(held: Any) -> None:
@@ -99,6 +96,10 @@ def all_info(caplog):
 
 
 class NamedLockContract:
+    @pytest.fixture(autouse=True)
+    def long_default_ttl(self, locks, settings):
+        settings.DISTCRON = {**settings.DISTCRON, "LOCK_TTL_SECONDS": TTL}
+
     def test_block_holds_the_lock_and_frees_it(self, locks):
         for _ in range(2):
             with lock(NAME, ttl=60) as held:
@@ -106,12 +107,13 @@ class NamedLockContract:
                 held.check()
 
     def test_busy_lock_reports_its_holder_and_remaining_ttl(self, locks):
+        started = Clock().monotonic()
         with lock(NAME, ttl=60), pytest.raises(LockNotAcquired) as caught, lock(NAME):
             raise AssertionError("two inside")
         error = caught.value
         assert error.holder == f"node-a pid {os.getpid()} manage.py export"
-        assert 50_000 < error.ttl_ms <= 60_000
-        assert 0 <= error.age_ms < 5_000
+        assert 60_000 - elapsed_ms(started) <= error.ttl_ms <= 60_000
+        assert 0 <= error.age_ms <= elapsed_ms(started)
         assert_mentions(error, "'export'", error.holder, "TTL")
 
     def test_program_is_shown_as_the_holder(self, locks):
@@ -147,16 +149,16 @@ class NamedLockContract:
         with lock(NAME):
             thread = threading.Thread(target=enter)
             thread.start()
-            assert not entered.wait(0.3)
-        assert entered.wait(5)
+            assert not entered.wait(0.1)
+        assert entered.wait(60)
         thread.join()
 
     def test_waiting_times_out_on_time(self, locks):
         with lock(NAME):
             started = Clock().monotonic()
-            with pytest.raises(LockNotAcquired), lock(NAME, wait=0.4):
+            with pytest.raises(LockNotAcquired), lock(NAME, wait=0.1):
                 raise AssertionError("two inside")
-            assert Clock().monotonic() - started >= 0.4
+            assert Clock().monotonic() - started >= 0.1
 
     def test_exception_in_the_block_propagates_and_releases_the_lock(self, locks):
         with pytest.raises(KeyError, match="body"), lock(NAME):
@@ -173,17 +175,17 @@ class NamedLockContract:
         with lock(NAME):
             pass
 
-    def test_lock_outlives_its_ttl_by_renewal(self, locks):
-        with lock(NAME, ttl=3) as held:
-            wait_until(3.3)
+    def test_lock_outlives_its_ttl_by_renewal(self, locks, stopped_clock):
+        with lock(NAME, ttl=TTL) as held:
+            renew_past_the_ttl(stopped_clock, held)
+            assert held._backend.held()[0].renewals == 4
             held.check()
             with pytest.raises(LockNotAcquired), lock(NAME):
                 raise AssertionError("two inside")
 
-    @pytest.mark.tier("ci")
-    def test_one_thread_renews_all(self, locks):
-        with lock("one", ttl=2.5) as one, lock("two", ttl=3) as two, lock("three", ttl=60):
-            wait_until(3.3)
+    def test_one_thread_renews_all(self, locks, stopped_clock):
+        with lock("one", ttl=TTL) as one, lock("two", ttl=TTL) as two, lock("three", ttl=3600):
+            renew_past_the_ttl(stopped_clock, one, two)
             assert (one.lost, two.lost) == (False, False)
             assert len(renewers()) == 1
 
@@ -194,9 +196,10 @@ class NamedLockContract:
             assert len(renewers()) == 1
         wait_for(lambda: not renewers(), what="the end of the thread")
 
-    def test_force_release_loses_the_lease(self, locks, caplog):
-        with lock(NAME, ttl=1) as held:
+    def test_force_release_loses_the_lease(self, locks, caplog, stopped_clock):
+        with lock(NAME, ttl=TTL) as held:
             end_by_force(held)
+            stopped_clock.advance(TTL / 3)
             wait_until_lost(held)
             with pytest.raises(LeaseLost, match=r"'export'.*expired"):
                 held.check()
@@ -206,7 +209,7 @@ class NamedLockContract:
         ]
 
     def test_loss_hides_neither_result_nor_error(self, locks, caplog):
-        @lock(NAME, ttl=1)
+        @lock(NAME)
         def work(fails: bool) -> str:
             end_by_force(next(iter(_held())))
             if fails:
@@ -305,7 +308,7 @@ class SharedContract(NamedLockContract):
 
     @pytest.fixture
     def holder(self, node_settings):
-        node = spawn(settings=node_settings, do="check", ttl=1)
+        node = spawn(settings=node_settings, do="check")
         assert node.stdout.readline() == "held\n"
         yield node
         node.kill()
@@ -323,31 +326,28 @@ class SharedContract(NamedLockContract):
         assert counter.read_text() == "150"
 
     @pytest.mark.tier("ci")
-    def test_killed_process_frees_its_lock_by_the_ttl(self, locks, holder):
+    def test_killed_process_frees_its_lock_by_the_ttl(self, locks, holder, expire):
         with pytest.raises(LockNotAcquired, match=f"pid {holder.pid} named_holder.py"), lock(NAME):
             raise AssertionError("two inside")
         holder.send_signal(signal.SIGKILL)
         holder.wait()
-        with lock(NAME, wait=5):
+        expire()
+        with lock(NAME, wait=60):
             pass
 
     @pytest.mark.tier("ci")
     def test_process_paused_past_its_ttl_is_notified(self, locks, holder):
-        holder.send_signal(signal.SIGSTOP)
-        wait_until(1.3)
-        holder.send_signal(signal.SIGCONT)
-        said, _ = holder.communicate("\n", timeout=10)
+        said, _ = holder.communicate(f"{TTL}\n", timeout=60)
         assert "'export'" in said and "not renewed" in said
         assert holder.returncode == 0
 
     @pytest.mark.tier("ci")
     def test_forked_child_holds_nothing_and_frees_nothing(self, locks, node_settings):
-        node = spawn(settings=node_settings, do="fork", ttl=3)
+        node = spawn(settings=node_settings, do="fork")
         assert node.stdout.readline() == "held\n"
-        wait_until(3.3)
         with pytest.raises(LockNotAcquired), lock(NAME):
             raise AssertionError("two inside")
-        said, _ = node.communicate("\n", timeout=10)
+        said, _ = node.communicate("0\n", timeout=60)
         lost, parent = said.splitlines()
         assert "'export'" in lost and "forked" in lost
         assert parent == "still held"
@@ -371,6 +371,11 @@ class TestFile(SharedContract):
     def locks(self, settings, node_settings):
         settings.DISTCRON = node_settings["DISTCRON"]
 
+    @pytest.fixture
+    def expire(self):
+        """A file lock ends with its process."""
+        return lambda: None
+
 
 class TestRedis(SharedContract):
     @pytest.fixture
@@ -390,6 +395,17 @@ class TestRedis(SharedContract):
     def locks(self, use_caches, node_settings):
         use_caches(node_settings["CACHES"])
 
+    @pytest.fixture
+    def expire(self, shared_redis):
+        """Let the TTL that the lock has in Redis run out now."""
+
+        def expire():
+            with shared_redis.client(LOCK_DATABASE) as client:
+                assert 0 < client.pttl(KEY) <= TTL * 1000
+                client.pexpire(KEY, 1)
+
+        return expire
+
     def test_holder_is_shown_with_the_locks_of_schedules(self, locks):
         with lock(NAME, ttl=60):
             (info,) = get_backend().held()
@@ -397,11 +413,12 @@ class TestRedis(SharedContract):
         assert info.note.startswith(f"node-a pid {os.getpid()} ")
 
     @pytest.mark.tier("ci")
-    def test_next_holder_acquires_while_the_first_is_paused(self, locks, holder):
+    def test_next_holder_acquires_while_the_first_is_paused(self, locks, holder, expire):
         holder.send_signal(signal.SIGSTOP)
-        with lock(NAME, ttl=60, wait=5) as held:
+        expire()
+        with lock(NAME, ttl=60, wait=60) as held:
             holder.send_signal(signal.SIGCONT)
-            said, _ = holder.communicate("\n", timeout=10)
+            said, _ = holder.communicate(f"{TTL}\n", timeout=60)
             assert "lease lost" in said
             held.check()
             with pytest.raises(LockNotAcquired), lock(NAME):
@@ -422,14 +439,12 @@ class TestRedisFaults:
     def key(self, own_redis):
         """Return the value of the lock's key in Redis."""
         with own_redis.client(LOCK_DATABASE) as client:
-            yield lambda: client.get("{distcron:lock}:name:export")
+            yield lambda: client.get(KEY)
 
     def test_lock_is_not_granted_while_redis_is_down(self, proxy):
         proxy.refuse()
-        started = Clock().monotonic()
-        with pytest.raises(LockUnavailable), lock(NAME, wait=30):
+        with hang_guard(), pytest.raises(LockUnavailable), lock(NAME, wait=3600):
             raise AssertionError("inside without a lock")
-        assert Clock().monotonic() - started < 30  # it did not use up the wait
 
     @pytest.mark.tier("ci")
     def test_fifty_threads_at_once_do_not_exhaust_the_connections(self, proxy):
@@ -461,7 +476,7 @@ class TestRedisFaults:
         assert log_events(caplog) == [(logging.WARNING, "lock_release_failed")]
         assert key() is None
 
-    def test_release_that_fails_twice_is_left_to_the_ttl(self, proxy, key, caplog):
+    def test_release_that_fails_twice_is_left_to_the_ttl(self, proxy, key, caplog, stopped_clock):
         def work() -> str:
             with lock(NAME, ttl=60):
                 proxy.refuse()
@@ -471,7 +486,7 @@ class TestRedisFaults:
         releases = [text for text in caplog.messages if text.startswith("lock_release_failed")]
         assert len(releases) == 2
         assert "next='retry'" in releases[0]
-        assert "next='expires in 5" in releases[1] or "in 60.0 s" in releases[1]
+        assert "next='expires in 60.0 s'" in releases[1]
         assert key() is not None
 
     def test_failed_release_keeps_the_error_of_the_block(self, proxy):
@@ -479,26 +494,32 @@ class TestRedisFaults:
             proxy.refuse()
             raise KeyError("body")
 
-    @pytest.mark.tier("ci")
-    def test_failed_renewal_is_retried(self, proxy, key, caplog):
+    def test_failed_renewal_is_retried(self, proxy, key, caplog, stopped_clock):
         reaction = Reaction("lock_renew_failed", proxy.accept)
-        with reaction, lock(NAME, ttl=9) as held:
+        with reaction, lock(NAME, ttl=TTL) as held:
             proxy.refuse()
             end = held._lease.expires_at
+            stopped_clock.advance(TTL / 3)
             wait_for(lambda: reaction.happened, what="the renewal that fails")
-            # Sooner than the next third of the TTL.
-            wait_for(lambda: held._lease.expires_at > end, 2.5, "the renewal after it")
+            wait_for(
+                lambda: held._renew_at < stopped_clock.monotonic() + 1, what="a retry to be due"
+            )
+            stopped_clock.advance(1)
+            wait_for(lambda: held._lease.expires_at > end, what="the renewal after it")
             held.check()
             assert key()
         assert log_events(caplog) == [(logging.WARNING, "lock_renew_failed")]
 
-    def test_lease_without_renewal_past_its_ttl_is_lost_and_the_result_stays(self, proxy, caplog):
+    def test_lease_without_renewal_past_its_ttl_is_lost_and_the_result_stays(
+        self, proxy, caplog, stopped_clock
+    ):
         def work() -> str:
-            with lock(NAME, ttl=1) as held:
+            with lock(NAME, ttl=TTL) as held:
                 proxy.refuse()
+                stopped_clock.advance(TTL + 1)
                 wait_until_lost(held)
                 proxy.accept()
-                with pytest.raises(LeaseLost, match=r"not renewed.* [1-9]\.\d s"):
+                with pytest.raises(LeaseLost, match=r"not renewed.* 601\.0 s"):
                     held.check()
                 return "result"
 
@@ -506,25 +527,26 @@ class TestRedisFaults:
         assert log_events(caplog)[-1] == (logging.WARNING, "lock_left_after_loss")
         assert [word for _, word in log_events(caplog)].count("lock_lost") == 1
 
-    def test_lost_lease_is_detected_without_a_check(self, proxy):
-        with Reaction("lock_lost", lambda: None) as reaction, lock(NAME, ttl=1):
+    def test_lost_lease_is_detected_without_a_check(self, proxy, stopped_clock):
+        with Reaction("lock_lost", lambda: None) as reaction, lock(NAME, ttl=TTL):
             proxy.refuse()
+            stopped_clock.advance(TTL)
             wait_for(lambda: reaction.happened, what="the loss to be logged")
 
-    @pytest.mark.tier("ci")
-    def test_failing_renewal_of_one_lock_does_not_stop_the_thread(self, proxy, settings, tmp_path):
-        with lock(NAME, ttl=1) as lost:
+    def test_failing_renewal_of_one_lock_does_not_stop_the_thread(
+        self, proxy, settings, stopped_clock
+    ):
+        with lock(NAME, ttl=TTL) as lost:
             proxy.refuse()
             settings.DISTCRON = {"LOCK_BACKEND": "redis", "LOCK_LEVELS": {"local": ["memory"]}}
-            with lock("local", ttl=3, level="local") as kept:
-                wait_until_lost(lost)
-                wait_until(3.3)
-                kept.check()
+            with lock("local", ttl=TTL, level="local") as kept:
+                renew_past_the_ttl(stopped_clock, kept)
+                assert (lost.lost, kept.lost) == (True, False)
 
 
 class TestValues:
     @pytest.fixture(autouse=True)
-    def locks(self, settings):
+    def locks(self, settings, stopped_clock):
         settings.DISTCRON = {"LOCK_BACKEND": "memory", "LOCK_TTL_SECONDS": 7.0}
 
     @pytest.mark.parametrize("ttl", [0, 0.5, -1, 3601, float("nan"), float("inf")])

@@ -7,18 +7,18 @@ import os
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import redis
 from django.core.cache import caches
 from django_redis import get_redis_connection
 
-from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.locks import Lease, get_backend, schedule_lock_name
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client
-from project.service_urls import cache_settings
 from tests.contracts.conftest import LOCK_DATABASE
 from tests.contracts.lock_contract import LONG, take
 from tests.services import redis_server, tcp_proxy, wait_for
@@ -46,29 +46,10 @@ def proxy(own_redis):
 
 
 @pytest.fixture
-def proxied(proxy, use_caches):
-    """A backend behind the proxy. A closed connection fails without a timeout."""
-    return _behind(proxy, use_caches, seconds=20)
-
-
-@pytest.fixture
-def short_timeout_backend(proxy, use_caches):
-    """A backend behind the proxy that waits half a second."""
-
-    class TimeoutClock(Clock):
-        """Counts only the timeouts: a wake-up that is 100 ms late would prevent the retry."""
-
-        def monotonic(self):
-            return 0.5 * proxy.dropped
-
-    return _behind(proxy, use_caches, seconds=0.5, clock=TimeoutClock())
-
-
-def _behind(proxy, use_caches, *, seconds, clock=None):
-    caches = cache_settings(f"redis://127.0.0.1:{proxy.port}/{LOCK_DATABASE}")
-    caches["distcron"]["OPTIONS"]["SOCKET_TIMEOUT"] = seconds
-    use_caches(caches)
-    backend = RedisLockBackend("distcron", "test", note="node-a", clock=clock)
+def proxied(proxy, use_redis):
+    """A backend behind the proxy."""
+    use_redis(f"redis://127.0.0.1:{proxy.port}/{LOCK_DATABASE}")
+    backend = RedisLockBackend("distcron", "test", note="node-a")
     # The scripts are now cached, so the next reply comes from a script that ran.
     won = take(backend, "schedule:0")
     backend.renew(won.values(), LONG)
@@ -127,41 +108,51 @@ def test_reply_to_an_interrupted_call_is_not_read_by_the_next(proxied, proxy):
 
     proxied.acquire({"schedule:1": "5eed"}, LONG)
     before = signal.signal(signal.SIGALRM, interrupt)
-    proxy.delay_seconds = 2
+    proxy.hold_replies()
     try:
         with pytest.raises(Interrupted):
             signal.setitimer(signal.ITIMER_REAL, 0.1)
             proxied.inspect(["schedule:2"])
     finally:
         signal.signal(signal.SIGALRM, before)
-    proxy.delay_seconds = 0
+    proxy.heal()
     assert set(proxied.inspect(["schedule:1"])) == {"schedule:1"}
 
 
-def test_request_without_a_reply_is_retried_once(short_timeout_backend, proxy):
+def test_request_without_a_reply_is_retried_once(proxied, proxy, redis_timeouts):
     proxy.drop_next_reply(b"EVAL", hang=True)
-    assert set(take(short_timeout_backend, "schedule:1")) == {"schedule:1"}
-    assert proxy.dropped == 1
+    redis_timeouts.is_hung = lambda port: proxy.dropped > len(redis_timeouts.expired)
+    assert set(take(proxied, "schedule:1")) == {"schedule:1"}
+    assert (proxy.dropped, redis_timeouts.expired) == (1, [0.5])
 
 
 def test_tokens_of_a_failed_acquire_are_released_at_the_next_contact(
-    short_timeout_backend, proxy, client
+    proxied, proxy, client, redis_timeouts
 ):
-    proxy.delay_seconds = 1.5
+    proxy.hold_replies()
+    redis_timeouts.is_hung = lambda port: port == proxy.port
     with pytest.raises(LockUnavailable):
-        take(short_timeout_backend, "schedule:1")
+        take(proxied, "schedule:1")
     wait_for(lambda: client.get(KEY), what="the orphaned lock")
-    proxy.delay_seconds = 0
+    redis_timeouts.is_hung = lambda port: False
     proxy.cut()
-    take(short_timeout_backend, "schedule:2")
+    proxy.heal()
+    take(proxied, "schedule:2")
     assert client.get(KEY) is None
 
 
-def test_one_batch_is_one_round_trip(proxied, proxy):
-    proxy.delay_seconds = 1.5
-    started = time.monotonic()
-    assert len(take(proxied, *map(schedule_lock_name, range(1, 1201)))) == 1200
-    assert time.monotonic() - started < 2 * proxy.delay_seconds
+def test_one_batch_is_one_round_trip(proxied, proxy, client):
+    before = proxy.round_trips
+    # Otherwise the reply to the first script could pass the proxy before the last one has.
+    proxy.hold_replies()
+    with ThreadPoolExecutor() as threads:
+        won = threads.submit(take, proxied, *map(schedule_lock_name, range(1, 1201)))
+        try:
+            wait_for(lambda: client.scard("{test:lock}-names") == 1200, what="the whole batch")
+        finally:
+            proxy.heal()
+    assert len(won.result()) == 1200
+    assert proxy.round_trips - before == 1
 
 
 def test_script_flush_changes_nothing(backend, client):
@@ -180,13 +171,16 @@ def test_flushall_loses_the_lease(backend, client):
     assert backend.held() == []
 
 
-def test_dead_redis_is_unavailable_at_once(backend, own_redis):
+def test_dead_redis_is_unavailable_at_once(backend, own_redis, monkeypatch):
     take(backend, "schedule:1")
     own_redis.kill9()
-    started = time.monotonic()
+    connect, attempts = redis.Connection._connect, []
+    monkeypatch.setattr(
+        redis.Connection, "_connect", lambda self: attempts.append(self) or connect(self)
+    )
     with pytest.raises(LockUnavailable, match=r"'redis'.*Connection"):
         take(backend, "schedule:2")
-    assert time.monotonic() - started < 3
+    assert len(attempts) == 1
 
 
 @pytest.mark.parametrize(
@@ -225,10 +219,9 @@ def test_restart_with_append_only_file_keeps_the_lock(use_redis):
 
 
 @pytest.mark.parametrize("call", ["acquire", "renew", "release"])
-def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, call):
+def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, redis_timeouts, call):
     leases = take(backend, "schedule:1").values()
-    own_redis.pause()
-    started = time.monotonic()
+    redis_timeouts.pause(own_redis)
     with pytest.raises(LockUnavailable, match="Timeout"):
         if call == "acquire":
             take(backend, "schedule:2")
@@ -236,15 +229,13 @@ def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, call):
             backend.renew(leases, LONG)
         else:
             backend.release(leases)
-    assert time.monotonic() - started < 3
+    assert redis_timeouts.expired == [0.5, 0.5]
 
 
-@pytest.mark.tier("ci")
-def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis):
+def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis, redis_timeouts):
     guarded = get_backend()
     leases = take(guarded, "schedule:1").values()
-    own_redis.pause()
-    started = time.monotonic()
+    redis_timeouts.pause(own_redis)
     for call in (
         lambda: take(guarded, "schedule:2"),
         lambda: guarded.renew(leases, LONG),
@@ -254,22 +245,22 @@ def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis):
         with pytest.raises(LockUnavailable):
             call()
     # Each call would otherwise take one second.
-    assert time.monotonic() - started < 3
-    own_redis.resume()
+    assert redis_timeouts.expired == [0.5, 0.5]
+    redis_timeouts.resume(own_redis)
     wait_for(lambda: guarded.state == "closed", what="the breaker to close by itself")
     assert set(guarded.renew(leases, LONG)) == {"schedule:1"}
 
 
-def test_breaker_opens_and_recovers(backend, own_redis):
+def test_breaker_opens_and_recovers(backend, own_redis, redis_timeouts):
     guarded = get_backend()
     guarded.ping()
-    own_redis.pause()
+    redis_timeouts.pause(own_redis)
     with pytest.raises(LockUnavailable):
         take(guarded, "schedule:1")
     assert guarded.state == "open"
     with pytest.raises(LockUnavailable, match=r"breaker open.* 0"):
         take(guarded, "schedule:1")
-    own_redis.resume()
+    redis_timeouts.resume(own_redis)
     wait_for(lambda: guarded.state == "closed", what="the breaker to close")
     assert set(take(guarded, "schedule:1")) == {"schedule:1"}
 
@@ -305,8 +296,11 @@ def test_keys_are_built_from_ids(backend, client):
 
 
 def test_every_lock_has_a_ttl(backend, client):
-    take(backend, "schedule:1", ttl_ms=5000)
-    assert 0 < client.pttl(KEY) <= 5000
+    take(
+        backend,
+        "schedule:1",
+    )
+    assert 0 < client.pttl(KEY) <= LONG
 
 
 def test_namespaces_do_not_exclude_each_other(backend):
@@ -336,14 +330,14 @@ def test_lock_whose_ttl_was_removed_stays_listed(backend, client):
     backend.acquire({"schedule:1": "5eed", "schedule:2": "f00d"}, LONG)
     client.persist(KEY)
     client.pexpire(KEY.replace("1", "2"), 1)
-    wait_for(lambda: not client.exists(KEY.replace("1", "2")), 5, "the end of the other lock")
+    wait_for(lambda: not client.exists(KEY.replace("1", "2")), what="the end of the other lock")
 
     def is_forgotten():
         take(backend, "schedule:3")
         assert [each.name for each in backend.held()] == ["schedule:1", "schedule:3"]
         return client.scard("{test:lock}-names") == 2
 
-    wait_for(is_forgotten, 5, "one of the calls that look for what has ended")
+    wait_for(is_forgotten, what="one of the calls that look for what has ended")
 
 
 def test_documented_acl_allows_all_that_locks_need(own_redis, client, use_redis):
@@ -459,14 +453,15 @@ def test_redis_that_requires_a_password_is_unavailable(backend, client):
 
 @pytest.mark.tier("ci")
 def test_redis_that_loads_its_data_is_unavailable_and_then_keeps_the_locks(use_redis):
-    slow = ("--key-load-delay", "5000", "--loading-process-events-interval-bytes", "1024")
+    # Loading takes five minutes, unless the test removes the delay.
+    slow = ("--key-load-delay", "100000", "--loading-process-events-interval-bytes", "1024")
     with redis_server("--appendfsync", "always", *slow, appendonly=True) as server:
         use_redis(server.url_of(LOCK_DATABASE))
         backend = RedisLockBackend("distcron", "test")
         won = take(backend, "schedule:1")
         with server.client(LOCK_DATABASE) as client, client.pipeline() as pipe:
-            for number in range(300):
-                pipe.set(f"other:{number}", "x" * 100)
+            for number in range(3000):
+                pipe.set(f"other:{number}", os.urandom(1000))
             pipe.execute()
             client.bgrewriteaof()
             wait_for(
@@ -475,7 +470,9 @@ def test_redis_that_loads_its_data_is_unavailable_and_then_keeps_the_locks(use_r
         server.kill9()
         starting = threading.Thread(target=server.start)
         starting.start()
-        wait_for(lambda: "BusyLoadingError" in _refusal(backend), 20, "an answer while it loads")
+        wait_for(lambda: "BusyLoadingError" in _refusal(backend), what="an answer while it loads")
+        with server.client() as client:
+            client.config_set("key-load-delay", 0)
         starting.join()
         assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
@@ -490,7 +487,7 @@ def test_lock_that_redis_evicted_is_noticed_as_lost(backend, client):
             client.set(f"page:{time.monotonic_ns()}:{number}", "x" * 1000)
         return not client.exists(KEY)
 
-    wait_for(is_evicted, 20, "the eviction")
+    wait_for(is_evicted, what="the eviction")
     assert backend.renew(won.values(), LONG) == {}
     client.config_set("maxmemory", 0)
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
@@ -525,7 +522,7 @@ def test_forked_child_does_not_use_the_parents_connection(backend):
     child = os.fork()
     if child == 0:
         # Ends the child if it deadlocks on an inherited lock.
-        signal.alarm(20)
+        signal.alarm(60)
         try:
             for number in range(200):
                 backend.acquire({f"child:{number}": "c"}, LONG)

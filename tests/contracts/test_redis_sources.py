@@ -16,6 +16,8 @@ from distcron_app.locks import get_backend, lock, wakeup
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from tests.services import redis_server
 
+pytestmark = pytest.mark.usefixtures("redis_timeouts")
+
 LOCMEM = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
 BUILTIN = "django.core.cache.backends.redis.RedisCache"
 DJANGO_REDIS = "django_redis.cache.RedisCache"
@@ -83,10 +85,10 @@ def test_one_setting_gives_redis_locks(source, client, settings):
     before = copy.deepcopy(settings.CACHES)
     assert check_lock_settings(None) == []
     assert get_timeouts(source) == (0.5, 0.5)
-    with lock("export"):
+    with lock("export", ttl=60):
         assert client.exists(KEY)
         assert [info.name for info in get_backend().held()] == ["name:export"]
-        with pytest.raises(LockNotAcquired), lock("export"):
+        with pytest.raises(LockNotAcquired), lock("export", ttl=60):
             pass
     assert not client.exists(KEY)
     assert before == settings.CACHES
@@ -101,12 +103,12 @@ def test_wakeup_messages_arrive(source):
         wakeup.wake_nodes()
         assert woken.wait(30)
     finally:
-        listener.stop()
+        listener.stop(timeout=60)
 
 
 def test_lock_values_are_never_unpickled(source, client):
     client.set(KEY, pickle.dumps(Tripwire()))
-    with pytest.raises(LockNotAcquired), lock("export"):
+    with pytest.raises(LockNotAcquired), lock("export", ttl=60):
         pass
     assert unpickled == []
 
@@ -131,17 +133,20 @@ def test_pool_of_the_cache_is_not_changed(settings, url):
 def test_first_of_several_servers_holds_the_locks(settings, server, url, client, backend):
     settings.CACHES = {"default": {"BACKEND": backend, "LOCATION": [url, server.url_of(4)]}}
     settings.DISTCRON = {"REDIS_ALIAS": "default"}
-    with lock("export"):
+    with lock("export", ttl=60):
         assert client.exists(KEY)
 
 
-def test_hung_server_times_out_even_if_the_cache_ignores_exceptions(settings, own_redis):
+def test_hung_server_times_out_even_if_the_cache_ignores_exceptions(
+    settings, own_redis, redis_timeouts
+):
     cache = {"BACKEND": DJANGO_REDIS, "LOCATION": own_redis.url}
     settings.CACHES = {"default": {**cache, "OPTIONS": {"IGNORE_EXCEPTIONS": True}}}
     settings.DISTCRON = {"REDIS_ALIAS": "default"}
-    own_redis.pause()
-    with pytest.raises(LockUnavailable, match="Timeout"), lock("export"):
+    redis_timeouts.pause(own_redis)
+    with pytest.raises(LockUnavailable, match="Timeout"), lock("export", ttl=60):
         pass
+    assert redis_timeouts.expired == [0.5, 0.5]
 
 
 @pytest.mark.parametrize(

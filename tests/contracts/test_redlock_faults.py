@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import signal
 import threading
-import time
 
 import pytest
 import redis
@@ -17,7 +17,9 @@ from distcron_app.locks import get_level, new_owner_token
 from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.redlock import InstanceStatus
 from distcron_app.locks.scripts import RELEASE
+from tests.clock import OffsetClock
 from tests.contracts.lock_contract import LONG, spawn_node, take
+from tests.cost import hang_guard
 from tests.quorum import LOCK_DATABASE, LONG_TIMEOUT_SECONDS, MARKER, patient, quorum_caches
 from tests.quorum_fuzz import Fuzz
 from tests.services import ClockedValkey, wait_for
@@ -25,6 +27,13 @@ from tests.services import ClockedValkey, wait_for
 pytestmark = pytest.mark.tier("ci")
 
 KEY = "{test:lock}:schedule:1"
+
+
+@pytest.fixture
+def no_waiting():
+    """Fail a test that waits for a silent instance, whose timeout is ten minutes."""
+    with hang_guard():
+        yield
 
 
 @pytest.fixture
@@ -60,6 +69,10 @@ def take_everywhere(farm, backend, name="schedule:1", **options):
     return won
 
 
+def wait_until_up(backend):
+    wait_for(lambda: all(each.state == "up" for each in backend.members()), what="all instances")
+
+
 def script_count(server) -> int:
     with server.client() as client:
         return client.info("commandstats").get("cmdstat_eval", {"calls": 0})["calls"]
@@ -82,30 +95,26 @@ class TestMinority:
         assert [info.name for info in backend.held()] == ["schedule:1", "schedule:2"]
         assert backend.release([*early.values(), *late.values()]) == {"schedule:1", "schedule:2"}
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_stopped_instance_is_not_waited_for(self, farm):
-        farm.use_long_timeouts()
         backend, rival = farm.backend(), farm.backend(retries=0)
         backend.ping()
         rival.ping()
         farm.servers[0].pause()
-        started = time.monotonic()
         for _ in range(10):
             won = take(backend, "schedule:1")
             assert take(rival, "schedule:1") == {}
             assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
             assert backend.release(won.values()) == {"schedule:1"}
-        assert time.monotonic() - started < LONG_TIMEOUT_SECONDS
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_instance_stopped_before_the_first_call_is_not_waited_for(self, farm):
-        farm.use_long_timeouts()
         farm.servers[0].pause()
         backend = farm.backend()
-        started = time.monotonic()
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
-        assert time.monotonic() - started < LONG_TIMEOUT_SECONDS
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_stopped_instance_keeps_nothing_of_a_lost_vote(self, farm):
-        farm.use_long_timeouts()
         backend = farm.backend()
         backend.members()
         set_lock_key(farm.servers[1], "a")
@@ -118,15 +127,13 @@ class TestMinority:
         wait_for(lambda: script_count(farm.servers[0]) == 2, what="the late vote and its end")
         assert farm.values("schedule:1") == [None, "a", "a"]
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_partition_of_a_minority_heals(self, farm, proxies):
-        farm.use_long_timeouts()
         backend = farm.backend()
         backend.ping()
         proxies[0].partition()
-        started = time.monotonic()
         won = take(backend, "schedule:1")
         assert backend.release(take(backend, "schedule:2").values()) == {"schedule:2"}
-        assert time.monotonic() - started < LONG_TIMEOUT_SECONDS
         proxies[0].heal()
         assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
         backend.release(won.values())
@@ -192,10 +199,7 @@ class TestMinority:
 
 
 class TestChannels:
-    @pytest.fixture(autouse=True)
-    def long_timeouts(self, farm):
-        farm.use_long_timeouts()
-
+    @pytest.mark.usefixtures("no_waiting")
     def test_instance_that_hangs_on_connect_is_not_waited_for(self, farm):
         unblock, connected = threading.Event(), threading.Event()
 
@@ -242,6 +246,7 @@ class TestChannels:
         times_out.set()
         wait_for(lambda: sent[1:] == [RELEASE.text], what="the release")
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_hung_instance_applies_its_backlog_in_order(self, farm, backend):
         with farm.servers[0].client() as client:
             client.script_flush()
@@ -253,13 +258,12 @@ class TestChannels:
         # The last acquire only succeeds there if every release ran after its own acquire.
         wait_for(lambda: farm.values("schedule:1") == [token] * 3, what="the backlog")
 
+    @pytest.mark.usefixtures("no_waiting")
     def test_batch_larger_than_the_socket_buffers_does_not_wait_for_a_hung_instance(
         self, farm, backend
     ):
         farm.servers[0].pause()
-        started = time.monotonic()
         assert len(take(backend, *(f"{number}:{'x' * 100_000}" for number in range(80)))) == 80
-        assert time.monotonic() - started < LONG_TIMEOUT_SECONDS
         farm.servers[0].resume()
         backend.members()
 
@@ -320,8 +324,9 @@ class TestMajority:
             call(backend, won.values())
 
     def test_partition_of_the_majority_heals(self, farm, proxies):
+        farm.use_default_timeouts()
         backend = farm.backend()
-        backend.ping()
+        wait_until_up(backend)
         for proxy in proxies[1:]:
             proxy.partition()
         with pytest.raises(LockUnavailable, match="r2: TimeoutError"):
@@ -330,11 +335,12 @@ class TestMajority:
         for proxy in proxies[1:]:
             proxy.heal()
         # The proxies first deliver the failed acquire and then its release.
-        assert set(wait_for(lambda: take(backend, "schedule:1"))) == {"schedule:1"}
+        wait_for(lambda: _wins(backend, LONG), what="the lock")
 
     def test_acquire_can_be_retried_with_the_same_token(self, farm, proxies):
+        farm.use_default_timeouts()
         backend = farm.backend()
-        backend.ping()
+        wait_until_up(backend)
         for proxy in proxies:
             proxy.partition()
         wanted = {"schedule:1": new_owner_token()}
@@ -342,10 +348,15 @@ class TestMajority:
             backend.acquire(wanted, LONG)
         for proxy in proxies:
             proxy.heal()
-        assert set(backend.acquire(wanted, LONG)) == {"schedule:1"}
+
+        def acquire():
+            with contextlib.suppress(LockUnavailable):
+                return backend.acquire(wanted, LONG)
+
+        # Sooner than the keys of the failed attempt expire.
+        assert set(wait_for(acquire, what="the lock")) == {"schedule:1"}
 
     def test_vote_that_does_not_count_does_not_end_the_wait(self, farm, proxies):
-        farm.use_long_timeouts()
         backend = farm.backend(retries=0)
         wanted = {"schedule:1": new_owner_token()}
         leases = backend.acquire(wanted, LONG)
@@ -415,7 +426,6 @@ class TestVotes:
         assert len(clock.waits) == 1
 
     def test_votes_that_come_after_the_ttl_win_nothing(self, farm, proxies):
-        farm.use_long_timeouts()
         backend = farm.backend(retries=0)
         backend.ping()
         for proxy in proxies:
@@ -439,16 +449,15 @@ class TestVotes:
         assert set(take(backend, "schedule:1", ttl_ms=ttl_ms)) == won
 
     def test_voting_time_is_subtracted_from_the_lease(self, farm, proxies):
-        farm.use_long_timeouts()
         backend = farm.backend()
         backend.ping()
         for proxy in proxies:
             proxy.delay_seconds = 0.3
-        lease = take(backend, "schedule:1", ttl_ms=10_000)["schedule:1"]
-        assert lease.expires_at - Clock().monotonic() < 9.6
+        lease = take(backend, "schedule:1")["schedule:1"]
+        # The drift is 602 ms. A slower vote only makes the lease shorter.
+        assert Clock().monotonic() >= lease.expires_at - 59.398 + 0.3
 
     def test_jitter_of_50_ms_only_adds_latency(self, farm, proxies):
-        farm.use_long_timeouts()
         backend, rival = farm.backend(), farm.backend(retries=0)
         for proxy in proxies:
             proxy.jitter_seconds = 0.05
@@ -469,9 +478,11 @@ class TestVotes:
                 "LOCK_TTL_SECONDS": 60,
             },
         }
-        node = spawn_node(settings=settings, level="quorum", hold="schedule:1", ttl_ms=2000)
+        node = spawn_node(settings=settings, level="quorum", hold="schedule:1", ttl_ms=LONG)
         assert node.stdout.readline() == "held\n"
         node.send_signal(signal.SIGSTOP)
+        for server in farm.servers:
+            server.set_clock(61)
         won = wait_for(lambda: take(rival, "schedule:1"), what="the lock of the stopped holder")
         node.send_signal(signal.SIGCONT)
         output, _ = node.communicate("renew\n")
@@ -515,7 +526,7 @@ class TestMemory:
         wait_for(lambda: farm.values("schedule:1") == [token, None, None], what="the release")
         flushed = rival.members()[1]
         assert (flushed.alias, flushed.state) == ("r2", "kept out")
-        assert re.search(r"flushed \d s", flushed.cause) and "60 s" in flushed.cause
+        assert re.search(r"flushed \d+ s", flushed.cause) and "60 s" in flushed.cause
 
     def test_instance_restarted_empty_gives_no_second_holder(self, farm, held_by_two, rival):
         farm.servers[1].kill9()
@@ -556,20 +567,29 @@ class TestMemory:
         with farm.servers[0].client() as client:
             client.flushall()
         farm.servers[1].kill9()
-        backend = farm.backend(rejoin_ms=800, retries=0)
+        clock = OffsetClock()
+        backend = farm.backend(retries=0, clock=clock)
         with pytest.raises(LockUnavailable, match="r1: new or flushed"):
-            take(backend, "schedule:1", ttl_ms=800)
-        wait_for(lambda: _wins(backend, 800), what="r1 to vote again")
+            take(backend, "schedule:1")
+        clock.ahead = 62
+        farm.servers[0].set_clock(62)
+        wait_for(lambda: _wins(backend, LONG), what="r1 to vote again")
 
     def test_restarted_instance_gets_the_lock_again(self, farm):
-        backend = farm.backend(rejoin_ms=4000)
-        won = take_everywhere(farm, backend, ttl_ms=4000)
+        clock = OffsetClock()
+        backend = farm.backend(clock=clock)
+        won = take_everywhere(farm, backend)
         farm.servers[0].kill9()
         farm.servers[0].start()
+        assert backend.members()[0].state == "kept out"
+        won = backend.renew(won.values(), LONG)
+        assert farm.values("schedule:1")[0] is None
+        clock.ahead = 62
+        farm.servers[0].set_clock(62)
 
         def is_whole() -> bool:
             nonlocal won
-            won = backend.renew(won.values(), 4000)
+            won = backend.renew(won.values(), LONG)
             assert set(won) == {"schedule:1"}
             return None not in farm.values("schedule:1")
 
@@ -644,11 +664,11 @@ class TestMembers:
 class TestFuzz:
     def test_random_faults_give_no_second_holder(self, farm):
         fuzz = Fuzz(farm, jitter_seconds=0.005)
-        fuzz.run(8)
+        fuzz.run(600, until=lambda: fuzz.faults >= 20 and len(fuzz.spans) > 30)
         assert fuzz.overlaps == []
         assert len(fuzz.spans) > 30
 
     def test_fuzzer_detects_a_quorum_of_one(self, farm):
         fuzz = Fuzz(farm, jitter_seconds=0.005, quorum=1)
-        fuzz.run(60, until_it_overlaps=True)
+        fuzz.run(600, until=lambda: fuzz.overlaps)
         assert fuzz.overlaps != []

@@ -95,8 +95,8 @@ async def await_for_ever(stubborn: bool = False) -> str:
 @job(name="tests.leave_trace")
 def leave_trace(ctx: JobContext, path: str) -> None:
     """Wait for an hour, ignoring cancellation, and write to a file if interrupted."""
-    ctx.progress(1, "waits")
     try:
+        ctx.progress(1, "waits")
         threading.Event().wait(3600)
     finally:
         Path(path).write_text("cleaned up")

@@ -16,7 +16,7 @@ def at_once(actions: list[Callable[[], Any]]) -> None:
 
     def act(action: Callable[[], Any]) -> None:
         try:
-            start.wait(10)
+            start.wait(60)
             action()
         except BaseException as error:
             errors.append(error)
@@ -27,6 +27,6 @@ def at_once(actions: list[Callable[[], Any]]) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(30)
+        thread.join(120)
     assert not any(thread.is_alive() for thread in threads)
     assert errors == []

@@ -20,7 +20,17 @@ def _frozen_heap() -> None:
 
 
 @pytest.fixture
-def make_pool(_frozen_heap: None) -> Iterator[Callable[..., ProcessPool]]:
+def make_pool(
+    _frozen_heap: None, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Callable[..., ProcessPool]]:
+    # These waits end as soon as the processes are ready; a slow machine must not cut them short.
+    for limit in (
+        "children.DETACH_SECONDS",
+        "loop_handle.BLOCKED_SECONDS",
+        "pool.FLUSH_SECONDS",
+        "processes._KILL_WAIT_SECONDS",
+    ):
+        monkeypatch.setattr(f"distcron_app.scheduler.workers.{limit}", 60.0)
     pools: list[ProcessPool] = []
 
     def make(**options: Any) -> ProcessPool:

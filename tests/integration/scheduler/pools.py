@@ -10,6 +10,10 @@ from typing import Any
 import tests.jobs  # noqa: F401 - registers the jobs that assignments name
 from distcron_app.jobs.runner import Assignment, Outcome
 from distcron_app.scheduler.workers import Ended, ProcessPool, Returned, WorkerEvent
+from tests.clock import OffsetClock
+
+# A timeout or grace period that only runs out through ``skip()``.
+HOUR = 3600
 
 
 def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Assignment:
@@ -22,6 +26,7 @@ def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Ass
         scheduled_at=datetime(2026, 11, 29, 12, tzinfo=UTC),
         attempt=1,
         fencing_token=run_id,
+        kill_grace_seconds=HOUR,
     )
 
 
@@ -32,6 +37,20 @@ def limited(run_id: int, job: str, **fields: Any) -> Assignment:
     limits = {name: value for name, value in fields.items() if name in known}
     given = assignment(run_id, job, **arguments)
     return given._replace(timeout_cause="it took too long", **limits)
+
+
+def skip(pool: ProcessPool, seconds: float) -> None:
+    """Let ``seconds`` pass for the timeouts and grace periods of the running jobs."""
+    if not isinstance(pool._timeouts._clock, OffsetClock):
+        pool._timeouts._clock = OffsetClock()
+    pool._timeouts._clock.ahead += seconds
+
+
+def time_out(pool: ProcessPool) -> None:
+    """Let a timeout of one ``HOUR`` run out, which asks the job to stop."""
+    assert pool._timeouts.wait_seconds <= HOUR, "The job has not started."
+    skip(pool, HOUR)
+    pool._pending_events += pool._timeouts.enforce()
 
 
 def outcome_of(pool: ProcessPool, run_id: int) -> Outcome:

@@ -36,7 +36,7 @@ from tests.services import wait_for
 pytestmark = pytest.mark.django_db(transaction=True)
 
 QUEUE = "reports"
-SECONDS = 20.0
+SECONDS = 60.0
 
 
 class RecordingLog:
@@ -61,6 +61,8 @@ def _settings(settings: Any, tmp_path: Path) -> None:
         "NODE_NAME": "web-1",
         "HEARTBEAT_SECONDS": 0.2,
         "POLL_SECONDS": 0.1,
+        "NODE_LEASE_SECONDS": 120,
+        "LOCK_TTL_SECONDS": 120,
     }
 
 
@@ -70,7 +72,9 @@ def _own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def consumer() -> Iterator[Consumer]:
+def consumer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Consumer]:
+    for interval in ("_POLL_SECONDS", "_CANCELLATION_POLL_SECONDS"):
+        monkeypatch.setattr(f"distcron_app.scheduler.celery.consumer.{interval}", 0.05)
     member = Consumer(log=RecordingLog())
     member.start()
     yield member
@@ -175,6 +179,7 @@ def test_a_user_stops_a_job(consumer: Consumer) -> None:
     assert "by siti: wrong data" in run.error
 
 
+@pytest.mark.tier("ci")
 def test_a_limit_stops_a_job(consumer: Consumer) -> None:
     run = dispatched(job="tests.heed", run_timeout_seconds=1)
     assert execute(consumer, run) == "failed"
@@ -221,11 +226,19 @@ def test_a_transactional_run_commits_its_writes_with_its_outcome(consumer: Consu
     assert Group.objects.filter(name="the effect").count() == 1
 
 
-def test_a_process_that_was_declared_dead_continues_under_another_id(consumer: Consumer) -> None:
+def test_a_process_that_was_declared_dead_continues_under_another_id(
+    consumer: Consumer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (first,) = Node.objects.filter(is_celery=True)
-    Node.objects.filter(pk=first.pk).update(state="dead")
     run = dispatched()
-    with pytest.raises(NotYet, match="declared dead"):
+
+    def start(*args, real=lifecycle.start_dispatched):
+        # Any earlier, and the process could notice and rejoin before it starts the run.
+        Node.objects.filter(pk=first.pk).update(state="dead")
+        return real(*args)
+
+    with monkeypatch.context() as patch, pytest.raises(NotYet, match="declared dead"):
+        patch.setattr(lifecycle, "start_dispatched", start)
         execute(consumer, run)
     wait_for(Node.objects.alive().filter(is_celery=True).exists, SECONDS, "another membership")
     assert execute(consumer, run) == "succeeded"
@@ -285,7 +298,7 @@ def due(**values: Any) -> Schedule:
 
 def message(app: Celery) -> list[Any]:
     """Return the arguments of the next message, waiting for it."""
-    with app.connection_for_read() as broker:
+    with app.connection_for_read(transport_options={"polling_interval": 0.01}) as broker:
         return list(broker.SimpleQueue(QUEUE).get(timeout=SECONDS).payload[0])
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
 from typing import Any
@@ -21,13 +22,27 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node
 from distcron_app.scheduler.heartbeat import Heartbeat
 from distcron_app.scheduler.leases import Grant, LeaseRegistry
+from tests.clock import OffsetClock
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
+# The node's lease and the locks' TTL. They only run out on the test's clock.
+LEASE = 600
 CONFIG = Config(
-    lock_backend="memory", node_lease_seconds=2, heartbeat_seconds=0.1, lock_ttl_seconds=1
+    lock_backend="memory", node_lease_seconds=LEASE, heartbeat_seconds=5, lock_ttl_seconds=LEASE
 )
+
+
+class HurriedClock(OffsetClock):
+    """Cuts every wait short, and counts those of the heartbeat thread."""
+
+    beats = 0
+
+    def wait(self, event: threading.Event, seconds: float) -> bool:
+        if threading.current_thread().name == "heartbeat":
+            self.beats += 1
+        return event.wait(0.02)
 
 
 class SwitchableBackend(MemoryLockBackend):
@@ -52,12 +67,13 @@ class LiveNode:
     """A heartbeat with its node row, its leases and a simulated loop."""
 
     def __init__(self, config: Config = CONFIG) -> None:
-        self.backend = SwitchableBackend()
-        self.leases = LeaseRegistry(int(config.lock_ttl_seconds * 1000))
+        self.clock = HurriedClock()
+        self.backend = SwitchableBackend(clock=self.clock)
+        self.leases = LeaseRegistry(int(config.lock_ttl_seconds * 1000), clock=self.clock)
         self.changes: list[str] = []
         self.heartbeat = Heartbeat(
             config=config,
-            clock=Clock(),
+            clock=self.clock,
             leases=self.leases,
             on_change=lambda: self.changes.append("woken"),
         )
@@ -73,6 +89,11 @@ class LiveNode:
 
         return check
 
+    def wait_for_beats(self, count: int = 2) -> None:
+        """Wait until the heartbeat thread has ended ``count`` attempts, one of which had begun."""
+        enough = self.clock.beats + count
+        wait_for(lambda: self.clock.beats >= enough, what="the heartbeat thread")
+
     @property
     def row(self) -> Node:
         return Node.objects.get(pk=self.node_id)
@@ -87,52 +108,43 @@ def node() -> Iterator[LiveNode]:
 
 def test_the_lease_is_renewed_while_the_loop_turns(node: LiveNode) -> None:
     first = node.row.expires_at
-    wait_for(
-        node.with_live_loop(lambda: node.row.expires_at > first), timeout=10, what="a heartbeat"
-    )
+    wait_for(node.with_live_loop(lambda: node.row.expires_at > first), what="a heartbeat")
     assert node.heartbeat.may_claim
 
 
 def test_a_heartbeat_reports_the_nodes_status(node: LiveNode) -> None:
     node.heartbeat.update_stats(running=3, alert="locks unavailable", claimed_last_hour=812)
-    wait_for(node.with_live_loop(lambda: node.row.running == 3), timeout=10, what="the vitals")
+    wait_for(node.with_live_loop(lambda: node.row.running == 3), what="the vitals")
     assert (node.row.alert, node.row.claimed_last_hour) == ("locks unavailable", 812)
     assert 10 < node.row.memory_mb < 10_000
 
 
 def test_a_node_that_was_declared_dead_notices_and_claims_nothing_more(node: LiveNode) -> None:
     Node.objects.filter(pk=node.node_id).update(state="dead")
-    wait_for(
-        node.with_live_loop(lambda: node.heartbeat.fenced), timeout=10, what="the fence to be seen"
-    )
+    wait_for(node.with_live_loop(lambda: node.heartbeat.fenced), what="the fence to be seen")
     assert not node.heartbeat.may_claim
     assert node.changes
 
 
 def test_a_fresh_id_lifts_the_fence(node: LiveNode) -> None:
     Node.objects.filter(pk=node.node_id).update(state="dead")
-    wait_for(
-        node.with_live_loop(lambda: node.heartbeat.fenced), timeout=10, what="the fence to be seen"
-    )
+    wait_for(node.with_live_loop(lambda: node.heartbeat.fenced), what="the fence to be seen")
     node.node_id = nodes.register(CONFIG)
     node.heartbeat.start(node.node_id)
     first = node.row.expires_at
-    wait_for(
-        node.with_live_loop(lambda: node.row.expires_at > first), timeout=10, what="a heartbeat"
-    )
+    wait_for(node.with_live_loop(lambda: node.row.expires_at > first), what="a heartbeat")
     assert node.heartbeat.may_claim
 
 
-@pytest.mark.tier("ci")
 def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode) -> None:
-    def has_expired() -> bool:
-        return Node.objects.expired().filter(pk=node.node_id).exists()
-
-    wait_for(has_expired, timeout=15, what="the lease to expire without a live loop")
+    node.clock.ahead += LEASE + 1
+    node.wait_for_beats()
+    expires_at = node.row.expires_at
+    node.wait_for_beats()
+    assert node.row.expires_at == expires_at
     assert not node.heartbeat.may_claim
 
 
-@pytest.mark.tier("ci")
 def test_without_acknowledged_heartbeats_nothing_is_claimed(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,22 +152,18 @@ def test_without_acknowledged_heartbeats_nothing_is_claimed(
         raise OperationalError("connection refused")
 
     monkeypatch.setattr(nodes, "heartbeat", refuse)
-    wait_for(
-        node.with_live_loop(lambda: not node.heartbeat.may_claim),
-        timeout=10,
-        what="the node to fence itself",
-    )
+    node.wait_for_beats()
+    node.clock.ahead += 0.8 * LEASE
+    assert not node.heartbeat.may_claim
     assert node.heartbeat.database_up_seconds == 0.0
     monkeypatch.undo()
     wait_for(
         node.with_live_loop(lambda: node.heartbeat.may_claim),
-        timeout=10,
         what="the heartbeat to heal",
     )
-    assert node.heartbeat.database_up_seconds < 5
+    assert node.heartbeat.database_up_seconds < 0.8 * LEASE
 
 
-@pytest.mark.tier("ci")
 def test_a_connection_that_breaks_intermittently_is_not_an_outage(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,12 +176,11 @@ def test_a_connection_that_breaks_intermittently_is_not_an_outage(
         return answer(*args)
 
     monkeypatch.setattr(nodes, "heartbeat", break_every_second)
-    lease = CONFIG.node_lease_seconds
-    wait_for(
-        node.with_live_loop(lambda: node.heartbeat.database_up_seconds > lease),
-        timeout=20,
-        what="a lease",
-    )
+    for _ in range(11):
+        node.clock.ahead += LEASE / 10
+        node.heartbeat.mark_loop_alive()
+        node.wait_for_beats(3)
+    assert node.heartbeat.database_up_seconds > LEASE
 
 
 def granted(node: LiveNode, lease: Lease) -> Grant:
@@ -183,18 +190,17 @@ def granted(node: LiveNode, lease: Lease) -> Grant:
 
 def test_leases_are_renewed_past_their_ttl(node: LiveNode) -> None:
     name, token = schedule_lock_name(1), new_owner_token()
-    leases = node.backend.acquire({name: token}, 1000)
+    leases = node.backend.acquire({name: token}, LEASE * 1000)
     node.leases.hold([(7, 1, granted(node, leases[name]))], since=utc_now())
-    end = Clock().monotonic() + 2.5
-    wait_for(
-        node.with_live_loop(lambda: Clock().monotonic() > end), timeout=10, what="two TTLs to pass"
-    )
+    for _ in range(4):
+        node.clock.ahead += LEASE / 2
+        wait_for(lambda: node.backend.inspect([name])[name].ttl_ms > LEASE * 500, what="a renewal")
     assert node.backend.inspect([name])[name].owner_token == token
 
 
 def test_stolen_lease_is_reported_to_the_loop_once(node: LiveNode) -> None:
     name, token = schedule_lock_name(1), new_owner_token()
-    leases = node.backend.acquire({name: token}, 1000)
+    leases = node.backend.acquire({name: token}, LEASE * 1000)
     node.leases.hold([(7, 1, granted(node, leases[name]))], since=utc_now())
     node.backend.force_release(name)
     node.backend.acquire({name: new_owner_token()}, 3_600_000)
@@ -204,33 +210,26 @@ def test_stolen_lease_is_reported_to_the_loop_once(node: LiveNode) -> None:
         lost.update(node.heartbeat.take_lost())
         return bool(lost)
 
-    wait_for(node.with_live_loop(reported), timeout=10, what="the loss to be reported")
+    wait_for(node.with_live_loop(reported), what="the loss to be reported")
     assert set(lost) == {7}
     assert name in lost[7]
     written = node.with_live_loop(lambda: node.row.leases_lost == 1)
-    wait_for(written, timeout=10, what="the heartbeat to count it")
+    wait_for(written, what="the heartbeat to count it")
 
 
-def test_the_offset_to_the_database_clock_is_known(node: LiveNode) -> None:
-    assert abs((node.heartbeat.database_time() - database_now()).total_seconds()) < 2
-    assert abs(node.heartbeat.clock_offset_ms) < 2000
-
-
-def test_a_skewed_host_clock_is_measured_and_corrected() -> None:
+@pytest.mark.parametrize("minutes", [0, 5])
+def test_a_skewed_host_clock_is_measured_and_corrected(frozen_clock: Any, minutes: int) -> None:
     class Skewed(Clock):
         def now(self) -> Any:
-            return super().now() - timedelta(minutes=5)
+            return super().now() - timedelta(minutes=minutes)
 
     heartbeat = Heartbeat(
-        config=CONFIG,
-        clock=Skewed(),
-        leases=LeaseRegistry(1000),
-        on_change=lambda: None,
+        config=CONFIG, clock=Skewed(), leases=LeaseRegistry(1000), on_change=lambda: None
     )
     heartbeat.start(nodes.register(CONFIG))
     try:
-        assert 298_000 < heartbeat.clock_offset_ms < 302_000
-        assert abs((heartbeat.database_time() - database_now()).total_seconds()) < 2
+        assert heartbeat.clock_offset_ms == minutes * 60_000
+        assert heartbeat.database_time() == database_now()
     finally:
         heartbeat.stop()
     assert Node.objects.filter(expires_at__gt=DatabaseNow()).exists()

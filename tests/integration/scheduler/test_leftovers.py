@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from distcron_app import job
-from distcron_app.jobs import registry
+from distcron_app.jobs import builtin, registry
 from distcron_app.scheduler.workers import Died
 from tests.integration.scheduler.pools import collect, limited, outcome_of
 from tests.processes import is_running
@@ -54,7 +54,14 @@ def use_semaphore() -> None:
 
 
 @pytest.fixture
-def pool(make_pool, monkeypatch, settings):
+def detach_seconds():
+    """How long a shell command's background processes may take to detach."""
+    return 60.0
+
+
+@pytest.fixture
+def pool(make_pool, monkeypatch, settings, detach_seconds):
+    monkeypatch.setattr(builtin, "DETACH_SECONDS", detach_seconds)
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
     settings.DISTCRON = {"SHELL_COMMANDS": ["/bin/sh"]}
     job(name="leftovers.start")(start)
@@ -149,14 +156,20 @@ def test_daemon_that_detaches_again_later_is_spared(pool, leave, tmp_path):
 
 
 @CI
-def test_shell_command_follows_the_same_rules(pool, leave):
+def test_detached_process_of_a_shell_command_is_spared(pool, leave):
     outcome, daemon = leave("shell", *DETACHED["setsid"])
     assert (outcome.state, outcome.output) == ("succeeded", "")
+    pool.kill()
+    assert is_running(daemon)
+
+
+@CI
+@pytest.mark.parametrize("detach_seconds", [0.05])
+def test_attached_process_of_a_shell_command_is_killed_with_a_note(leave):
     outcome, child = leave("shell", "sleep 600 & echo $! > {pid}", {})
     assert outcome.state == "succeeded"
     assert NOTE in outcome.output
-    pool.kill()
-    assert (is_running(daemon), is_running(child)) == (True, False)
+    wait_for(lambda: not is_running(child))
 
 
 def test_helpers_of_multiprocessing_get_no_note(pool):

@@ -16,7 +16,14 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome
 from distcron_app.models import IsolatedSchedule, Run, Schedule
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
-from distcron_app.scheduler.workers import Died, ProcessPool, Progressed, Stuck, loop_handle
+from distcron_app.scheduler.workers import (
+    Died,
+    ProcessPool,
+    Progressed,
+    Stuck,
+    loop_handle,
+    timeouts,
+)
 from distcron_app.scheduler.workers.events import OverLimit
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.pools import collect, ended, limited, outcome_of
@@ -127,6 +134,7 @@ def test_a_failed_run_does_not_time_out_while_it_is_logged(
     assert (outcome.reason, outcome.is_logged) == ("error", True)
 
 
+@pytest.mark.tier("ci")
 def test_a_stuck_job_is_killed_after_the_other_runs(start: Start, tmp_path: Path) -> None:
     pool = start()
     begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))
@@ -153,6 +161,7 @@ def test_an_unresponsive_loop_is_killed(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loop_handle, "UNRESPONSIVE_SECONDS", 0.1)
+    monkeypatch.setattr(timeouts, "_EVICT_SECONDS", 0.05)
     pool = start()
     begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))
     begin(pool, call(2, "resist", how="block_forever", kill_grace_seconds=0))

@@ -179,6 +179,7 @@ class TestCalendars:
         assert skipped.details is not None
         assert skipped.details["count"] in (10, 11)
 
+    @pytest.mark.usefixtures("frozen_clock")
     def test_after_an_outage_the_newest_allowed_scheduled_time_counts(self, member: Member) -> None:
         newest = whole_second(-3600)
         closed = Calendar.objects.create(

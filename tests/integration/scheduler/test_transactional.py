@@ -514,7 +514,7 @@ def test_when_its_session_is_ended_the_lock_and_the_writes_go_together() -> None
             lock = TransactionLock(session, get_config().namespace, "schedule:7")
             assert lock.try_take() is False
             end_session(session)
-            wait_for(lock.try_take, 10, "the lock of the session that was ended")
+            wait_for(lock.try_take, what="the lock of the session that was ended")
             freed.append(True)
             with session.cursor() as cursor:
                 cursor.execute("SELECT count(*) FROM auth_group")

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import textwrap
 import threading
-import time
 import uuid
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -39,7 +38,17 @@ from distcron_app.scheduler.workers import (
 )
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
-from tests.integration.scheduler.pools import assignment, collect, ended, limited, outcome_of
+from tests.cost import hang_guard
+from tests.integration.scheduler.pools import (
+    HOUR,
+    assignment,
+    collect,
+    ended,
+    limited,
+    outcome_of,
+    skip,
+    time_out,
+)
 from tests.jobs import database_session
 from tests.messages import has_terms
 from tests.services import wait_for
@@ -142,7 +151,7 @@ def test_worker_exit_may_be_reported_before_its_socket_is_read(
     select = pool._selector.select
 
     def both_at_once(seconds: float) -> list[tuple[selectors.SelectorKey, int]]:
-        wait_for(lambda: len(select(0)) == 2, timeout=20, what="the two ends")
+        wait_for(lambda: len(select(0)) == 2, what="the two ends")
         return sorted(select(0), key=lambda each: each[0].fileobj is not pool._server)
 
     pool.submit([assignment(7, "tests.kill_own_process")])
@@ -173,13 +182,13 @@ def test_a_worker_that_exits_by_itself_is_reported_with_its_code(pool: ProcessPo
 def test_wake_ends_a_poll_from_another_thread(pool: ProcessPool) -> None:
     timer = threading.Timer(0.05, pool.wake)
     timer.start()
-    before = time.monotonic()
-    pool.poll(30)
-    assert time.monotonic() - before < 10
+    with hang_guard():
+        assert pool.poll(HOUR) == []
     # Something else may have ended the poll; the pool must live until the timer has fired.
     timer.join()
 
 
+@pytest.mark.tier("ci")
 def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
     pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
@@ -236,9 +245,10 @@ def wait_for_exit(pid: int) -> None:
         except (FileNotFoundError, ProcessLookupError):  # reaped before or during the read
             return True
 
-    wait_for(is_gone, timeout=10, what=f"process {pid} to end")
+    wait_for(is_gone, what=f"process {pid} to end")
 
 
+@pytest.mark.tier("ci")
 def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
     script = textwrap.dedent(
         """
@@ -327,7 +337,6 @@ def test_user_can_cancel_an_async_job(pool: ProcessPool) -> None:
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
 
 
-@pytest.mark.tier("ci")
 def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool: ProcessPool,
 ) -> None:
@@ -336,7 +345,9 @@ def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool.cancel({1: "by siti: wrong data"}, reason="cancelled")
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.result) == ("succeeded", "ignored it")
-    pool.submit([limited(2, "tests.await", stubborn=True, timeout_seconds=1.5)])
+    pool.submit([limited(2, "tests.await", stubborn=True, timeout_seconds=HOUR)])
+    collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
+    time_out(pool)
     outcome = outcome_of(pool, 2)
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
     assert "ended after" in outcome.error
@@ -420,9 +431,10 @@ def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
 @pytest.mark.tier("ci")
 def test_sigterm_lets_a_deaf_job_clean_up_at_its_limit(pool: ProcessPool, tmp_path: Path) -> None:
     trace = tmp_path / "trace"
-    pool.submit(
-        [own(1, "tests.leave_trace", path=str(trace), timeout_seconds=1, kill_grace_seconds=4)]
-    )
+    pool.submit([own(1, "tests.leave_trace", path=str(trace), timeout_seconds=HOUR)])
+    collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
+    time_out(pool)
+    skip(pool, HOUR / 2)
     outcome = outcome_of(pool, 1)
     assert trace.read_text() == "cleaned up"
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
@@ -434,11 +446,13 @@ def test_sigterm_lets_a_deaf_job_clean_up_at_its_limit(pool: ProcessPool, tmp_pa
 def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     pool: ProcessPool, reason: str, state: str
 ) -> None:
-    timeout = 1.5 if reason == "timeout" else None
+    timeout = HOUR if reason == "timeout" else None
     pool.submit([own(1, "tests.fortify", timeout_seconds=timeout, kill_grace_seconds=1.0)])
     pids = reported_pids(pool)
     if reason == "cancelled":
         pool.cancel({1: "it took too long"}, reason="cancelled")
+    else:
+        time_out(pool)
     outcome = outcome_of(pool, 1)
     for pid in pids:
         wait_for_exit(pid)
@@ -699,9 +713,10 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
 
     alias = f"blocked_{uuid.uuid4().hex}"
     job = limited(1, "tests.slow_statement", alias=alias, in_thread=in_thread)
-    pool.submit([job._replace(dedicated_process=True, kill_grace_seconds=4)])
+    pool.submit([job._replace(dedicated_process=True)])
     collect(pool, lambda seen: is_running())
     pool.cancel({1: "enough"}, reason="cancelled")
+    skip(pool, HOUR / 2)
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.output) == ("cancelled", "cleaned up\n")
     wait_for(lambda: not is_running())
@@ -710,6 +725,7 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool._connect(*spawn_server(program, None))
     try:

@@ -8,16 +8,18 @@ import resource
 import signal
 import sys
 import threading
-import time
 
 import pytest
 from django.test import override_settings
 
+from distcron_app.clock import Clock
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import builtin as builtin_jobs
 from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome, execute
+from tests.cost import hang_guard
 from tests.messages import assert_mentions
+from tests.services import wait_for
 from tests.unit.jobs.registered_jobs import assignment, run
 
 PYTHON = sys.executable
@@ -32,14 +34,6 @@ def problems_of(job: str, arguments: dict) -> dict[str, str]:
     with pytest.raises(InvalidArguments) as caught:
         registry.get(job).check(arguments)
     return caught.value.problems
-
-
-def wait_for(condition, seconds: float = 8) -> None:
-    deadline = time.monotonic() + seconds
-    pause = threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, "condition not met in time"
-        pause.wait(0.02)
 
 
 def is_alive(pid: int) -> bool:
@@ -241,26 +235,34 @@ def test_no_descriptor_is_left_open():
     assert len(os.listdir("/proc/self/fd")) == len(before)
 
 
-@pytest.mark.tier("ci")
 @allow_python
-def test_program_is_terminated_on_timeout():
-    outcome = python("import time; print('on', flush=True); time.sleep(600)", timeout_seconds=3)
+def test_program_is_terminated_on_timeout(tmp_path, monkeypatch):
+    started = tmp_path / "started"
+
+    class StartedClock(Clock):
+        def monotonic(self):
+            return 3.5 if started.exists() else 0.0
+
+    monkeypatch.setattr(builtin_jobs, "Clock", StartedClock)
+    code = "import sys, time; print('on', flush=True); open(sys.argv[1], 'w'); time.sleep(600)"
+    with hang_guard():
+        outcome = python(code, str(started), timeout_seconds=3)
     assert outcome.error.startswith("TimeoutError:")
     assert_mentions(outcome.error, PYTHON, "3 s")
     assert outcome.output == "on\n"
 
 
 @allow_python
-def test_rest_of_the_group_is_killed_when_the_program_exits(tmp_path):
+def test_rest_of_the_group_is_killed_when_the_program_exits(tmp_path, monkeypatch):
+    monkeypatch.setattr(builtin_jobs, "DETACH_SECONDS", 0.05)
     note = tmp_path / "pid"
     code = (
         "import subprocess, sys;"
         "child = subprocess.Popen([sys.executable, '-c', 'import time; time.sleep(600)']);"
         f"open({str(note)!r}, 'w').write(str(child.pid))"
     )
-    started = time.monotonic()
-    assert python(code).state == "succeeded"
-    assert time.monotonic() - started < 10
+    with hang_guard():
+        assert python(code).state == "succeeded"
     wait_for(lambda: not is_alive(int(note.read_text())))
 
 
@@ -281,7 +283,8 @@ class Started:
 
 
 @allow_python
-def test_cancel_terminates_the_program_and_its_children_gracefully(tmp_path):
+def test_cancel_terminates_the_program_and_its_children_gracefully(tmp_path, monkeypatch):
+    monkeypatch.setattr(builtin_jobs, "STOP_GRACE_SECONDS", 600)
     code = (
         "import os, signal, subprocess, sys, time\n"
         "def bye(*_):\n    print('bye', flush=True); os._exit(0)\n"
@@ -292,7 +295,7 @@ def test_cancel_terminates_the_program_and_its_children_gracefully(tmp_path):
     )
     program = Started(code, tmp_path / "pids")
     program.context.cancel("operator")
-    program.thread.join(4)
+    program.thread.join(60)
     outcome = program.outcomes[0]
     assert "LeaseLost" in outcome.error and "operator" in outcome.error
     assert outcome.output == "bye\n"
@@ -310,7 +313,7 @@ def test_program_that_ignores_sigterm_is_killed_after_the_grace(tmp_path, monkey
     )
     program = Started(code, tmp_path / "pids")
     program.context.cancel("operator")
-    program.thread.join(4)
+    program.thread.join(60)
     assert program.outcomes[0].error.startswith("LeaseLost")
     wait_for(lambda: not is_alive(program.pids[0]))
 
@@ -324,8 +327,9 @@ def test_descendant_that_left_the_group_does_not_block_the_run(tmp_path):
         " start_new_session=True);"
         f"open({str(note)!r}, 'w').write(str(child.pid))"
     )
-    started = time.monotonic()
-    outcome = python(code)
-    os.kill(int(note.read_text()), signal.SIGKILL)
-    assert outcome.state == "succeeded"
-    assert time.monotonic() - started < 10
+    try:
+        with hang_guard():
+            assert python(code).state == "succeeded"
+        assert is_alive(int(note.read_text()))
+    finally:
+        os.kill(int(note.read_text()), signal.SIGKILL)

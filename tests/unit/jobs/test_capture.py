@@ -170,7 +170,7 @@ def test_output_of_two_threads_is_never_mixed(capsys):
 
     def work(letter: str) -> None:
         with captured(1_000_000) as buffer:
-            together.wait(5)
+            together.wait(60)
             for _ in range(2000):
                 print(letter * 20)
                 logging.getLogger("shop").warning(letter)

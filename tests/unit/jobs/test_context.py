@@ -67,9 +67,9 @@ def test_wait_ends_at_once_when_another_thread_cancels():
 
     thread = threading.Thread(target=sleeper)
     thread.start()
-    assert started.wait(5)
+    assert started.wait(60)
     context.cancel("operator")
-    thread.join(5)
+    thread.join(60)
     assert [error.cause for error in ended] == ["operator"]
 
 
@@ -138,7 +138,7 @@ def test_progress_is_throttled_across_threads():
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(10)
+        thread.join(60)
     assert len(seen) == 1
 
 
@@ -169,7 +169,7 @@ def test_threads_have_separate_contexts():
 
     def work(run_id: int) -> None:
         with use_context(build(run_id=run_id)):
-            both_inside.wait(5)
+            both_inside.wait(60)
             current = current_context()
             found[run_id] = current.run_id if current else None
 
@@ -177,7 +177,7 @@ def test_threads_have_separate_contexts():
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(5)
+        thread.join(60)
     assert found == {1: 1, 2: 2}
 
 

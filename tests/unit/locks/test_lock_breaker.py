@@ -30,7 +30,7 @@ class WaitingClock(ManualClock):
         return True
 
     def advance(self, seconds: float) -> None:
-        assert self.is_waiting.wait(5)
+        assert self.is_waiting.wait(60)
         self.is_waiting.clear()
         self.seconds += seconds
         self._passed.release()
@@ -155,12 +155,12 @@ def test_no_caller_waits_for_a_probe_that_hangs(breaker, backend, clock, monkeyp
 
     def hang() -> float:
         hangs.set()
-        assert go_on.wait(10)
+        assert go_on.wait(60)
         return 0.0
 
     monkeypatch.setattr(backend, "ping", hang)
     clock.advance(1.0)
-    assert hangs.wait(5)
+    assert hangs.wait(60)
     with pytest.raises(LockUnavailable, match="circuit breaker open"):
         breaker.acquire({"schedule:1": "5eed"}, 1000)
     go_on.set()

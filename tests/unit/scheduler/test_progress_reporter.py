@@ -101,8 +101,9 @@ def test_a_job_that_ends_while_its_output_is_read_sends_none(bench: Bench) -> No
 
 
 def test_reporter_sleeps_while_no_job_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("distcron_app.scheduler.workers.progress._POLL_SECONDS", 0.01)
     looked = threading.Event()
     reporter = ProgressReporter(lambda _message: None)
     monkeypatch.setattr(reporter, "look", looked.set)
     threading.Thread(target=reporter.watch, daemon=True).start()
-    assert looked.wait(0.6) is False
+    assert looked.wait(0.1) is False

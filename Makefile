@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # The first of these that is Python 3.11 or later; PYTHON=… overrides it.
 PYTHON ?= $(shell sh .ci/find-python python3 python3.11 python3.12 python3.13 python3.14)
 # A Python for Django 6; if there is none, Python 3.13 is installed.
-NEWEST ?= $(shell sh .ci/find-python --minor 13 || sh .ci/find-python --minor 12)
+DJANGO6_PYTHON ?= $(shell sh .ci/find-python --minor 13 || sh .ci/find-python --minor 12)
 
 ANY_PYTHON = $(or $(PYTHON),$(error Python 3.11 or later is needed))
 
@@ -20,18 +20,18 @@ DJANGO_VERSION :=
 ifeq ($(PYTHON_VERSION)$(DJANGO_VERSION),)
 VENV := .venv
 FIND_PYTHON = echo $(ANY_PYTHON)
-DJANGO := django>=5.2,<6
 else ifeq ($(and $(PYTHON_VERSION),$(DJANGO_VERSION)),)
 $(error Give both versions, such as PYTHON_VERSION=3.14 DJANGO_VERSION=6.1)
 else
 VENV := .venv-py$(PYTHON_VERSION)-django$(DJANGO_VERSION)
 FIND_PYTHON = sh .ci/install-python $(PYTHON_VERSION)
-DJANGO := django==$(DJANGO_VERSION).*
 endif
+# constraints.txt pins Django 5.2, and each later series has its own file.
+CONSTRAINTS := constraints$(addprefix -django,$(filter-out 5.2,$(DJANGO_VERSION))).txt
 
 PY := $(VENV)/bin/python
 PYTEST = $(PY) -m pytest -q $(PYTEST_ARGS)
-PYTEST_DJANGO6 = .venv-newest/bin/python -m pytest -q $(PYTEST_ARGS)
+PYTEST_DJANGO6 = .venv-django6.1/bin/python -m pytest -q $(PYTEST_ARGS)
 QUICK_AND_CI := --tier quick --tier ci
 IN_PROCESS := tests/unit tests/model tests/contracts tests/integration
 # The tests of claims and hand-written SQL.
@@ -101,7 +101,7 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
-ci-postgresql: .venv-newest/.installed ## the in-process tests on PostgreSQL and the newest Django
+ci-postgresql: .venv-django6.1/.installed ## the in-process tests on PostgreSQL and Django 6.1
 	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 $(QUICK_AND_CI) $(IN_PROCESS)
 
 ci-mariadb: $(VENV)/.installed ## the SQL tests on MariaDB
@@ -135,6 +135,30 @@ matrix-mysql: mysql ## Python 3.14, Django 6.1 and MySQL 8.4
 integration: $(VENV)/.installed ## any combination; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
 	$(PYTEST) -n auto $(QUICK_AND_CI) tests/integration $(MORE_TESTS)
 
+##@ Dependencies
+.PHONY: constraints versions-newest versions-lowest venv-newest venv-lowest
+constraints: ## pin the newest allowed versions in constraints*.txt
+	sh .ci/venv .venv-constraints $(ANY_PYTHON) '' --upgrade --group installers
+	sh .ci/update-constraints .venv-constraints/bin/uv
+
+versions-newest: venv-newest ## the quick tier with the newest allowed versions, without pins
+	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) -n auto
+
+versions-lowest: venv-lowest ## the quick tier with the lowest allowed versions of distcron's dependencies
+	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) -n auto
+
+venv-newest:
+	rm -rf .venv-newest
+	python=$$(sh .ci/install-python 3.14) && sh .ci/venv .venv-newest "$$python" '' --upgrade $(DEV)
+
+# The test tools keep their pins. The Redis transport of a current kombu refuses redis-py 5.
+venv-lowest:
+	rm -rf .venv-lowest
+	python=$$(sh .ci/install-python 3.11) && sh .ci/venv .venv-lowest "$$python" constraints.txt $(DEV)
+	.venv-lowest/bin/uv pip install --quiet --python .venv-lowest --upgrade --resolution lowest-direct \
+	    -r pyproject.toml --all-extras 'kombu>=5.3.4'
+	.venv-lowest/bin/uv pip check --python .venv-lowest
+
 ##@ Checks and documentation
 .PHONY: lint lint-workflows docs ruff mysql pictures
 lint: ruff ## ruff, mypy, import layers and documentation links
@@ -142,9 +166,13 @@ lint: ruff ## ruff, mypy, import layers and documentation links
 	$(VENV)/bin/lint-imports --no-cache
 	$(PY) .ci/check_links.py
 
+# Without micromamba, the programs on PATH are used, whatever their versions.
+ACTIONLINT_VERSION := 1.7.12
+SHELLCHECK_VERSION := 0.11.0
 lint-workflows: ## actionlint on .github/workflows/, and ShellCheck on the scripts in .ci/
-	@if ! { command -v actionlint && command -v shellcheck; } >/dev/null; then \
-	    found=$$(sh .ci/conda-install actionlint actionlint 'actionlint>=1.7.12' shellcheck) || exit; \
+	@if { command -v micromamba || ! { command -v actionlint && command -v shellcheck; }; } >/dev/null; then \
+	    found=$$(sh .ci/conda-install actionlint-$(ACTIONLINT_VERSION)-shellcheck-$(SHELLCHECK_VERSION) actionlint \
+	        actionlint==$(ACTIONLINT_VERSION) shellcheck==$(SHELLCHECK_VERSION)) || exit; \
 	    PATH=$$(dirname "$$found"):$$PATH; \
 	fi; \
 	set -x; actionlint .github/workflows/*.yml && shellcheck $(filter-out %.py %__pycache__,$(wildcard .ci/*))
@@ -188,18 +216,19 @@ clean: demo-clean ## remove virtualenvs, caches and build output
 	rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
 
 DEV := -r requirements.txt --group dev
-$(VENV)/.installed: requirements.txt pyproject.toml
-	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(DEV) '$(DJANGO)'
+$(VENV)/.installed: requirements.txt pyproject.toml $(CONSTRAINTS)
+	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV)
 
-.venv-newest/.installed: requirements.txt pyproject.toml
-	python=$(or $(NEWEST),$$(sh .ci/install-python 3.13)) && sh .ci/venv .venv-newest "$$python" $(DEV) 'django>=6.1,<7'
+.venv-django6.1/.installed: requirements.txt pyproject.toml constraints-django6.1.txt
+	python=$(or $(DJANGO6_PYTHON),$$(sh .ci/install-python 3.13)) && \
+	    sh .ci/venv .venv-django6.1 "$$python" constraints-django6.1.txt $(DEV)
 
 $(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.%: $(VENV)/.installed
-	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(DEV) '$(DJANGO)' --group $*
+	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV) --group $*
 	@touch $@
 
-.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: pyproject.toml
-	sh .ci/venv .venv-$* $(ANY_PYTHON) --group $*
+.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: pyproject.toml constraints.txt
+	sh .ci/venv .venv-$* $(ANY_PYTHON) constraints.txt --group $*
 
 help:
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile

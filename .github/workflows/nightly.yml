@@ -1,4 +1,4 @@
-# The tiers that are too long for every change.
+# The tiers that are too long for every change, and the quick tier on versions other than the pinned ones.
 name: Nightly
 
 on:
@@ -29,3 +29,13 @@ jobs:
     with:
       arguments: ${{ matrix.target }}
       programs: all
+
+  versions:
+    name: ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [versions-newest, versions-lowest]
+    uses: ./.github/workflows/make.yml
+    with:
+      arguments: ${{ matrix.target }}

@@ -27,6 +27,7 @@ from project.demo.processes import (
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = ROOT / "requirements.txt"
+CONSTRAINTS = ROOT / "constraints.txt"
 PYPROJECT = ROOT / "pyproject.toml"
 
 
@@ -167,7 +168,7 @@ class Launch:
             uv_command = [uv, "pip", "install", "--quiet", "--python", str(self._python)]
             installers.insert(0, lambda processes: uv_command)
         for installer in installers:
-            install = installer(processes)
+            install = [*installer(processes), "-c", str(CONSTRAINTS)]
             if processes.finish("packages", [*install, "-r", str(REQUIREMENTS)]):
                 break
         else:
@@ -196,7 +197,7 @@ def _wants_wheel(locks: str) -> bool:
 
 
 def _requirements_digest(wants_wheel: bool) -> str:
-    files = [REQUIREMENTS, PYPROJECT] if wants_wheel else [REQUIREMENTS]
+    files = [REQUIREMENTS, CONSTRAINTS, *([PYPROJECT] if wants_wheel else [])]
     return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
 
 

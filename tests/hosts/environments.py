@@ -4,12 +4,14 @@ import fcntl
 import os
 import subprocess
 import sys
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
 from uv import find_uv_bin
 
 ROOT = Path(__file__).resolve().parents[2]
+GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
 
 
 @dataclass(frozen=True)
@@ -18,6 +20,7 @@ class Environment:
 
     ``lowest`` installs the lowest allowed version of distcron's dependencies and of
     ``requirements``. ``newest_python`` uses Python 3.13 or 3.12, and so Django 6, if available.
+    ``pinned`` installs the versions in constraints.txt, which every test in the CI tier needs.
     """
 
     name: str
@@ -25,14 +28,11 @@ class Environment:
     extras: tuple[str, ...] = ()
     lowest: bool = False
     newest_python: bool = False
+    pinned: bool = False
 
 
 # A library has no effect until a project's settings enable it, so most tests share this one.
-STANDARD = Environment(
-    "standard",
-    ("PyMySQL", "sentry-sdk", "opentelemetry-sdk", "opentelemetry-instrumentation-django"),
-    extras=("postgres", "server"),
-)
+STANDARD = Environment("standard", tuple(GROUPS["host"]), ("postgres", "server"), pinned=True)
 # The Redis transport of kombu 5.6 imports packaging, which is not always installed with it.
 BEAT = Environment(
     "beat", ("django-celery-beat", "django-celery-results", "packaging"), ("postgres",)
@@ -68,6 +68,8 @@ class Installer:
         _run(uv, "venv", "--clear", "--no-project", "--python", base, path)
         extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
         arguments = [f"distcron{extras} @ {self.wheel().as_uri()}", *environment.requirements]
+        if environment.pinned:
+            arguments += ["-c", ROOT / "constraints.txt"]
         if environment.lowest:
             # Naming pyproject.toml makes the wheel's dependencies direct ones.
             arguments += ["--resolution=lowest-direct", "-r", ROOT / "pyproject.toml"]

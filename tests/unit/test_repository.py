@@ -79,6 +79,8 @@ def test_sdist_leaves_out_secrets_and_stray_files(tmp_path: Path) -> None:
         ".gitignore",
         "LICENSE",
         "README.md",
+        "constraints-django6.1.txt",
+        "constraints.txt",
         "deploy/docker/compose.yaml",
         "distcron_app/__init__.py",
         "distcron_app/static/distcron_app/uplot/LICENSE",

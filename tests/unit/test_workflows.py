@@ -38,6 +38,12 @@ def test_the_other_tiers_run_nightly():
     assert matrix("nightly.yml", "tiers")["target"] == prerequisites("test-matrix") + tiers
 
 
+def test_the_newest_and_the_lowest_versions_run_nightly():
+    targets = matrix("nightly.yml", "versions")["target"]
+    assert targets == ["versions-newest", "versions-lowest"]
+    assert [prerequisites(target) for target in targets] == [["venv-newest"], ["venv-lowest"]]
+
+
 def test_the_quick_tier_runs_on_every_declared_pair_of_versions():
     quick = matrix("ci.yml", "quick")
     assert quick["python"] == declared("Programming Language :: Python :: ")

@@ -30,6 +30,7 @@ from django.db import connections, transaction
 from django.db.backends.postgresql.base import DatabaseWrapper
 from django.db.migrations.state import ProjectState
 from django.db.utils import ConnectionHandler
+from packaging.version import Version
 
 from distcron_app import compat, job, private_apis
 from distcron_app.database.compiled import Compiled
@@ -341,6 +342,9 @@ def psycopg_state(monkeypatch):
 @listed(CONTRACTS, "psycopg._notifies_backlog")
 def psycopg_backlog(monkeypatch):
     raw = unconnected_psycopg()
+    if Version(psycopg.__version__) < Version("3.2.4"):
+        assert not hasattr(raw, "_notifies_backlog")
+        return
     raw.pgconn._encoding = "utf-8"
     raw.pgconn.notify_handler(psycopg.pq.PGnotify(b"channel", 1, b"unread"))
     assert [each.payload for each in raw._notifies_backlog] == ["unread"]

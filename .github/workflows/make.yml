@@ -30,6 +30,8 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
+          # tests/hosts/test_first_steps.py installs from a Git URL, which is unsafe with a shallow clone.
+          fetch-depth: 0
           persist-credentials: false
       - name: Let Git read a checkout that another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -14,23 +14,40 @@ from tests.hosts.project import Host
 
 BLOCK = re.compile(r"```(text|python|sh)\n(.*?)```", re.DOTALL)
 PATHS = {"settings.py": "mysite/settings.py", "urls.py": "mysite/urls.py"}
+PLACEHOLDER = "/path/to/distcron"
 # The rest of each page is about this repository, or about other hosts.
 ENDS = {"README.md": "Continue with", "docs/quickstart.md": "## Add more hosts"}
 
 
-@pytest.fixture(scope="module", params=["wheel", "git"])
+@pytest.fixture(scope="module", params=["wheel", "path", "git"])
 def source(request, installer, tmp_path_factory):
     """Return a virtualenv's Python with only Django, and a function that fills in the source."""
+    if request.param == "wheel":
+        requirement = installer.wheel()
+    elif request.param == "path":
+        requirement = tmp_path_factory.mktemp("clone")
+        run("git", "clone", "--depth", "1", ROOT.as_uri(), requirement)
+    else:
+        requirement = git_url(ROOT)
     venv = tmp_path_factory.mktemp("venv")
     run(sys.executable, "-m", "venv", venv)
     run(venv / "bin/pip", "install", "django")
-    if request.param == "wheel":
-        return venv / "bin/python", lambda text: str(installer.wheel())
-    return venv / "bin/python", lambda text: text.replace("REPOSITORY_URL", ROOT.as_uri())
+    return venv / "bin/python", lambda text: text.replace(PLACEHOLDER, str(requirement))
+
+
+def git_url(checkout):
+    """Return the checkout's URL for pip, as a stand-in for a remote repository."""
+    if run("git", "-C", checkout, "rev-parse", "--is-shallow-repository") != "false":
+        pytest.fail(
+            f"{checkout} is a shallow clone. With its Git URL, pip would make Git start fetches "
+            "until the process table is full. Run `git fetch --unshallow` first.",
+            pytrace=False,
+        )
+    return f"git+{checkout.as_uri()}"
 
 
 def run(*command):
-    subprocess.run(command, check=True, capture_output=True)
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
 @pytest.fixture
@@ -61,6 +78,12 @@ def follow(host, page, fill_in):
             else:
                 result = host.run("sh", "-c", f"{command}\n")
                 yield command, result.stdout + result.stderr
+
+
+def test_a_shallow_clone_has_no_git_url(tmp_path):
+    run("git", "clone", "--depth", "1", "--no-checkout", ROOT.as_uri(), tmp_path)
+    with pytest.raises(pytest.fail.Exception, match="--unshallow"):
+        git_url(tmp_path)
 
 
 def test_readme_shows_a_result_without_a_warning(host, source):

@@ -148,6 +148,15 @@ def project() -> dict[str, list[str]]:
     return {"": facts["dependencies"], **facts["optional-dependencies"]}
 
 
+@pytest.mark.parametrize(
+    "page", ["README.md", "README.id.md", "docs/quickstart.md", "docs/id/quickstart.md"]
+)
+def test_a_clone_is_installed_by_its_path(page: str) -> None:
+    text = (ROOT / page).read_text()
+    assert "# requirements.txt\n/path/to/distcron\n" in text
+    assert "file://" not in text
+
+
 def test_requirements_match_the_package_server_and_postgresql_dependencies() -> None:
     wanted = {*project()[""], *project()["server"], *project()["postgres"]}
     # The server asks for the same redis with its C parser.

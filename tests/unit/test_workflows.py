@@ -12,9 +12,12 @@ from tests.tiers import QUICK, TIERS
 MAKEFILE = (ROOT / "Makefile").read_text()
 
 
-def matrix(workflow, job):
-    jobs = yaml.safe_load((ROOT / ".github/workflows" / workflow).read_text())["jobs"]
-    return jobs[job]["strategy"]["matrix"]
+def job(workflow, name):
+    return yaml.safe_load((ROOT / ".github/workflows" / workflow).read_text())["jobs"][name]
+
+
+def matrix(workflow, name):
+    return job(workflow, name)["strategy"]["matrix"]
 
 
 def prerequisites(target):
@@ -42,6 +45,14 @@ def test_the_newest_and_the_lowest_versions_run_nightly():
     targets = matrix("nightly.yml", "versions")["target"]
     assert targets == ["versions-newest", "versions-lowest"]
     assert [prerequisites(target) for target in targets] == [["venv-newest"], ["venv-lowest"]]
+
+
+def test_the_job_that_installs_from_a_git_url_fetches_the_full_history():
+    assert "test-hosts" in matrix("nightly.yml", "tiers")["target"]
+    assert job("nightly.yml", "tiers")["uses"] == "./.github/workflows/make.yml"
+    steps = job("make.yml", "make")["steps"]
+    (checkout,) = (step for step in steps if step.get("uses", "").startswith("actions/checkout@"))
+    assert checkout["with"]["fetch-depth"] == 0
 
 
 def test_the_quick_tier_runs_on_every_declared_pair_of_versions():

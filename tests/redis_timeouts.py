@@ -10,6 +10,7 @@ import redis
 from distcron_app.clock import Clock
 from distcron_app.locks.redis_connection import RedisConnection
 from tests.cost import HANG_SECONDS
+from tests.services import paused_ports
 
 _POLL_SECONDS = 0.01
 
@@ -17,29 +18,21 @@ _POLL_SECONDS = 0.01
 class RedisTimeouts(Clock):
     """Decides which reads time out, and is the clock on which their timeouts pass.
 
-    A read times out at once if ``is_hung(port)``. ``expired`` lists the configured timeouts of
-    these reads in the test's thread, and only they and the test add to ``seconds``.
+    A read times out at once if ``is_hung(port)``: by default, if its server is paused. ``expired``
+    lists the configured timeouts of these reads in the test's thread. Only they and the test add
+    to ``seconds``.
     """
 
     def __init__(self):
         self.expired = []
         self.seconds = 100.0
-        self.is_hung = lambda port: False
+        self.is_hung = lambda port: port in paused_ports
 
     def monotonic(self):
         return self.seconds
 
     def wait(self, event, seconds):
         return event.wait(min(seconds, 5 * _POLL_SECONDS))
-
-    def pause(self, server):
-        """Suspend ``server``, so that reads from it time out."""
-        server.pause()
-        self.is_hung = lambda port: port == server.port
-
-    def resume(self, server):
-        self.is_hung = lambda port: False
-        server.resume()
 
     def wait_for_reply(self, sock):
         poll = select.poll()

@@ -66,6 +66,8 @@ MAX_RESERVATIONS = 64
 # Longer than the 30 s for which a sentinel does nothing after it was stalled (TILT mode).
 FAILOVER_SECONDS = 120
 _reservations: list[int] = []
+# The ports of the servers that are suspended.
+paused_ports: set[int] = set()
 # An environment variable, set in the quick tier, which must pass with only Python installed.
 BUNDLED_ONLY = "TEST_BUNDLED_SERVERS_ONLY"
 
@@ -168,6 +170,7 @@ class _Server:
         """Send the signal ``how`` and wait for the exit, if the server is running."""
         if self._process is None:
             return
+        paused_ports.discard(self.port)
         self._process.send_signal(how)
         # A suspended process only receives the signal when it resumes.
         self._process.send_signal(signal.SIGCONT)
@@ -185,9 +188,11 @@ class _Server:
     def pause(self) -> None:
         """Suspend the server. It accepts connections but never responds."""
         os.kill(self.pid, signal.SIGSTOP)
+        paused_ports.add(self.port)
 
     def resume(self) -> None:
         """Resume a suspended server."""
+        paused_ports.discard(self.port)
         os.kill(self.pid, signal.SIGCONT)
 
     def close(self) -> None:

@@ -470,6 +470,7 @@ def test_unresponsive_postgresql_fails_after_one_timeout(
         backend = start(use_database(through(proxy, shared_postgres)), next(_namespaces))
         won = take(backend, "schedule:1")
         proxy.drop_next_reply(hang=True)
+        proxy.connections = 0
         timeouts = []
 
         class Timer(threading.Timer):
@@ -488,7 +489,7 @@ def test_unresponsive_postgresql_fails_after_one_timeout(
             else:
                 with pytest.raises(LockUnavailable):
                     backend.ping() if call == "ping" else take(backend, "schedule:2")
-        assert (timeouts, proxy.connections) == ([session._RESPONSE_SECONDS], 1)
+        assert (timeouts, proxy.connections) == ([session._RESPONSE_SECONDS], 0)
         assert backend.renew(won.values(), LONG) == {}
 
 
@@ -500,9 +501,10 @@ def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database
         assert driver._read_timeout == session._RESPONSE_SECONDS
         driver._read_timeout = 0.1
         proxy.drop_next_reply(hang=True)
+        proxy.connections = 0
         with hang_guard():
             assert backend.renew(won.values(), LONG) == {}
-        assert proxy.connections == 1
+        assert proxy.connections == 0
 
 
 def test_sessions_time_out_within_five_seconds():

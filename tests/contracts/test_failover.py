@@ -169,11 +169,11 @@ def test_locks_work_while_all_sentinels_are_down(trio, redis_timeouts):
 
 def test_hung_sentinel_costs_one_timeout(shared_trio, use_caches, redis_timeouts):
     use_caches(sentinel_caches(shared_trio))
-    redis_timeouts.pause(shared_trio.sentinels[0])
+    shared_trio.sentinels[0].pause()
     try:
         assert set(take(lock_backend(), "schedule:1")) == {"schedule:1"}
     finally:
-        redis_timeouts.resume(shared_trio.sentinels[0])
+        shared_trio.sentinels[0].resume()
     assert redis_timeouts.expired == [0.5]
 
 
@@ -247,12 +247,12 @@ def test_cluster_whose_primary_hangs_is_unavailable_in_bounded_time(
     owner = lasting_cluster.owner_of(TAG)
     backend = lock_backend()
     take(backend, "schedule:1")
-    redis_timeouts.pause(owner)
+    owner.pause()
     try:
         with pytest.raises(LockUnavailable):
             take(backend, "schedule:2")
     finally:
-        redis_timeouts.resume(owner)
+        owner.resume()
     assert 0 < sum(redis_timeouts.expired) <= 1.5
 
 

@@ -221,7 +221,7 @@ def test_restart_with_append_only_file_keeps_the_lock(use_redis):
 @pytest.mark.parametrize("call", ["acquire", "renew", "release"])
 def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, redis_timeouts, call):
     leases = take(backend, "schedule:1").values()
-    redis_timeouts.pause(own_redis)
+    own_redis.pause()
     with pytest.raises(LockUnavailable, match="Timeout"):
         if call == "acquire":
             take(backend, "schedule:2")
@@ -235,7 +235,7 @@ def test_hung_redis_is_unavailable_after_two_timeouts(backend, own_redis, redis_
 def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis, redis_timeouts):
     guarded = get_backend()
     leases = take(guarded, "schedule:1").values()
-    redis_timeouts.pause(own_redis)
+    own_redis.pause()
     for call in (
         lambda: take(guarded, "schedule:2"),
         lambda: guarded.renew(leases, LONG),
@@ -246,21 +246,21 @@ def test_hung_redis_costs_the_loop_one_second_once(backend, own_redis, redis_tim
             call()
     # Each call would otherwise take one second.
     assert redis_timeouts.expired == [0.5, 0.5]
-    redis_timeouts.resume(own_redis)
+    own_redis.resume()
     wait_for(lambda: guarded.state == "closed", what="the breaker to close by itself")
     assert set(guarded.renew(leases, LONG)) == {"schedule:1"}
 
 
-def test_breaker_opens_and_recovers(backend, own_redis, redis_timeouts):
+def test_breaker_opens_and_recovers(backend, own_redis):
     guarded = get_backend()
     guarded.ping()
-    redis_timeouts.pause(own_redis)
+    own_redis.pause()
     with pytest.raises(LockUnavailable):
         take(guarded, "schedule:1")
     assert guarded.state == "open"
     with pytest.raises(LockUnavailable, match=r"breaker open.* 0"):
         take(guarded, "schedule:1")
-    redis_timeouts.resume(own_redis)
+    own_redis.resume()
     wait_for(lambda: guarded.state == "closed", what="the breaker to close")
     assert set(take(guarded, "schedule:1")) == {"schedule:1"}
 

@@ -143,7 +143,7 @@ def test_hung_server_times_out_even_if_the_cache_ignores_exceptions(
     cache = {"BACKEND": DJANGO_REDIS, "LOCATION": own_redis.url}
     settings.CACHES = {"default": {**cache, "OPTIONS": {"IGNORE_EXCEPTIONS": True}}}
     settings.DISTCRON = {"REDIS_ALIAS": "default"}
-    redis_timeouts.pause(own_redis)
+    own_redis.pause()
     with pytest.raises(LockUnavailable, match="Timeout"), lock("export", ttl=60):
         pass
     assert redis_timeouts.expired == [0.5, 0.5]

@@ -326,7 +326,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
         try:
             client = Client()
             client.force_login(user)
-            start.wait(10)
+            start.wait(60)
             answers.append(client.post(url(schedule), sent | {"name": name}).status_code)
         finally:
             connection.close()

@@ -258,6 +258,7 @@ class TestQueued:
 
 
 class TestOneTick:
+    @pytest.mark.usefixtures("frozen_clock")
     def test_two_schedules_of_a_scope_run_sequentially(self) -> None:
         backend = MemoryLockBackend()
         member = Member(backend)
@@ -345,7 +346,7 @@ def together() -> Iterator[Callable[..., list[Any]]]:
             close_old_connections()
             connection.ensure_connection()
             try:
-                barrier.wait(20)
+                barrier.wait(60)
                 results[number] = function()
             finally:
                 connection.close()

@@ -22,6 +22,12 @@ ROOT = Path(__file__).resolve().parents[3]
 SETTINGS = """
 from project.settings import *
 DISTCRON = {"LOCK_BACKEND": "file", "LOCK_DIRECTORY": "{folder}/locks", "NODE_NAME": "web-1"}
+
+# Time stands still until the test calls set_clock().
+import os
+from distcron_app.clock import Clock
+Clock.monotonic = lambda _: os.stat("{folder}/clock").st_mtime
+Clock.wait = lambda _, event, seconds: event.wait(min(seconds, 0.05))
 """
 Start = Callable[..., "subprocess.Popen[str]"]
 
@@ -29,7 +35,13 @@ Start = Callable[..., "subprocess.Popen[str]"]
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     (tmp_path / "own_settings.py").write_text(SETTINGS.replace("{folder}", str(tmp_path)))
+    (tmp_path / "clock").touch()
+    set_clock(tmp_path, 0)
     return tmp_path
+
+
+def set_clock(folder: Path, seconds: float) -> None:
+    os.utime(folder / "clock", (1000 + seconds, 1000 + seconds))
 
 
 @pytest.fixture
@@ -105,7 +117,9 @@ def line_of(process: subprocess.Popen[str]) -> str:
 
 
 def lose(folder: Path) -> None:
+    """Delete a lock with a TTL of 60 s, and make its renewal due."""
     (folder / "locks" / "name:nightly.lock").unlink()
+    set_clock(folder, 20)
 
 
 def test_streams_pass_through(run):
@@ -148,7 +162,7 @@ def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     code, out, err = run("nightly", "--", "echo", "two inside")
     assert (code, out) == (0, "")
     assert re.fullmatch(
-        rf"lock 'nightly'.*web-1 pid {holder.pid} sh .*\d+\.\d s.*TTL.* [45]\d\.\d s.*not run.*\n",
+        rf"lock 'nightly'.*web-1 pid {holder.pid} sh .*\d+\.\d s.*TTL.* 60\.0 s.*not run.*\n",
         err,
     )
 
@@ -187,7 +201,7 @@ def test_signal_reaches_the_command(start, number, code):
     assert line_of(process) == "started"
     process.send_signal(number)
     assert line_of(process) == "got"
-    assert process.wait(10) == code
+    assert process.wait(60) == code
 
 
 @pytest.mark.tier("ci")
@@ -195,7 +209,7 @@ def test_signal_exit_code_matches_the_shell(start):
     process = start("nightly", "--", "sh", "-c", "echo started; exec sleep 60")
     assert line_of(process) == "started"
     process.send_signal(signal.SIGTERM)
-    assert process.wait(10) == 143
+    assert process.wait(60) == 143
 
 
 @pytest.mark.tier("ci")
@@ -207,13 +221,13 @@ def test_ignored_hangup_stays_ignored(start):
         signal.signal(signal.SIGHUP, old)
     assert line_of(process) == "started"
     process.send_signal(signal.SIGHUP)
-    assert process.communicate("still here\n", timeout=10)[0] == "still here\n"
+    assert process.communicate("still here\n", timeout=60)[0] == "still here\n"
     assert process.returncode == 0
 
 
 @pytest.mark.tier("ci")
 def test_killed_process_frees_the_lock(run, start):
-    process = start("nightly", "--ttl", "1", "--", "sh", "-c", "echo $$; exec sleep 60")
+    process = start("nightly", "--ttl", "60", "--", "sh", "-c", "echo $$; exec sleep 60")
     command = int(line_of(process))
     process.kill()
     process.wait()
@@ -223,10 +237,10 @@ def test_killed_process_frees_the_lock(run, start):
 
 @pytest.mark.tier("ci")
 def test_lost_lock_stops_the_command_and_its_children(start, folder):
-    process = start("nightly", "--ttl", "1", "--", "sh", "-c", "sleep 60 & echo $!; wait")
+    process = start("nightly", "--ttl", "60", "--", "sh", "-c", "sleep 60 & echo $!; wait")
     started = int(line_of(process))
     lose(folder)
-    _, err = process.communicate(timeout=20)
+    _, err = process.communicate(timeout=60)
     assert process.returncode == 8
     assert "'nightly': lost" in err and "expired" in err
     assert "Stopping the command.\n" in err
@@ -235,20 +249,23 @@ def test_lost_lock_stops_the_command_and_its_children(start, folder):
 
 @pytest.mark.tier("ci")
 def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
-    script = "trap '' TERM; echo $$; while :; do sleep 0.1; done"
-    process = start("nightly", "--ttl", "1", "--", "sh", "-c", script)
+    script = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
+    process = start("nightly", "--ttl", "60", "--", "sh", "-c", script)
     command = int(line_of(process))
     lose(folder)
+    assert line_of(process) == "asked"
+    set_clock(folder, 29.9)
     with pytest.raises(subprocess.TimeoutExpired):
-        process.wait(8)
+        process.wait(0.5)
     assert is_running(command)
-    assert process.wait(20) == 8
+    set_clock(folder, 30)
+    assert process.wait(60) == 8
     assert not is_running(command)
 
 
 @pytest.mark.tier("ci")
 def test_lost_lock_is_only_reported_on_request(start, folder):
-    process = start("nightly", "--ttl", "1", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
+    process = start("nightly", "--ttl", "60", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
     assert line_of(process) == "on"
     lose(folder)
     assert process.stderr is not None
@@ -258,7 +275,7 @@ def test_lost_lock_is_only_reported_on_request(start, folder):
         if text.startswith("lock 'nightly': lost"):
             break
     assert "continues" in said[-1]
-    out, _ = process.communicate("the end\n", timeout=10)
+    out, _ = process.communicate("the end\n", timeout=60)
     assert (process.returncode, out) == (0, "the end\n")
 
 

@@ -128,9 +128,9 @@ class TestTail:
 
         def work() -> None:
             try:
-                wait_for(lambda: reported == ["one"], 10, "the first line to be printed")
+                wait_for(lambda: reported == ["one"], what="the first line to be printed")
                 written(run, "one\ntwo\n")
-                wait_for(lambda: reported == ["one", "two"], 10, "the second line to be printed")
+                wait_for(lambda: reported == ["one", "two"], what="the second line to be printed")
                 Run.objects.filter(pk=run.pk).update(state="failed", error="OSError: no route")
             finally:
                 connection.close()

@@ -391,6 +391,7 @@ class TestNodes:
 
 @pytest.mark.usefixtures("memory_locks")
 class TestLocks:
+    @pytest.mark.usefixtures("frozen_clock")
     def test_a_lock_whose_run_is_alive_is_healthy(self) -> None:
         schedule = make_invoice_schedule()
         run = make_past_run(
@@ -401,7 +402,7 @@ class TestLocks:
         document = ctl("locks", "--json").data
 
         (facts,) = document["locks"]
-        assert 50_000 < facts.pop("ttl_ms") <= 60_000
+        assert facts.pop("ttl_ms") == 60_000
         assert facts.pop("holder") != ""
         assert has_terms(facts.pop("why"), ("is active", "is alive"))
         # Further details differ between backends.

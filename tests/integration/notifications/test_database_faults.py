@@ -58,7 +58,7 @@ def test_a_connection_dropped_during_a_delivery_repeats_no_message(settings):
         scan_now()
         notifier = notifications.Notifier(config=get_config(), clock=Clock())
         notifier.poll()
-        wait_for(lambda: smtp.callers, 20, "the thread to call the mail server")
+        wait_for(lambda: smtp.callers, what="the thread to call the mail server")
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity "

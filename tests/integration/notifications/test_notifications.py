@@ -319,6 +319,7 @@ class TestMail:
         assert message["Subject"] == "[distcron] Invoices failed"
         assert smtp.recipients == ["ops@example.com"]
 
+    @pytest.mark.usefixtures("frozen_clock")
     def test_a_refusal_is_retried_until_it_is_given_up(
         self, smtp: MailServer, caplog: pytest.LogCaptureFixture
     ) -> None:
@@ -457,11 +458,11 @@ class TestNodes:
         scan(get_config())
         notifier = self.notifier()
         notifier.poll()
-        wait_for(lambda: smtp.callers, 20, "the thread to call the mail server")
+        wait_for(lambda: smtp.callers, what="the thread to call the mail server")
         NotificationLook.objects.update(until=database_now() - 5 * SECOND)
         ended(make_schedule())
         notifier.poll()
-        wait_for(lambda: Notification.objects.count() == 2, 20, "the second failure to be seen")
+        wait_for(lambda: Notification.objects.count() == 2, what="the second failure to be seen")
         assert smtp.messages == []
         smtp.greets.set()
         notifier.wait(30)
@@ -485,7 +486,7 @@ class TestNodes:
         sweeper.sweep(uuid.uuid4(), (), 1.0)
         assert not NotificationLook.objects.exists()
         sweeper.sweep(uuid.uuid4(), (), 60.0)
-        wait_for(notified, 20, "the failure to be seen")
+        wait_for(notified, what="the failure to be seen")
 
 
 class TestForm:

@@ -585,18 +585,19 @@ def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
     assert lifecycle.prune_backfills() == 1
 
 
-def test_thousands_of_runs_are_inserted_and_cancelled_in_seconds() -> None:
+def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
+    django_assert_max_num_queries,
+) -> None:
     schedule = make_schedule(kind="interval", cron="", interval_seconds=60, timezone="UTC")
     first = at("2026-06-01")
     ends = {"first_at": first, "last_at": first + timedelta(minutes=2999, seconds=30)}
     Schedule.objects.filter(pk=schedule.pk).update(interval_anchor=first)
     schedule.refresh_from_db()
-    begun = database_now()
-    backfill = operations.backfill(schedule, request(**ends), actor="siti", via="cli")
+    with django_assert_max_num_queries(500):
+        backfill = operations.backfill(schedule, request(**ends), actor="siti", via="cli")
+        done = operations.cancel_backfill(backfill, reason="enough", actor="siti", via="cli")
     assert backfill.planned == 3000
-    done = operations.cancel_backfill(backfill, reason="enough", actor="siti", via="cli")
     assert done.cancelled == 3000
-    assert (database_now() - begun).total_seconds() < 20
 
 
 # --- manual runs for a scheduled time ---------------------------------------------

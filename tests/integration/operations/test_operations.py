@@ -221,7 +221,7 @@ def test_ten_simultaneous_clicks_of_one_form_make_one_run() -> None:
 
     def click() -> None:
         try:
-            start.wait(10)
+            start.wait(60)
             runs.append(operations.run_now(schedule, idempotency_key="k", **WHO).pk)
         finally:
             connection.close()

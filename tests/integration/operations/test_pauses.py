@@ -155,7 +155,7 @@ def test_sweep_does_not_undo_a_renewed_pause() -> None:
     with transaction.atomic():
         Schedule.objects.select_for_update().get(pk=schedule.pk)
         sweeping.start()
-        wait_for(is_session_waiting, 20, "the sweep to wait for the row")
+        wait_for(is_session_waiting, what="the sweep to wait for the row")
         Schedule.objects.update(paused_until=None, state_reason="again")
     sweeping.join()
     stored = Schedule.objects.get()

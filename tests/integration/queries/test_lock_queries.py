@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from django.test import override_settings
 
+from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, get_level
 from distcron_app.locks.memory import MemoryLockBackend
@@ -166,11 +167,12 @@ def test_queries_do_not_grow_with_the_locks(namespace: str, django_assert_num_qu
 
 
 def test_levels_report_their_backends_and_latency(namespace: str) -> None:
+    started = Clock().monotonic()
     standard = held_locks(database_now()).levels[0]
 
     assert (standard.name, standard.backend, standard.answers) == ("standard", "redis", True)
     assert standard.ping_ms is not None
-    assert 0 < standard.ping_ms < 1000
+    assert 0 < standard.ping_ms <= (Clock().monotonic() - started) * 1000 + 1
     assert standard.problem == ""
 
 

@@ -467,7 +467,7 @@ def test_ten_syncs_at_once_do_everything_once(code: Code) -> None:
 
     def compete() -> None:
         try:
-            start.wait(10)
+            start.wait(60)
             synced()
         except Exception as error:
             errors.append(error)

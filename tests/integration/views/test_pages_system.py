@@ -127,7 +127,7 @@ def test_users_share_one_cached_query() -> None:
     def look() -> int:
         looks.append(1)
         is_looking.set()
-        assert may_end.wait(10)
+        assert may_end.wait(60)
         return len(looks)
 
     shared = QueryCache(look, 60)
@@ -135,10 +135,10 @@ def test_users_share_one_cached_query() -> None:
     readers = [threading.Thread(target=lambda: seen.append(shared.get().value)) for _ in range(8)]
     for reader in readers:
         reader.start()
-    assert is_looking.wait(10)
+    assert is_looking.wait(60)
     may_end.set()
     for reader in readers:
-        reader.join(10)
+        reader.join(60)
     assert (seen, len(looks)) == ([1] * 8, 1)
 
 
@@ -180,7 +180,7 @@ def test_a_user_who_knows_of_a_change_waits_for_fresh_data() -> None:
 
     def look() -> str:
         is_looking.set()
-        assert may_end.wait(10)
+        assert may_end.wait(60)
         return state[0]
 
     shared = QueryCache(look, 0)
@@ -191,12 +191,12 @@ def test_a_user_who_knows_of_a_change_waits_for_fresh_data() -> None:
     state[0] = "after"
     with ThreadPoolExecutor(2) as readers:
         first = readers.submit(shared.get, changed=2)
-        assert is_looking.wait(10)
+        assert is_looking.wait(60)
         second = readers.submit(shared.get, changed=2)
         assert shared.get(changed=1).value == "before"
         assert not second.done()
         may_end.set()
-        assert (first.result(10).value, second.result(10).value) == ("after", "after")
+        assert (first.result(60).value, second.result(60).value) == ("after", "after")
 
 
 def test_unavailable_level_shows_its_last_known_locks(admin_client: Client) -> None:

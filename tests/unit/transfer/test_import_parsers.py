@@ -5,9 +5,10 @@ import random
 import shlex
 from datetime import UTC, datetime
 
+import celery
 import pytest
 from celery.schedules import ParseException, crontab
-from croniter import croniter
+from croniter import CroniterBadDateError, croniter
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -41,6 +42,8 @@ def test_celery_crontabs_select_the_same_times():
         try:
             theirs = crontab(**dict(zip(CRONTAB_FIELDS, parts, strict=True)))
         except (ValueError, ParseException):
+            if celery.VERSION < (5, 5) and any(map(str.isalpha, parts[3])):
+                continue  # This version has no month names.
             with pytest.raises(TimetableError):
                 Schedule(cron=from_celery(parts), timezone="UTC").timetable()
             continue
@@ -54,11 +57,16 @@ def test_django_q_expressions_fire_when_croniter_does():
     rng = random.Random(2)
     known = ["0 3 */2 * 1", "0 3 1 * */2", "0 3 1,L * mon", "0 3 * * 5#3", "0 3 * * L5", "@weekly"]
     known += ["0 3 15W * *", "0/5 9-9 ? * *", "0 3 * * * 0", "0 3 1-31 * 1", "0 3 */2 * 0-6"]
+    # Older versions of croniter have no W.
+    known = [each for each in known if "W" not in each or croniter.is_valid(each)]
     for expression in [*known, *(" ".join(random_fields(rng)) for _ in range(150))]:
         ours = Schedule(cron=from_croniter(expression), timezone="UTC")
         for month in range(1, 13, 2):
             start = datetime(2027, month, rng.randint(1, 28), rng.randint(0, 23), tzinfo=UTC)
-            expected = croniter(expression, start).get_next(datetime)
+            try:
+                expected = croniter(expression, start).get_next(datetime)
+            except CroniterBadDateError:
+                break  # croniter 6 gives up on some expressions, so they never fired.
             assert ours.first_after(start) == expected, expression
 
 

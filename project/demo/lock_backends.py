@@ -10,10 +10,9 @@ from urllib.parse import urlsplit
 
 import redis
 
-from project.demo.processes import Processes, wait_until
+from project.demo.processes import START_SECONDS, Processes, wait_until
 
 HOST = "127.0.0.1"
-START_SECONDS = 10.0
 NAME = "redis"
 
 

@@ -10,10 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from project.demo.lock_backends import HOST, free_port
-from project.demo.processes import Processes, wait_until
+from project.demo.processes import START_SECONDS, Processes, wait_until
 
 NAME = "postgres"
-START_SECONDS = 20.0
 
 
 class NoDatabase(Exception):

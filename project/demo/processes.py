@@ -14,6 +14,8 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+# Long enough for a busy machine. A process that exits ends the wait at once.
+START_SECONDS = 120.0
 STOP_SECONDS = 8.0
 OWNER = "demo"
 

@@ -18,14 +18,14 @@ import django
 
 from project.demo.lock_backends import NoServer, choose_locks, free_port
 from project.demo.postgres import NoDatabase, find_programs, start_postgres
-from project.demo.processes import Processes, install_stop_signals, wait_until
+from project.demo.processes import START_SECONDS, Processes, install_stop_signals, wait_until
 from project.demo.site import NoSite, start_site
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 NODES = 3
 LOAD_NODES = 10
 LOAD_SECONDS = 30.0
-START_SECONDS = 30.0
+CATCH_UP_SECONDS = 30.0
 _WORDS = [
     "angin",
     "api",
@@ -190,7 +190,7 @@ class Session:
         pids = {self._start_node(name) for name in names}
         self._wait("node-1", lambda: Node.objects.alive().filter(pid__in=pids).count() == len(pids))
         _print(f"started: {' '.join(names)}   (logs: {self._processes.log('node-N')})\n")
-        wait_until(_has_caught_up, START_SECONDS)
+        wait_until(_has_caught_up, CATCH_UP_SECONDS)
 
     def _start_node(self, name: str) -> int:
         command = [sys.executable, "manage.py", "runscheduler", "--name", name]

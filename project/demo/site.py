@@ -11,10 +11,9 @@ import subprocess
 from pathlib import Path
 
 from project.demo.lock_backends import HOST, free_port
-from project.demo.processes import Processes, wait_until
+from project.demo.processes import START_SECONDS, Processes, wait_until
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-START_SECONDS = 10.0
 PORT = 8443
 _MAIN_CONFIG = """
 daemon off;
@@ -58,7 +57,9 @@ def start_site(processes: Processes, folder: Path, web_port: int) -> tuple[str, 
     # The shipped redirect assumes port 443.
     site.write_text(text.replace("https://$host$", f"https://$host:{https_port}$"))
     processes.start("nginx", [program, "-c", str(folder / "nginx.conf")])
-    wait_until(lambda: not _is_free(https_port), START_SECONDS)
+    wait_until(
+        lambda: not _is_free(https_port) or processes.exit_code("nginx") is not None, START_SECONDS
+    )
     try:
         return f"https://{HOST}:{https_port}", _verify_site(folder, http_port, https_port)
     except (OSError, http.client.HTTPException) as error:

@@ -17,9 +17,9 @@ from distcron_app.models import Run, RunOutput, Schedule
 from tests.browser.conftest import SignIn, inspect
 from tests.services import free_port, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, manage
-from tests.system.conftest import MakeCluster, make_cluster, postgres, stack
+from tests.system.conftest import MakeCluster, default_lease, make_cluster, postgres, stack
 
-__all__ = ["make_cluster", "postgres", "stack"]
+__all__ = ["default_lease", "make_cluster", "postgres", "stack"]
 
 
 PASSWORD = "pisang-goreng-7"
@@ -75,6 +75,7 @@ def opened(browser: Browser, url: str, path: str, problems: list[str]) -> Iterat
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.usefixtures("default_lease")
 def test_a_running_job_is_watched_to_its_end(
     browser: Browser, make_cluster: MakeCluster, problems: list[str]
 ) -> None:

@@ -441,7 +441,7 @@ class Cluster:
         """Run the load for the given time, checking that every node stays alive."""
         until = time.monotonic() + seconds
         alive = [node for node in self.nodes if node.is_running]
-        wait_for(lambda: time.monotonic() >= until, seconds + 5, "time to pass")
+        wait_for(lambda: time.monotonic() >= until, seconds + PATIENCE_SECONDS, "time to pass")
         for node in alive:
             assert node.is_running, f"{node} ended:\n{node.text[-4000:]}"
 

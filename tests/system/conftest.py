@@ -84,7 +84,7 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
 def default_lease() -> None:
     """Give the test's nodes a lease of 15 s instead of 3 s.
 
-    Use it if the test delays their queries and none may be declared dead.
+    Use it if the test delays their queries and none may be declared dead, and in CI's smoke tests.
     """
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from project.demo.site import copy_nginx, make_certificate
 from tests.services import free_port, wait_for
+from tests.system.cluster import PATIENCE_SECONDS
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 SERVER_NAME = "distcron.example.org"
@@ -81,9 +82,9 @@ class Deployment:
         self.manage("collectstatic", "--noinput", "--verbosity=0")
         self._spawn("supervisord", SUPERVISORD, "-n", "-c", str(self.folder / "supervisord.conf"))
         self._spawn("nginx", NGINX, "-c", str(self.folder / "nginx.conf"))
-        wait_for(lambda: self._accepts(self.https_port), 20, "nginx")
-        wait_for(lambda: self._accepts(self.web_port), 30, "gunicorn")
-        wait_for(self.active_node, 30, "an active node")
+        wait_for(lambda: self._accepts(self.https_port), PATIENCE_SECONDS, "nginx")
+        wait_for(lambda: self._accepts(self.web_port), PATIENCE_SECONDS, "gunicorn")
+        wait_for(self.active_node, PATIENCE_SECONDS, "an active node")
 
     def start_behind_another_site(self) -> None:
         """Start nginx alone, with the site below a path of one that exists."""
@@ -91,7 +92,7 @@ class Deployment:
         site = OTHER_SITE.format(folder=self.folder, http_port=self.http_port)
         (self.folder / "nginx" / "distcron.conf").write_text(site)
         self._spawn("nginx", NGINX, "-c", str(self.folder / "nginx.conf"))
-        wait_for(lambda: self._accepts(self.http_port), 20, "nginx")
+        wait_for(lambda: self._accepts(self.http_port), PATIENCE_SECONDS, "nginx")
 
     def stop(self) -> None:
         """Stop nginx, then Supervisor, which stops its programs."""
@@ -119,7 +120,9 @@ class Deployment:
 
     def query(self, sql: str) -> list[tuple[Any, ...]]:
         """Read rows of the deployment's database."""
-        with contextlib.closing(sqlite3.connect(self.database, timeout=10)) as connection:
+        with contextlib.closing(
+            sqlite3.connect(self.database, timeout=PATIENCE_SECONDS)
+        ) as connection:
             return connection.execute(sql).fetchall()
 
     def active_node(self) -> tuple[str, int] | None:
@@ -166,7 +169,7 @@ class Deployment:
         with contextlib.closing(link):
             link.request(method, path, headers={"Host": SERVER_NAME, **headers})
             reply = link.getresponse()
-            reply.body = reply.read()  # type: ignore[attr-defined]
+            reply.body = reply.read()
             return reply
 
     def _trusting_context(self) -> ssl.SSLContext:

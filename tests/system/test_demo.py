@@ -61,6 +61,16 @@ def cleaned(folder: Path) -> Iterator[None]:
 
 
 @pytest.mark.tier("ci")
+def test_runs_continue_after_the_demo_kills_a_node(folder: Path) -> None:
+    demo = Demo(folder)
+    demo.wait_for_text("✔ failover", 600)
+    wait_for(lambda: "exactly one of" in demo.text.partition("✔ failover")[2], 120, "a later run")
+    demo.process.terminate()
+    assert demo.process.wait(120) == 143, demo.text
+    assert "exited unexpectedly" not in demo.text
+    assert processes_of(folder) == []
+
+
 def test_a_bounded_demo_misses_nothing_and_survives_a_killed_node(folder: Path) -> None:
     demo = Demo(folder, "--seconds", "40")
     wait_for(lambda: "[1/6]" in demo.text, 10, "the first line")

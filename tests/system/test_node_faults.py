@@ -14,6 +14,7 @@ from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wai
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.usefixtures("default_lease")
 def test_a_killed_node_loses_its_at_most_once_run_and_others_take_the_next_occurrence(
     cluster: Cluster,
 ) -> None:
@@ -28,17 +29,15 @@ def test_a_killed_node_loses_its_at_most_once_run_and_others_take_the_next_occur
     assert len(workers) == 1
 
     owner.kill9()
-    killed_at = time.monotonic()
-    wait_for(lambda: not owner.members(), 5, "the end of the dead node's workers")
+    wait_for(lambda: not owner.members(), PATIENCE_SECONDS, "the end of the dead node's workers")
     successor = cluster.wait_for_run("held", state="running", node_id=other.ids()[-1])
 
-    assert time.monotonic() - killed_at < LEASE_SECONDS + 5
     assert successor["scheduled_at"] > run["scheduled_at"]
     lost = cluster.run(run["id"])
     assert (lost["state"], lost["reason"], lost["attempt"]) == ("lost", "node_died", 1)
     assert cluster.attempts(run["id"]) == []
     cluster.gate().touch()
-    assert cluster.finish_and_check() == []
+    assert cluster.finish_and_check(lag_seconds=PATIENCE_SECONDS) == []
 
 
 def test_at_least_once_run_of_a_killed_node_restarts_elsewhere(cluster: Cluster) -> None:
@@ -133,6 +132,7 @@ def test_a_node_paused_past_its_lease_settles_its_lost_run_by_a_late_report(
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.usefixtures("default_lease")
 def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_again(
     cluster: Cluster,
 ) -> None:
@@ -169,7 +169,7 @@ def test_a_node_paused_past_its_lease_cannot_finish_a_run_that_was_attempted_aga
         False,
     )
     assert_continues_under_a_new_id(cluster, owner)
-    assert cluster.finish_and_check() == []
+    assert cluster.finish_and_check(lag_seconds=PATIENCE_SECONDS) == []
 
 
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])

@@ -42,7 +42,7 @@ def has_begun(cluster: Cluster) -> bool:
 
 def assert_stopped_cleanly(cluster: Cluster, node: Node) -> None:
     """Nothing of the node is left: no process, no lock, no membership, no owned run."""
-    wait_for(lambda: not node.members(), 5, "the end of the node's processes")
+    wait_for(lambda: not node.members(), PATIENCE_SECONDS, "the end of the node's processes")
     assert cluster.redis is not None
     with cluster.redis.client() as client:
         assert client.keys("{distcron:lock}:*") == []
@@ -94,8 +94,9 @@ def test_container_probe_detects_a_stalled_loop(cluster: Cluster, tmp_path: Path
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.usefixtures("default_lease")
 def test_sigterm_lets_running_jobs_finish_and_claims_nothing_more(cluster: Cluster) -> None:
-    node = busy_node(cluster)
+    node = busy_node(cluster, "--drain-seconds", "600")
 
     node.send(signal.SIGTERM)
     node.wait_for_event("draining")

@@ -120,11 +120,14 @@ def test_resumed_holder_does_not_extend_the_next_holders_lock(
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.usefixtures("default_lease")
 def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """Two TTLs without Redis on one side, and with it on the other."""
     cut_off = cluster.start_node(REDIS_URL=behind(proxy))
+    # A slow reply must not look like an outage to the other node.
+    cluster.env["REDIS_URL"] += "?socket_timeout=30&socket_connect_timeout=30"
     (other,) = under_load(cluster, 1)
     wait_for(lambda: cluster.runs(node_id=cut_off.ids()[0]), PATIENCE_SECONDS, "a run there")
 
@@ -141,7 +144,7 @@ def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     assert other.events("locks_away") == []
     assert ran_between(cluster, cut_off, gone_at, back_at) > 0
     assert ran_between(cluster, other, gone_at, back_at) > 0
-    assert cluster.finish_and_check() == []
+    assert cluster.finish_and_check(lag_seconds=PATIENCE_SECONDS) == []
 
 
 def test_job_succeeds_and_the_lost_lock_is_recorded(cluster: Cluster, proxy: TcpProxy) -> None:

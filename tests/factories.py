@@ -114,9 +114,8 @@ def make_user(*perms: str, **values: Any) -> User:
     """Return a staff user with the permissions, given as "app.codename" or a distcron codename."""
     defaults: dict[str, Any] = {"username": f"user-{next(_numbers)}", "is_staff": True}
     user = User.objects.create(**defaults | values)
-    for perm in perms:
-        app_label, codename = perm.split(".") if "." in perm else ("distcron", perm)
-        user.user_permissions.add(
-            Permission.objects.get(content_type__app_label=app_label, codename=codename)
-        )
+    if perms:
+        rows = Permission.objects.values_list("content_type__app_label", "codename", "pk")
+        ids = {f"{app_label}.{codename}": pk for app_label, codename, pk in rows}
+        user.user_permissions.add(*(ids[p if "." in p else f"distcron.{p}"] for p in perms))
     return user

@@ -153,11 +153,12 @@ def _about(invoices: Schedule, now: datetime) -> None:
 def _history(schedules: dict[str, Schedule], nodes: list[Node], now: datetime) -> None:
     draw = random.Random(7)
     names = ["sync-orders", "mail-digest", "invoice-close"]
+    runs = []
     for step in range(90, 0, -1):
         at = (now - timedelta(minutes=10 * step)).replace(second=0, microsecond=500_000)
         key = names[step % 3]
         failed = key == "mail-digest" and step % 4 == 0
-        run(
+        unsaved = _unsaved_run(
             schedules[key],
             at,
             "failed" if failed else "succeeded",
@@ -168,6 +169,8 @@ def _history(schedules: dict[str, Schedule], nodes: list[Node], now: datetime) -
             error="ConnectionError: The mail server answered 451." if failed else "",
             result=None if failed else {"rows": step * 3},
         )
+        runs.append(unsaved)
+    Run.objects.bulk_create(runs)
 
 
 def _deployments(now: datetime) -> None:
@@ -214,6 +217,12 @@ def pages_written(count: int) -> str:
 
 def run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
     """Insert one run as the scheduler would have left it."""
+    row = _unsaved_run(schedule, at, state, **given)
+    row.save()
+    return row
+
+
+def _unsaved_run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
     seconds = given.pop("seconds", None)
     started = (
         None if state in ("queued", "claimed", "skipped") else at + timedelta(milliseconds=104)
@@ -235,7 +244,7 @@ def run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
     }
     if state == "skipped":
         values |= {"claimed_at": None, "finished_at": at, "owner_token": ""}
-    return Run.objects.create(schedule=schedule, **(values | given))
+    return Run(schedule=schedule, **(values | given))
 
 
 def _notable(schedules: dict[str, Schedule], nodes: list[Node], now: datetime) -> dict[str, Any]:

@@ -77,67 +77,35 @@ def address(name: str, of: str | None, rows: dict[str, Any]) -> str:
     return reverse(f"distcron:{name}", args=[rows[of].pk] if of else [])
 
 
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_page_opens_with_its_own_permission_alone(
-    client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
-) -> None:
-    client.force_login(make_user(permission, username="siti", is_staff=False))
-    assert client.get(address(name, of, rows)).status_code == 200
+def assert_strict_headers(response: Any) -> None:
+    assert response["Content-Security-Policy"] == POLICY
+    assert response["X-Content-Type-Options"] == "nosniff"
+    assert response["X-Frame-Options"] == "DENY"
+    assert response["Referrer-Policy"] == "same-origin"
 
 
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_page_without_its_permission_names_it(
-    client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
-) -> None:
-    others = {"view_dashboard", "view_schedule", "view_run", "view_node", "view_output"}
-    others |= {"run_schedule", "pause_schedule", "view_lock", "force_release_lock", "cancel_run"}
-    client.force_login(make_user(*(others - {permission}), username="siti", is_staff=False))
-    answer = client.get(address(name, of, rows))
-    assert answer.status_code == 403
-    assert f"distcron.{permission}" in answer.text
-
-
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_anonymous_user_is_sent_to_the_login(
+def test_page_needs_a_login_and_exactly_its_own_permission(
     client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
 ) -> None:
     path = address(name, of, rows)
-    answer = client.get(path)
-    assert (answer.status_code, answer["Location"]) == (302, f"/login/?next={quote(path)}")
+    anonymous = client.get(path)
+    assert (anonymous.status_code, anonymous["Location"]) == (302, f"/login/?next={quote(path)}")
+
+    others = {"view_dashboard", "view_schedule", "view_run", "view_node", "view_output"}
+    others |= {"run_schedule", "pause_schedule", "view_lock", "force_release_lock", "cancel_run"}
+    client.force_login(make_user(*(others - {permission}), is_staff=False))
+    refused = client.get(path)
+    assert refused.status_code == 403
+    assert f"distcron.{permission}" in refused.text
+    assert_strict_headers(refused)
+
+    client.force_login(make_user(permission, is_staff=False))
+    assert client.get(path).status_code == 200
 
 
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_every_response_has_the_strict_headers(
-    admin_client: Client,
-    client: Client,
-    rows: dict[str, Any],
-    name: str,
-    of: str | None,
-    permission: str,
-) -> None:
-    client.force_login(make_user("view_output", username="siti", is_staff=False))
-    for answer in (admin_client.get(address(name, of, rows)), client.get(address(name, of, rows))):
-        assert answer["Content-Security-Policy"] == POLICY
-        assert answer["X-Content-Type-Options"] == "nosniff"
-        assert answer["X-Frame-Options"] == "DENY"
-        assert answer["Referrer-Policy"] == "same-origin"
-
-
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_page_has_no_inline_script_or_style(
-    admin_client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
-) -> None:
-    html = admin_client.get(address(name, of, rows)).text
-    assert "<style" not in html
-    assert " style=" not in html
-    assert " onclick=" not in html
-    scripts = re.findall(r"<script[^>]*>", html)
-    assert scripts
-    assert all(' src="/static/distcron_app/' in script for script in scripts)
-
-
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
-def test_get_changes_no_row(
+def test_page_changes_no_row_and_keeps_to_the_strict_policy(
     admin_client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
 ) -> None:
     def stored() -> list[Any]:
@@ -145,9 +113,17 @@ def test_get_changes_no_row(
         return [list(model.objects.order_by("pk").values()) for model in models]
 
     before = stored()
-    admin_client.get(address(name, of, rows))
+    page = admin_client.get(address(name, of, rows))
     admin_client.get(address(name, of, rows), {"fragment": "live"})
+
     assert stored() == before
+    assert_strict_headers(page)
+    assert "<style" not in page.text
+    assert " style=" not in page.text
+    assert " onclick=" not in page.text
+    scripts = re.findall(r"<script[^>]*>", page.text)
+    assert scripts
+    assert all(' src="/static/distcron_app/' in script for script in scripts)
 
 
 @pytest.mark.parametrize("name", ["login", "no-such-page"])

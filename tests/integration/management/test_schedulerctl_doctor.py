@@ -503,7 +503,22 @@ SPOILED: dict[str, list[tuple[str, str, str]]] = {
 }
 
 
+@pytest.fixture
+def only_connection(healthy: None, tmp_path: Path) -> Iterator[None]:
+    """Use a copy of a SQLite file, which cannot leave WAL mode while other threads use it."""
+    name = connection.settings_dict["NAME"]
+    if connection.vendor == "sqlite":
+        with connection.cursor() as cursor:
+            cursor.execute("VACUUM INTO %s", [str(tmp_path / "copy.sqlite3")])
+        connection.close()
+        connection.settings_dict["NAME"] = str(tmp_path / "copy.sqlite3")
+    yield
+    connection.close()
+    connection.settings_dict["NAME"] = name
+
+
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("only_connection")
 @pytest.mark.parametrize(("statement", "code", "expected"), SPOILED[connection.vendor])
 def test_a_spoiled_session(healthy: None, statement: str, code: str, expected: str) -> None:
     with connection.cursor() as cursor:

@@ -32,6 +32,9 @@ CONSTRAINTS := constraints$(addprefix -django,$(filter-out 5.2,$(DJANGO_VERSION)
 PY := $(VENV)/bin/python
 PYTEST = $(PY) -m pytest -q $(PYTEST_ARGS)
 PYTEST_DJANGO6 = .venv-django6.1/bin/python -m pytest -q $(PYTEST_ARGS)
+# The quick tier runs in a shuffled order, which is the same every time unless SEED=… changes it.
+SEED := 1
+QUICK = -n auto -p randomly --randomly-seed=$(SEED) --randomly-dont-reset-seed
 QUICK_AND_CI := --tier quick --tier ci
 IN_PROCESS := tests/unit tests/model tests/contracts tests/integration
 # The tests of claims and hand-written SQL.
@@ -72,8 +75,8 @@ demo-clean: ## stop the demo and remove .demo
 ##@ Tests, one target for each tier in tests/tiers.py
 TIERS := ci matrix system hosts browser storm scale
 .PHONY: test test-all $(TIERS:%=test-%)
-test: ruff ## ruff and the quick tier; needs only Python
-	$(PYTEST) -n auto
+test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the order
+	$(PYTEST) $(QUICK)
 
 CI_STAGES := ci-postgresql ci-mariadb ci-mysql ci-sqlite ci-system ci-browser
 test-ci: lint lint-workflows docs dist $(CI_STAGES) ## what CI runs after `make test`
@@ -100,7 +103,7 @@ test-all: ## every tier; required before a release
 	@REQUIRE_SERVICES=1 $(MAKE) --no-print-directory --keep-going -j1 test $(TIERS:%=test-%)
 
 ##@ Stages of test-ci and test-matrix
-.PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
+.PHONY: $(CI_STAGES) $(MATRIX_STAGES) smoke-under-load integration
 ci-postgresql: .venv-django6.1/.installed ## the in-process tests on PostgreSQL and Django 6.1
 	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 $(QUICK_AND_CI) $(IN_PROCESS)
 
@@ -110,14 +113,17 @@ ci-mariadb: $(VENV)/.installed ## the SQL tests on MariaDB
 ci-mysql: $(VENV)/.installed mysql ## the SQL tests on MySQL 9
 	TEST_DATABASE=mysql $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
 
-ci-sqlite: $(VENV)/.installed ## the slower SQL tests on SQLite
-	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci $(SQL_TESTS)
+ci-sqlite: $(VENV)/.installed ## the tests marked slow and the slower SQL tests, on SQLite
+	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci -m 'slow or every_database or databases' $(IN_PROCESS)
 
 ci-system: $(VENV)/.installed mysql ## smoke tests of nodes and of a host project
 	$(PYTEST) -n 4 --dist loadfile --tier ci tests/system tests/hosts
 
 ci-browser: $(VENV)/.browser ## smoke tests in Chromium
 	$(PYTEST) --tier ci tests/browser
+
+smoke-under-load: $(VENV)/.browser mysql ## ci-system and ci-browser beside a CPU load
+	sh .ci/with-load $(MAKE) --no-print-directory --keep-going ci-system ci-browser
 
 INTEGRATION := --no-print-directory integration
 matrix-sqlite: ## Python 3.14, Django 6.1 and SQLite, with the unit tests
@@ -142,10 +148,10 @@ constraints: ## pin the newest allowed versions in constraints*.txt
 	sh .ci/update-constraints .venv-constraints/bin/uv
 
 versions-newest: venv-newest ## the quick tier with the newest allowed versions, without pins
-	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) -n auto
+	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
 
 versions-lowest: venv-lowest ## the quick tier with the lowest allowed versions of distcron's dependencies
-	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) -n auto
+	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
 
 venv-newest:
 	rm -rf .venv-newest

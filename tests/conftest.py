@@ -1,4 +1,4 @@
-"""Configuration shared by all tests. See also the plugins tiers.py and session_servers.py."""
+"""Configuration shared by all tests. pyproject.toml loads further plugins from tests/."""
 
 from __future__ import annotations
 

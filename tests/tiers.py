@@ -1,6 +1,7 @@
 """A pytest plugin that puts every test in one tier, and selects tests by tier.
 
 A test belongs to the tier of its directory, unless ``@pytest.mark.tier(name)`` moves it.
+``@pytest.mark.slow`` moves a quick test to CI, except the first case of a parametrized one.
 Without arguments, pytest runs the quick tier. With paths, it runs all of their tests.
 """
 
@@ -48,7 +49,7 @@ def command_of(tier):
     return "make test" if tier == QUICK else f"make test-{tier}"
 
 
-def tier_of(path, marked=None, vendors=VENDORS):
+def tier_of(path, marked=None, vendors=VENDORS, is_slow=False):
     """Return the tier of a test in this file, given the arguments of its markers.
 
     Raise LookupError if no tier would run it.
@@ -63,7 +64,7 @@ def tier_of(path, marked=None, vendors=VENDORS):
         return marked
     for name, tier in TIERS.items():
         if directory in tier.directories:
-            return "ci" if name == QUICK and "sqlite" not in vendors else name
+            return "ci" if name == QUICK and (is_slow or "sqlite" not in vendors) else name
     raise LookupError("its directory is not listed in tests/tiers.py")
 
 
@@ -122,8 +123,10 @@ def _placement(item):
     """Return a test's tier and the database vendors that it runs on."""
     tier, databases = item.get_closest_marker("tier"), item.get_closest_marker("databases")
     vendors = VENDORS if databases is None else databases.args
+    is_first_case = hasattr(item, "callspec") and not any(item.callspec.indices.values())
+    is_slow = item.get_closest_marker("slow") is not None and not is_first_case
     try:
-        return tier_of(item.path, tier and ", ".join(tier.args), vendors), vendors
+        return tier_of(item.path, tier and ", ".join(tier.args), vendors, is_slow), vendors
     except LookupError as error:
         raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
 

@@ -1,4 +1,4 @@
-# The tiers that are too long for every change, and the quick tier on versions other than the pinned ones.
+# The tiers that are too long for every change, and CI's tests with other versions, order and load.
 name: Nightly
 
 on:
@@ -39,3 +39,16 @@ jobs:
     uses: ./.github/workflows/make.yml
     with:
       arguments: ${{ matrix.target }}
+
+  shuffled:
+    name: The quick tier in a new order
+    uses: ./.github/workflows/make.yml
+    with:
+      arguments: test SEED=${{ github.run_number }}
+
+  loaded:
+    name: The smoke tests beside a CPU load
+    uses: ./.github/workflows/make.yml
+    with:
+      arguments: smoke-under-load
+      programs: ci

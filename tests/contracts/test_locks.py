@@ -285,6 +285,7 @@ class TestFileLocks(LockContract):
         backend.release(take(backend, "schedule:1").values())
         assert os.listdir(folder) == []
 
+    @pytest.mark.slow
     def test_kill9_of_the_holder_frees_its_lock(self, holder, other):
         assert take(other, "schedule:1") == {}
         holder.send_signal(signal.SIGKILL)

@@ -89,6 +89,7 @@ def test_two_users_lose_no_increment(folder, spawn):
     assert os.listdir(folder) == []
 
 
+@pytest.mark.slow
 def test_file_belongs_to_the_group_whatever_the_umask(folder, spawn):
     assert answer(spawn(USERS[0], hold="schedule:1")) == "held"
     found = (folder / "schedule:1.lock").stat()

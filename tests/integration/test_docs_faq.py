@@ -83,6 +83,7 @@ def test_renamed_function_keeps_its_job_name() -> None:
     assert ctl("add", "reminders", "billing.send_reminders", "@daily").code == 0
 
 
+@pytest.mark.slow
 def test_jobs_from_other_schedulers_keep_their_timing() -> None:
     with frozen_clock(MONDAY):
         reports = run_until(timedelta(days=7), only="billing-send-report")

@@ -105,6 +105,7 @@ def has_work():
     return DueReader(get_config(), Clock()).may_have_work(without=())
 
 
+@pytest.mark.slow
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "defaults", "expected"),
@@ -132,6 +133,7 @@ def test_python_and_sql_agree(enter, name, defaults, expected):
 
 
 class TestStarts:
+    @pytest.mark.slow
     @pytest.mark.every_database
     def test_staging_leaves_everything_for_production(self, limited, enter, clock):
         limited()
@@ -282,6 +284,7 @@ class TestAlerts:
             scan(get_config())
         assert NotificationLook.objects.get().pk == NotificationLook.ONLY
 
+    @pytest.mark.slow
     def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):
         def check_twice():
             for _check in range(2):
@@ -314,6 +317,7 @@ class TestVerdicts:
         enter("staging")
         return schedule
 
+    @pytest.mark.slow
     @pytest.mark.every_database
     def test_nothing_needs_attention(self, troubled):
         now = database_now()
@@ -335,6 +339,7 @@ class TestVerdicts:
         assert 'distcron_schedules{state="invalid"} 0\n' in text
         assert "distcron_schedule_silent_timestamp_seconds{" not in text
 
+    @pytest.mark.slow
     def test_pages_and_commands_say_why(self, troubled, admin_client):
         note = troubled.environment_note()
         assert "production" in note

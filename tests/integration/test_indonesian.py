@@ -44,6 +44,7 @@ def reader(client: Client) -> Client:
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_of_the_dashboard_is_indonesian(
     name: str, reader: Client, rows: dict[str, Any]
@@ -51,11 +52,13 @@ def test_page_of_the_dashboard_is_indonesian(
     assert english_on(reader.get(reverse(f"distcron:{name}"))) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_without_rows_is_indonesian(name: str, reader: Client) -> None:
     assert english_on(reader.get(reverse(f"distcron:{name}"))) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["failed", "lost", "recovered", "late", "running", "skipped", "coalesced", "queued"],
@@ -64,11 +67,13 @@ def test_page_of_a_run_is_indonesian(name: str, reader: Client, rows: dict[str, 
     assert english_on(reader.get(rows[name].get_absolute_url())) == set()
 
 
+@pytest.mark.slow
 def test_page_of_every_schedule_is_indonesian(reader: Client, rows: dict[str, Any]) -> None:
     pages = [reader.get(schedule.get_absolute_url()) for schedule in Schedule.objects.all()]
     assert [english_on(page) for page in pages] == [set()] * 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [
@@ -93,6 +98,7 @@ def test_revert_is_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> 
     assert english_on(reader.get(address)) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "row"), [("run_now", "schedule"), ("pause", "schedule"), ("resume", "paused")]
 )
@@ -104,6 +110,7 @@ def test_confirmation_is_indonesian(
     assert english_on(reader.post(address, {"reason": "", "idempotency_key": "x"})) == set()
 
 
+@pytest.mark.slow
 def test_done_actions_are_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> None:
     address = reverse("distcron:pause", args=[rows["schedule"].pk])
     sent = {"reason": "Libur", "idempotency_key": "k" * 32}
@@ -172,6 +179,7 @@ def test_released_lock_is_shown_in_indonesian(reader: Client, locked: dict[str, 
     assert english_on(lost) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("address", "status"),
     [
@@ -231,6 +239,7 @@ def _details(reader: Client, model: str) -> list[Any]:
     return [reader.get(reverse(f"admin:distcron_{model}_change", args=[key])) for key in keys]
 
 
+@pytest.mark.slow
 def test_admin_form_is_indonesian_and_refuses_so(reader: Client, rows: dict[str, Any]) -> None:
     address = reverse("admin:distcron_schedule_add")
     assert english_on(reader.get(address)) == set()
@@ -240,6 +249,7 @@ def test_admin_form_is_indonesian_and_refuses_so(reader: Client, rows: dict[str,
     assert english_on(refused) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["index", "distcron_schedule_history", "distcron_schedule_delete"])
 def test_other_pages_of_the_admin_are_indonesian(
     name: str, reader: Client, rows: dict[str, Any]
@@ -262,6 +272,7 @@ def test_admin_action_confirms_and_reports_in_indonesian(
     assert english_on(page) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -282,6 +293,7 @@ def test_command_output_is_indonesian(words: list[str], rows: dict[str, Any]) ->
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [

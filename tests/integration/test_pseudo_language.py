@@ -89,12 +89,14 @@ def test_every_word_of_the_dashboard_is_from_a_catalogue(
     assert {address: words for address, words in found.items() if words} == {}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("pseudo")
 def test_every_word_of_the_admin_is_from_a_catalogue(reader: Client, rows: dict[str, Any]) -> None:
     for model in ("schedule", "run", "node", "auditentry"):
         assert plain_on(reader.get(reverse(f"admin:distcron_{model}_changelist"))) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("pseudo")
 @pytest.mark.parametrize(
     "words",

@@ -90,6 +90,7 @@ def test_one_off_is_due_to_the_microsecond(empty):
     assert [run.error for run in run_due(at)] == ["OSError: down"]
 
 
+@pytest.mark.slow
 @pytest.mark.every_database
 def test_retry_resumes_from_the_checkpoint_and_starts_the_chain(clock):
     def flaky(ctx: JobContext):
@@ -105,6 +106,7 @@ def test_retry_resumes_from_the_checkpoint_and_starts_the_chain(clock):
     assert [(run.attempt, run.result) for run in run_due(SECOND)] == [(2, 7), (1, 8)]
 
 
+@pytest.mark.slow
 def test_run_until_runs_each_time_but_run_due_coalesces(clock):
     add(spread_seconds=60)
     runs = run_until(2.5 * DAY)
@@ -116,12 +118,14 @@ def test_run_until_runs_each_time_but_run_due_coalesces(clock):
             move(NINE)
 
 
+@pytest.mark.slow
 def test_automatic_pause_and_resume(clock):
     add(fail, max_attempts=2, auto_pause_after=1, auto_pause_minutes=36 * 60)
     runs = run_until(2.5 * DAY)
     assert [(run.scheduled_at, run.attempt) for run in runs] == [(NINE, 2), (NINE + 2 * DAY, 2)]
 
 
+@pytest.mark.slow
 def test_backfill_waits_for_the_end_of_maintenance(clock):
     add()
     schedules.pause("daily", reason="test")
@@ -146,6 +150,7 @@ def test_selection_priority_and_raising(empty):
     assert Run.objects.get(job="other").state == "failed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delivery", Schedule.Delivery.values)
 @pytest.mark.parametrize("fails", [False, True])
 def test_writes_and_commit_callbacks(empty, delivery, fails, django_capture_on_commit_callbacks):

@@ -46,6 +46,7 @@ def python(project: Path, *arguments: str) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_quickstart_runs_its_job(project: Path) -> None:
     append(project / "shop/settings.py", QUICKSTART, "settings.py")
     append(project / "shop/settings.py", QUICKSTART, "settings.py, for SQLite")

@@ -5,7 +5,11 @@ session does not collect.
 """
 
 import ast
+import os
 import re
+import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -40,6 +44,7 @@ def test_no_test_file_is_outside_the_tests_directory():
         ("unit/jobs/test_new.py", {"marked": "ci"}, "ci"),
         ("integration/test_new.py", {"vendors": ("sqlite", "mysql")}, "quick"),
         ("integration/test_new.py", {"vendors": ("postgresql",)}, "ci"),
+        ("integration/test_new.py", {"is_slow": True}, "ci"),
         ("deployment/test_new.py", {}, "hosts"),
         ("system/test_new.py", {"marked": "scale"}, "scale"),
     ],
@@ -76,3 +81,56 @@ def test_the_makefile_runs_every_tier():
 def test_the_contributing_guide_lists_every_tier():
     rows = re.findall(r"^\| `(make test[a-z-]*)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.M)
     assert rows == [command_of(name) for name in TIERS]
+
+
+SAMPLE = """
+import os
+import tempfile
+
+import pytest
+
+def test_plain(tmp_path):
+    tempfile.mkdtemp()
+    os.system("mktemp -d")
+
+@pytest.mark.slow
+def test_slow(): ...
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", "ab")
+@pytest.mark.parametrize("second", "cd")
+def test_cases(first, second): ...
+"""
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize(
+    ("tier", "expected"),
+    [
+        (QUICK, {"plain", "cases[c-a]"}),
+        ("ci", {"slow", "cases[c-b]", "cases[d-a]", "cases[d-b]"}),
+    ],
+)
+def test_a_session_runs_its_share_of_slow_tests_and_leaves_no_files(tier, expected, tmp_path):
+    project, temporary = tmp_path / "project", tmp_path / "tmp"
+    (project / "tests/unit").mkdir(parents=True)
+    temporary.mkdir()
+    for name in ("__init__", "tiers", "temporary_files"):
+        shutil.copy(TESTS / f"{name}.py", project / "tests")
+    (project / "tests/unit/test_sample.py").write_text(SAMPLE)
+    (project / "settings.py").write_text(
+        "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3'}}"
+    )
+    environment = {
+        "PATH": os.environ["PATH"],
+        "TMPDIR": str(temporary),
+        "DJANGO_SETTINGS_MODULE": "settings",
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    command = [sys.executable, "-m", "pytest", "-rp", "--tier", tier]
+    command += ["-p", "tests.tiers", "-p", "tests.temporary_files"]
+
+    output = subprocess.check_output(command, cwd=project, env=environment, text=True)
+
+    assert set(re.findall(r"^PASSED \S+::test_(\S+)", output, re.M)) == expected
+    assert list(temporary.iterdir()) == []

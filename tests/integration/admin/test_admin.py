@@ -32,6 +32,7 @@ def admin() -> Client:
 # --- the form ---------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [
@@ -128,6 +129,7 @@ def test_a_secret_argument_can_be_replaced(admin: Client) -> None:
     assert AuditEntry.objects.get().after == {"arguments": {"api_key": "••••"}}
 
 
+@pytest.mark.slow
 def test_a_job_with_a_permission_is_neither_offered_nor_accepted_without_it() -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))
@@ -266,6 +268,7 @@ def test_a_filter_of_the_list_of_runs_is_searched_for_once(admin: Client) -> Non
     assert "1 run" in page
 
 
+@pytest.mark.slow
 def test_runs_are_found_by_number_schedule_and_job(admin: Client) -> None:
     wanted = make_run(schedule=make_schedule(name="Wanted", key="wanted"))
     gone = make_run()
@@ -385,6 +388,7 @@ def test_a_viewer_sees_a_schedule_with_its_arguments_masked() -> None:
     assert client.post(url(schedule), change(schedule, name="x")).status_code == 403
 
 
+@pytest.mark.slow
 def test_hostile_text_is_inert_on_every_page(admin: Client) -> None:
     node = make_node(name=HOSTILE, host=HOSTILE, alert=HOSTILE)
     schedule = make_schedule(
@@ -429,6 +433,7 @@ def test_a_stale_refusal_shows_hostile_text_inert(admin: Client) -> None:
     assert "&lt;script&gt;" in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("language", ["en", "id"])
 def test_every_page_renders_in_both_languages(admin: Client, language: str) -> None:
     run = make_run(node=make_node())

@@ -57,6 +57,7 @@ def rows() -> list[Any]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["run", "pause", "resume"])
 @pytest.mark.parametrize("role", list(ROLES))
 def test_page_and_action_need_their_permission(role: str, verb: str) -> None:
@@ -71,6 +72,7 @@ def test_page_and_action_need_their_permission(role: str, verb: str) -> None:
     assert (AuditEntry.objects.count() == 1) is ((role, verb) in MAY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["viewer", "editor", "runner", "pauser"])
 def test_buttons_and_list_actions_are_hidden_without_their_permission(role: str) -> None:
     schedule = make_schedule()
@@ -131,6 +133,7 @@ def test_confirmed_list_action_applies_to_all_selected_schedules(admin: Client) 
     }
 
 
+@pytest.mark.slow
 def test_a_double_click_creates_one_run_with_the_same_response(admin: Client) -> None:
     schedule = make_schedule()
     first = admin.post(act("run"), sent(schedule), follow=True).text
@@ -225,6 +228,7 @@ def test_a_hostile_reason_is_shown_inert(admin: Client) -> None:
         assert "<script>alert(" not in page and "&lt;script&gt;alert(" in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ids", ["", "abc", "0", "9" * 40, "1;drop", "-1", "²"])
 def test_ids_of_nothing_bring_the_list_back(admin: Client, ids: str) -> None:
     page = admin.get(act("run"), {"ids": ids}, follow=True)

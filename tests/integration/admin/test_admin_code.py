@@ -157,6 +157,7 @@ def test_arguments_that_the_job_does_not_take_are_refused_on_their_field(
     assert row().arguments == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("button", ["_save", "_continue", "_preview", "_saveasnew", "_addanother"])
 def test_a_posted_change_is_refused_and_says_why(code: Code, admin: Client, button: str) -> None:
     before = Schedule.objects.filter(key=KEY).values().get()
@@ -245,6 +246,7 @@ def test_schedule_removed_from_code_can_be_deleted(code: Code, admin: Client) ->
     assert Schedule.objects.count() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "keys"), [("yes", [KEY]), ("left", ["gone"]), ("no", ["mine"]), ("x", [])]
 )

@@ -115,6 +115,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
     assert not Schedule.objects.filter(timezone="Europe/Riga").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", list(ADMIN_ACTIONS))
 def test_a_page_that_asks_has_no_inline_style_or_script(admin: Client, verb: str) -> None:
     page = admin.get(act(verb), {"ids": make_schedule().pk}).text
@@ -189,6 +190,7 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
     assert AuditEntry.objects.filter(verb="backfill").count() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missed", "is_decided_later", "queued"),
     [("", False, 0), ("from_now", False, 0), ("misfire", True, 0), ("all", False, 30)],
@@ -227,6 +229,7 @@ def test_export_can_be_imported_and_masks_secrets(admin: Client) -> None:
 # --- the list ---------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
     now = database_now()
     failing, mended, late, paused = (
@@ -245,6 +248,7 @@ def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
     assert listed(admin, "?paused=long") == []
 
 
+@pytest.mark.slow
 def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: Client) -> None:
     assert "?owner=" not in admin.get(reverse(LIST)).text
     make_schedule(key="till", tags="shop money", owner="Ratna")
@@ -254,6 +258,7 @@ def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: C
     assert listed(admin, "?q=workshop") == ["bench"]
 
 
+@pytest.mark.slow
 def test_the_list_sorts_by_failures_last_and_next_with_nothing_last(admin: Client) -> None:
     now = database_now()
     for key, failures in (("none", 0), ("two", 2), ("one", 1)):

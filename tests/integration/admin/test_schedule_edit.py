@@ -213,6 +213,7 @@ def test_the_same_claim_wins_without_an_edit() -> None:
     assert len(lifecycle.claim([decision(schedule)], make_node().pk).runs) == 1
 
 
+@pytest.mark.slow
 @override_settings(TIME_ZONE="Asia/Shanghai")
 def test_a_new_schedule_has_the_project_s_zone(editor: Client) -> None:
     page = editor.get(reverse("admin:distcron_schedule_add")).text
@@ -260,6 +261,7 @@ def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     assert (schedule.name, schedule.cron) == ("Theirs", "30 2 * * *")
 
 
+@pytest.mark.slow
 def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")
@@ -315,6 +317,7 @@ def test_after_a_reload_the_save_works(editor: Client) -> None:
     assert schedule.name == "Mine"
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
     user = make_user(is_superuser=True)
@@ -348,6 +351,7 @@ def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     assert schedule.name == "Report"
 
 
+@pytest.mark.slow
 def test_bad_rows_are_shown_as_invalid_and_good_ones_continue(editor: Client) -> None:
     """In the admin."""
     bad = {
@@ -388,6 +392,7 @@ def test_fixing_an_invalid_row_in_the_form_makes_it_active(editor: Client) -> No
 NAMES = ["🚀" * 200, "𝓔" * 100 + "é" * 100]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name: str) -> None:
     sent = typed(

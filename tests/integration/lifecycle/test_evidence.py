@@ -99,6 +99,7 @@ class TestStorage:
             "OSError",
         )
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         "data",
         [
@@ -156,6 +157,7 @@ def test_cli_shows_each_attempt(rerun):
     assert "first-trace" in ctl("show", str(rerun.pk), "--json").data["attempts"][0]["traceback"]
 
 
+@pytest.mark.slow
 def test_secrets_are_masked_in_every_interface(client):
     schedule = make_schedule(job="tests.charge", arguments=ARGUMENTS)
     assert ctl("run", schedule.key).code == 0

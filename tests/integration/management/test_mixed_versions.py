@@ -38,6 +38,7 @@ def doctor_findings():
     return [finding for finding in findings if finding.code == "nodes.versions"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("a", "b", "listed", "level"),
     [

@@ -104,6 +104,7 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
     assert Backfill.objects.count() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

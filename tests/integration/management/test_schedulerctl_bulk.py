@@ -69,6 +69,7 @@ def test_an_interrupted_retry_continues_without_repeating_a_run() -> None:
     assert ctl("retry", *MAIL, "--yes", "--ended-by", ended_by, "--json").data["changed"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["retry", "cancel", "pause", "resume"])
 @pytest.mark.parametrize(
     "words",

@@ -172,6 +172,7 @@ def test_a_good_redis(healthy: None) -> None:
     assert found(answer, "redis.latency")[0][1] == "distcron"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "code", "expected"),
     [
@@ -199,6 +200,7 @@ def test_a_setting_of_redis(options: tuple[str, ...], code: str, expected: str) 
     assert answer.data["problems"] == (expected == "problem")
 
 
+@pytest.mark.slow
 def test_a_redis_whose_memory_is_nearly_full() -> None:
     make_node("web-1")
     with redis_server() as server, locks_on(server.url):
@@ -210,6 +212,7 @@ def test_a_redis_whose_memory_is_nearly_full() -> None:
     assert level(answer, "redis.memory") == "warning"
 
 
+@pytest.mark.slow
 def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
     make_node("web-1")
     with redis_server() as server:
@@ -227,6 +230,7 @@ def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
     assert "s3cret" not in answer.out + refused.out
 
 
+@pytest.mark.slow
 def test_a_replica_takes_no_locks(good_redis: RedisServer) -> None:
     make_node("web-1")
     with redis_server("--replicaof", "127.0.0.1", str(good_redis.port)) as replica:
@@ -352,6 +356,7 @@ def test_an_acl_without_the_scripts_is_a_problem() -> None:
     assert (answer.code, level(answer, "redis.lock")) == (1, "problem")
 
 
+@pytest.mark.slow
 def test_a_lock_that_never_ends(healthy: None) -> None:
     client = get_redis_connection("distcron")
     key = "{distcron:lock}:schedule:7"
@@ -469,6 +474,7 @@ def test_each_fix_is_listed_once(healthy: None) -> None:
     assert "free slots" in hint
 
 
+@pytest.mark.slow
 @pytest.mark.databases("postgresql", "sqlite")  # MySQL cannot roll back DROP INDEX
 def test_a_missing_index_is_named(healthy: None) -> None:
     assert level(doctor(), "database.indexes") == "ok"
@@ -517,6 +523,7 @@ def only_connection(healthy: None, tmp_path: Path) -> Iterator[None]:
     connection.settings_dict["NAME"] = name
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("only_connection")
 @pytest.mark.parametrize(("statement", "code", "expected"), SPOILED[connection.vendor])
@@ -532,6 +539,7 @@ def test_a_spoiled_session(healthy: None, statement: str, code: str, expected: s
     assert level(doctor(), code) in (None, "ok")
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_a_table_without_transactions(healthy: None) -> None:
     engine = "ENGINE=MyISAM" if connection.vendor == "mysql" else ""
@@ -732,6 +740,7 @@ def test_node_warnings(healthy: None) -> None:
     assert level(answer, "nodes.alive") == "ok"
 
 
+@pytest.mark.slow
 def test_nodes_that_may_need_more_connections_than_there_are(healthy: None) -> None:
     has_limit = connection.vendor != "sqlite"
 
@@ -787,6 +796,7 @@ def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
     assert (answer.code, level(answer, "distcron.E018")) == (1, "problem")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seconds", "code", "expected"), [("45", 0, "ok"), ("20", 1, "problem"), (None, 1, "problem")]
 )
@@ -820,6 +830,7 @@ def test_a_supervisor_file_that_is_missing_is_wrong_usage(healthy: None, tmp_pat
     assert "No such file" in answer.error
 
 
+@pytest.mark.slow
 def test_deploy_adds_djangos_deployment_checks() -> None:
     def codes(*flags: str) -> set[str]:
         findings = ctl("doctor", "--json", *flags).data["findings"]
@@ -846,6 +857,7 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
     assert "1 (endless)" in findings["schedules.retention"]["text"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_celery", [False, True])
 def test_file_locks_on_several_hosts_are_a_warning(healthy, tmp_path, is_celery):
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):

@@ -34,6 +34,7 @@ def test_the_schedule_page_and_its_links_work(admin_client, key):
     assert "\nlines" not in admin_client.get(by_page["feed"]).text
 
 
+@pytest.mark.slow
 def test_the_api_finds_every_key(client, admin_user):
     _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
     for key in KEYS:
@@ -55,6 +56,7 @@ def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admi
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", ['{"password": "hunter22"}', [{"password": "hunter22"}], 5])
 def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments):
     schedule = make_schedule(arguments=arguments)

@@ -168,6 +168,7 @@ def test_a_schedule_that_keeps_failing_delays_recoveries_by_ten_minutes(after):
     assert after(1) == ["First recovered"]
 
 
+@pytest.mark.slow
 def test_stalls_and_their_ends_are_summarized(frozen_clock):
     schedules = [make_schedule() for _ in range(8)]
     for schedule in schedules[:4]:

@@ -189,6 +189,7 @@ def test_every_interface_reports_the_same(schedule, admin_client, admin_user, ca
     assert ("No problems found" in html) is (problem in (None, "no_nodes"))
 
 
+@pytest.mark.slow
 def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
     make_schedule(name="Unaffected")
     hung(schedule)
@@ -269,6 +270,7 @@ class TestHealthyCases:
         assert problems() == {}
 
 
+@pytest.mark.slow
 def test_maintenance_neither_raises_nor_resolves_overdue_alerts(schedule):
     overdue(schedule)
     check()
@@ -301,6 +303,7 @@ def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     assert check() == ["invalid", "invalid"]
 
 
+@pytest.mark.slow
 def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     for _ in range(4):
         overdue(schedule)
@@ -374,6 +377,7 @@ def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
     assert problems() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_checks_raise_one_alert(schedule):
     invalid(schedule)

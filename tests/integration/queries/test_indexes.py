@@ -47,6 +47,7 @@ def fill_history() -> Schedule:
     return schedules[25]
 
 
+@pytest.mark.slow
 def test_the_overlap_check_reads_open_runs_only() -> None:
     schedule = fill_history()
     plan = plan_of(Run.objects.filter(state__in=Run.OPEN_STATES, schedule__in=[schedule.pk]))
@@ -54,6 +55,7 @@ def test_the_overlap_check_reads_open_runs_only() -> None:
     assert indexes_used(plan, ["distcron_run_open", *SQLITE_INDEXES])
 
 
+@pytest.mark.slow
 def test_queued_runs_are_found_by_index() -> None:
     fill_history()
     names = ["distcron_run_open", "distcron_run_open_due"]
@@ -115,6 +117,7 @@ def test_a_claimed_run_has_an_entry_in_three_indexes() -> None:
     assert found == wanted
 
 
+@pytest.mark.slow
 def test_ended_runs_are_found_by_schedule_state_and_age() -> None:
     schedule = fill_history()
     Run.objects.update(finished_at=schedule.created_at)
@@ -180,6 +183,7 @@ def test_sweep_queries_use_small_indexes() -> None:
     assert indexes_used(plan, ["distcron_schedule_pause_end", *by_state])
 
 
+@pytest.mark.slow
 def test_the_history_of_a_schedule_is_read_in_order_by_index() -> None:
     schedule = fill_history()
     plan = plan_of(Run.objects.filter(schedule=schedule.pk).order_by("-id")[:50])

@@ -76,6 +76,7 @@ class TestOneTick:
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=soon)
         assert Member(backend).tick().wait_seconds == pytest.approx(0.6, abs=0.002)
 
+    @pytest.mark.slow
     def test_a_hundred_due_schedules_cost_one_lock_call(self, backend: Counting) -> None:
         for _ in range(100):
             due_schedule(ago=1)
@@ -662,6 +663,7 @@ class TestLevels:
         assert member.dispatcher.gate.unavailable == {"quorum": "switched off by the test"}
         assert Schedule.objects.get(pk=waiting.pk).next_run_at == waiting.next_run_at
 
+    @pytest.mark.slow
     def test_schedules_waiting_for_a_strict_level_do_not_starve_others(
         self, member: Members, strict: Counting
     ) -> None:

@@ -100,6 +100,7 @@ def leave(pool, tmp_path):
             os.kill(pid, signal.SIGKILL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lane", LANES)
 @pytest.mark.parametrize(
     "way", [name if name == "popen" else pytest.param(name, marks=CI) for name in DETACHED]
@@ -114,6 +115,7 @@ def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, l
     assert is_running(daemon)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lane", LANES)
 def test_attached_process_is_killed_with_a_note(leave, lane):
     outcome, child = leave(lane, "exec sleep 600", {})
@@ -172,6 +174,7 @@ def test_attached_process_of_a_shell_command_is_killed_with_a_note(leave):
     wait_for(lambda: not is_running(child))
 
 
+@pytest.mark.slow
 def test_helpers_of_multiprocessing_get_no_note(pool):
     pool.submit([limited(1, "leftovers.semaphore", own_process=True)])
     outcome = outcome_of(pool, 1)

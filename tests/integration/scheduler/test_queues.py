@@ -352,6 +352,7 @@ class TestDisplay:
         answer = ctl("nodes", "--json")
         assert [node["queues"] for node in answer.data["nodes"]] == [["reports"]]
 
+    @pytest.mark.slow
     def test_the_pages_show_the_queues_and_warn(
         self, unserved: Schedule, admin_client: Client
     ) -> None:
@@ -380,6 +381,7 @@ class TestDisplay:
         text = admin_client.get("/cron/").content.decode()
         assert "no node serves" not in text
 
+    @pytest.mark.slow
     def test_the_command_line_warns(self, unserved: Schedule) -> None:
         (warning,) = ctl("status", "--json").data["warnings"]
         assert has_terms(warning, ("no node", "queue reports", " 1 active schedule"))

@@ -107,6 +107,7 @@ def test_leftover_tasks_end_before_the_outcome(start: Start) -> None:
     assert (outcome.state, outcome.output) == ("succeeded", "cleaned up\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "middleware"), [("obey", ""), ("swallow", ""), ("block", ""), ("block", "tenant")]
 )

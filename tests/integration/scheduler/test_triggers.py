@@ -111,6 +111,7 @@ class TestHealth:
         make_run(state="queued", due_at=database_now() - timedelta(seconds=1700))
         assert failed_checks() == set()
 
+    @pytest.mark.slow
     def test_commands_pass_between_triggers(self):
         stopped()
         schedule = due(1700)
@@ -124,6 +125,7 @@ class TestHealth:
         answer = ctl("run", schedule.key)
         assert "next trigger" in answer.out + answer.error
 
+    @pytest.mark.slow
     def test_missed_trigger_is_reported(self):
         stopped(seconds_ago=4000)
         due(3900)

@@ -365,6 +365,7 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     assert {each.outcome.result for each in others.values()} == {"through"}
 
 
+@pytest.mark.slow
 def test_a_dedicated_worker_is_reused_until_a_job_is_stopped(pool):
     def pid(run_id):
         pool.submit([limited(run_id, "tests.own_pid", timeout_seconds=60)])
@@ -406,6 +407,7 @@ def own(run_id: int, job: str, **fields: Any) -> Assignment:
     return limited(run_id, job, own_process=True, **fields)
 
 
+@pytest.mark.slow
 def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
@@ -422,6 +424,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     assert pool.free_slots == 4
 
 
+@pytest.mark.slow
 def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
     pool.submit([own(1, "tests.leave_child")])
     for pid in outcome_of(pool, 1).result:
@@ -460,6 +463,7 @@ def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     assert "too long" in outcome.error and "(SIGKILL) after 1 s" in outcome.error
 
 
+@pytest.mark.slow
 def test_a_killed_separate_process_leaves_nothing_in_other_groups(pool: ProcessPool) -> None:
     pool.submit([own(1, "tests.group_child")])
     pids = reported_pids(pool)
@@ -469,6 +473,7 @@ def test_a_killed_separate_process_leaves_nothing_in_other_groups(pool: ProcessP
         wait_for_exit(pid)
 
 
+@pytest.mark.slow
 @override_settings(DISTCRON={"SHELL_COMMANDS": ("/bin/sleep",)})
 def test_a_program_dies_with_the_process_of_its_run(
     make_pool: Callable[..., ProcessPool],
@@ -494,6 +499,7 @@ def processes_with(word: str) -> list[int]:
     return found
 
 
+@pytest.mark.slow
 def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     pool: ProcessPool,
 ) -> None:
@@ -504,6 +510,7 @@ def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
 
 
+@pytest.mark.slow
 def test_lost_lease_cancels_a_separate_process_without_killing_it(
     pool: ProcessPool, tmp_path: Path
 ) -> None:
@@ -516,6 +523,7 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
     assert outcome_of(pool, 1).result == "through"
 
 
+@pytest.mark.slow
 def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     pool.submit([own(1, "tests.deaf", gate=str(gate)), assignment(2, "tests.deaf", gate=str(gate))])
@@ -539,6 +547,7 @@ def test_a_separate_process_reports_an_external_stop(pool: ProcessPool) -> None:
     assert "its process received SIGTERM" in outcome.error
 
 
+@pytest.mark.slow
 def test_memory_beyond_the_limit_is_an_error_that_names_it(pool: ProcessPool) -> None:
     # The process is a fork of the one that runs the tests, whose memory counts as well.
     pool.submit([own(1, "tests.allocate", megabytes=3000, memory_limit_mb=2000)])
@@ -594,6 +603,7 @@ def test_a_thread_that_wakes_a_killed_pool_writes_into_no_connection() -> None:
 # --- recycling --------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_worker_is_replaced_after_its_runs_and_none_is_lost(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
@@ -722,6 +732,7 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
     wait_for(lambda: not is_running())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
@@ -739,6 +750,7 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
 # --- more runs than slots ------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_isolated_runs_beyond_the_slots_wait_for_one(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
@@ -772,6 +784,7 @@ def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     assert pool.run_ids == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolation):
     pool.submit(limited(number, "tests.echo", text="a", **isolation) for number in range(12))

@@ -60,6 +60,7 @@ def test_an_operator_cannot_choose_another_command(how):
     assert not Run.objects.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", CASES)
 @pytest.mark.parametrize("how", ["run_by_api", "backfill_by_api"])
 def test_only_the_target_needs_the_permission_to_edit(job, how):

@@ -86,6 +86,7 @@ def test_banner_and_pages_report_a_renamed_job(renamed, admin_client):
     assert not any(ADVICE in text for text in (banner(), *pages(admin_client, renamed)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node", "migrate_warns", "doctor_warns"),
     [

@@ -43,6 +43,7 @@ def load(tmp_path, allow):
 
 
 class TestManagementCommands:
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("command", "note"),
         [
@@ -75,6 +76,7 @@ class TestManagementCommands:
         assert Schedule.objects.get().arguments == {"command": "clearsessions"}
         assert note in report(answer)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         "command",
         [
@@ -145,6 +147,7 @@ class TestManagementCommands:
 
 
 class TestOtherCommands:
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("text", "output"),
         [
@@ -214,6 +217,7 @@ class TestOtherCommands:
     def test_the_key_names_the_script(self, load, command):
         assert outcomes(load(f"@daily {command}", "--shell"))[0][1] == "report-py"
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("line", "hint"),
         [
@@ -369,6 +373,7 @@ PIECES = [
 ]
 
 
+@pytest.mark.slow
 @hypothesis_settings(derandomize=True, max_examples=60)
 @given(
     st.lists(st.lists(st.sampled_from(PIECES), max_size=10).map("".join), max_size=20),

@@ -122,6 +122,7 @@ def test_an_etag_does_not_match_a_recreated_schedule(api):
     api("DELETE schedules/new?reason=old", status=412, headers=headers)
 
 
+@pytest.mark.slow
 @pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 def test_one_concurrent_request_wins(api):
@@ -195,6 +196,7 @@ def test_a_schedule_in_code_is_protected(api):
     assert api("DELETE schedules/close?reason=old", status=409)["code"] == "defined_in_code"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "body", "expected"),
     [

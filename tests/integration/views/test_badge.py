@@ -41,6 +41,7 @@ def words(client: Client, address: str) -> list[str]:
     return [text.text or "" for text in root.iter("{http://www.w3.org/2000/svg}text")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "states", "said"),
     [

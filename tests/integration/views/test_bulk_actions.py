@@ -68,6 +68,7 @@ def pause_for_two_reasons(customers: list[Schedule]) -> None:
     operations.pause(customers, reason="outage & <more>", actor="ops", via="cli")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "count"),
     [
@@ -100,6 +101,7 @@ def test_every_interface_matches_the_same(
     assert counts == [count] * len(counts)
 
 
+@pytest.mark.slow
 def test_only_the_counted_runs_are_retried_and_each_once(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -132,6 +134,7 @@ def test_matching_runs_are_cancelled_with_a_reason(
     assert Run.objects.get(cancel_requested_at__isnull=False) == running
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query", ["tga=mail", "tag=", "tag=%20", "tag=%00", "state=x", "tag=a&tag=mail", "before=2"]
 )
@@ -225,6 +228,7 @@ def test_the_api_resumes_by_reason(api: Any, customers: list[Schedule]) -> None:
     assert Schedule.objects.get(state="paused") == customers[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [

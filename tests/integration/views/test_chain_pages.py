@@ -95,6 +95,7 @@ class TestTheForm:
             ("siti", "change", {"links": ["failed → c"]}, {"links": []}),
         ]
 
+    @pytest.mark.slow
     def test_the_page_shows_both_directions(self) -> None:
         client, a, b = signed_in(*EDITS), manual(key="a"), manual(key="b")
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
@@ -132,6 +133,7 @@ class TestTheForm:
         assert post(client, a, row | {"DELETE": "on"}).status_code == 302
         assert links() == []
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("rows", "problem"),
         [

@@ -83,6 +83,7 @@ def test_change_returns_to_the_form_with_its_input(admin_client: Client) -> None
     assert 'name="per_minute" value="6"' in answer.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("given", "text"),
     [

@@ -30,6 +30,7 @@ def links(html: str) -> list[str]:
     return [unescape(url) for url in re.findall(r'href="([^"]*)"', html)]
 
 
+@pytest.mark.slow
 def test_five_sections_link_to_all_their_tabs(admin_client):
     landing_pages = links(element(admin_client.get("/cron/").text, 'class="dc-nav"'))
     assert len(landing_pages) == 5
@@ -45,6 +46,7 @@ def test_section_opens_the_first_permitted_tab(client):
     assert "dc-search" not in html
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("states", "health"),
     [

@@ -237,6 +237,7 @@ def test_a_double_click_releases_once(admin_client: Client, running: Run, namesp
     assert Schedule.objects.get().fencing_token == 4713
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [ODD, "<script>alert(1)</script>", "a b", "\u202egnp", "x" * 500])
 def test_a_public_lock_of_any_text_is_released(
     admin_client: Client, namespace: str, text: str
@@ -255,6 +256,7 @@ def test_a_public_lock_of_any_text_is_released(
     assert AuditEntry.objects.get().object_type == "lock"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "name:gone", "schedule:1", "schedule:9" * 30, "a\x00b"])
 def test_a_lock_that_is_not_held_has_no_page(
     admin_client: Client, namespace: str, name: str
@@ -303,6 +305,7 @@ def test_the_schedule_page_hides_the_holder_without_permission(
     assert "held by" not in shown
 
 
+@pytest.mark.slow
 def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
     own = make_schedule("close")

@@ -71,6 +71,7 @@ def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client)
     assert put_off.endswith("retrying next attempt in 5 min 3 attempts · HTTP 503: busy")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "recipients"),
     [

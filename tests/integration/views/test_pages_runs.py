@@ -122,6 +122,7 @@ def test_run_again_of_a_run_that_succeeded_says_so(admin_client: Client) -> None
     assert f"Run {own.pk}: its state is succeeded" in answer.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "buttons"),
     [

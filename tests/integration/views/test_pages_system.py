@@ -92,6 +92,7 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
     assert AuditEntry.objects.get().reason == "new kernel"
 
 
+@pytest.mark.slow
 def test_health_matches_the_doctor(admin_client: Client) -> None:
     make_schedule("export", job="shop.export")
     shown = words(admin_client, "/cron/health/")
@@ -153,6 +154,7 @@ def test_a_user_sees_their_own_change_on_cached_pages(
     assert link not in admin_client.get("/cron/queue/").text
 
 
+@pytest.mark.slow
 def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -> None:
     """Simulates a command or another web server, whose change this process cannot observe."""
     make_node("web-1")
@@ -215,6 +217,7 @@ def entries(client: Client, query: str) -> list[str]:
     return re.findall(r'<span class="dc-sub">(?:<a [^>]*>)?<bdi>([^<]+)</bdi>', html)
 
 
+@pytest.mark.slow
 def test_the_audit_is_filtered_and_paged_without_a_gap(admin_client: Client) -> None:
     for number in range(60):
         audit.record(actor="siti", via="cli", verb="pause", target=f"lock {number}")

@@ -570,6 +570,7 @@ json_values = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(json_values)
 def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
     described = registry.Job(
@@ -588,6 +589,7 @@ def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
         assert json.loads(json.dumps(checked, allow_nan=False).encode()) == {"x": value}
 
 
+@pytest.mark.slow
 @given(json_values)
 def test_no_json_crashes_a_typed_parameter(value):
     for annotation in (int, float, Decimal, date, datetime, Size, list[datetime], bool | None):

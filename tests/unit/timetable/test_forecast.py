@@ -53,6 +53,7 @@ def one(pick: random.Random) -> Timetable:
     return Union((one(pick), one(pick)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", DAYS)
 def test_counts_match_a_listing_across_dst_transitions(start: str) -> None:
     timetables = mixed(random.Random(start), 120)

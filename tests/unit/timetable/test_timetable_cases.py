@@ -38,6 +38,7 @@ def instants(expected: list[str] | str) -> list[datetime] | str:
     return [datetime.fromisoformat(text) for text in expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case(case: dict[str, Any]) -> None:
     accepted = [instants(expected) for expected in [case["expect"], *case.get("also_ok", [])]]

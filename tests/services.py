@@ -645,11 +645,23 @@ class RedisCluster:
                     client.execute_command("CLUSTER ADDSLOTSRANGE", *span)
                 # Use distinct epochs, so that no two primaries claim the same one.
                 client.execute_command("CLUSTER SET-CONFIG-EPOCH", number + 1)
-                if server is not first:
-                    client.execute_command("CLUSTER MEET", HOST, first.port, first.bus_port)
-        wait_for(self.is_complete, what="the cluster to form")
+
+        def has_formed() -> bool:
+            for server in self.servers[1:]:
+                self._introduce(server, first)
+                self._introduce(first, server)
+            return self.is_complete()
+
+        wait_for(has_formed, FAILOVER_SECONDS, "the cluster to form")
         for number, replica in enumerate(self.servers[3:]):
             self._follow(replica, self.servers[number % 3])
+
+    def _introduce(self, server: RedisServer, other: _ClusterServer) -> None:
+        """Start a handshake unless one has begun. A server abandons it after a second."""
+        with server.client() as client:
+            known = client.execute_command("CLUSTER NODES")
+            if not any(f":{other.port}" in address for address in known):
+                client.execute_command("CLUSTER MEET", HOST, other.port, other.bus_port)
 
     def _follow(self, replica: RedisServer, primary: RedisServer) -> None:
         with primary.client() as client:

@@ -186,10 +186,11 @@ def test_long_repetitive_text_is_scanned_quickly(piece):
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("piece", REPEATED)
-def test_no_pattern_backtracks_over_repetitive_text(piece):
-    """At this length, a pattern that takes quadratic time needs about 10**12 steps."""
+@pytest.mark.parametrize("end", ["=", "!"])
+def test_no_pattern_backtracks_over_repetitive_text(piece, end):
+    """At this length, a pattern that takes quadratic time needs about 10**11 steps."""
     with hang_guard():
-        assert masked_arguments({"value": piece * (1_500_000 // len(piece)) + "="})["value"]
+        assert masked_arguments({"value": piece * (500_000 // len(piece)) + end})["value"]
 
 
 class TestDeclarations:

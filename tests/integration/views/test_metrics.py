@@ -93,6 +93,7 @@ def test_promtool_finds_nothing_to_complain_about(client: Client) -> None:
     assert promtool("check", "metrics", text=ask(client).text) == ""
 
 
+@pytest.mark.usefixtures("frozen_clock")
 def test_each_family_has_samples_if_there_is_data(client: Client) -> None:
     fill()
     found = read(client)

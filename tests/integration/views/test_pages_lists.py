@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -371,7 +372,11 @@ def fragment(path: str) -> str:
 
 
 @pytest.mark.parametrize("path", [*POLLED, *COUNTING], ids=stable_id)
-def test_region_alone_is_part_of_the_page(admin_client: Client, path: str) -> None:
+def test_region_alone_is_part_of_the_page(
+    admin_client: Client, path: str, frozen_clock, monkeypatch
+) -> None:
+    # The locks page samples the latency of Redis until the monotonic clock has advanced.
+    monkeypatch.setattr(frozen_clock, "monotonic", time.monotonic)
     make_node("web-1")
     make_past_run(make_schedule("close"))
     region = admin_client.get(fragment(path))

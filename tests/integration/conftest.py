@@ -13,6 +13,9 @@ from distcron_app.clock import Clock
 from distcron_app.locks import close_backends
 from distcron_app.views.cache import clear_caches
 from tests.clock import FrozenClock
+from tests.redis_timeouts import redis_timeouts
+
+__all__ = ["redis_timeouts"]
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -48,6 +51,11 @@ def _disable_preview_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 def _lengthen_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let one sweep finish a test's few schedules, however busy the machine is."""
     monkeypatch.setattr("distcron_app.scheduler.time_slice.SLICE_SECONDS", 3600)
+
+
+@pytest.fixture(autouse=True)
+def _wait_for_redis(redis_timeouts) -> None:
+    """Let a read from Redis time out only if the test has paused the server."""
 
 
 @pytest.fixture(autouse=True)

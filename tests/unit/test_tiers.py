@@ -92,6 +92,8 @@ import pytest
 def test_plain(tmp_path):
     tempfile.mkdtemp()
     os.system("mktemp -d")
+    (tmp_path / "locked/inner").mkdir(parents=True)
+    (tmp_path / "locked").chmod(0)
 
 @pytest.mark.slow
 def test_slow(): ...

@@ -74,7 +74,9 @@ def good_redis() -> Iterator[RedisServer]:
 
 
 @pytest.fixture
-def healthy(good_redis: RedisServer) -> Iterator[None]:
+def healthy(good_redis: RedisServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    # A slow reply would look like a clock offset.
+    monkeypatch.setattr("distcron_app.checks.doctor.redis_rules.CLOCK_LIMIT_SECONDS", 60.0)
     make_node("web-1")
     with locks_on(good_redis.url):
         yield

@@ -179,7 +179,7 @@ def test_a_user_stops_a_job(consumer: Consumer) -> None:
     assert "by siti: wrong data" in run.error
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.slow
 def test_a_limit_stops_a_job(consumer: Consumer) -> None:
     run = dispatched(job="tests.heed", run_timeout_seconds=1)
     assert execute(consumer, run) == "failed"

@@ -135,7 +135,7 @@ def test_a_failed_run_does_not_time_out_while_it_is_logged(
     assert (outcome.reason, outcome.is_logged) == ("error", True)
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.slow
 def test_a_stuck_job_is_killed_after_the_other_runs(start: Start, tmp_path: Path) -> None:
     pool = start()
     begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))

@@ -188,7 +188,7 @@ def test_wake_ends_a_poll_from_another_thread(pool: ProcessPool) -> None:
     timer.join()
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.slow
 def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
     pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
@@ -248,7 +248,7 @@ def wait_for_exit(pid: int) -> None:
     wait_for(is_gone, what=f"process {pid} to end")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.slow
 def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
     script = textwrap.dedent(
         """

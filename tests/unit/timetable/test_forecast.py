@@ -89,7 +89,7 @@ def test_naive_start_is_refused() -> None:
         forecast.counts([], datetime(2026, 1, 1))  # noqa: DTZ001
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.slow
 def test_a_thousand_timetables_take_little_work() -> None:
     timetables = mixed(random.Random("speed"), 1000)
     forecast.counts(timetables, utc(DAYS[0]))  # parses the rules and reads the zones

@@ -66,6 +66,7 @@ def test_every_missed_hour_catches_up() -> None:
     assert results(runs) == [f"totals up to 0{hour}:00" for hour in (1, 2, 3)]
 
 
+@pytest.mark.slow
 def test_last_success_is_read_in_and_outside_a_job(capsys: pytest.CaptureFixture[str]) -> None:
     with frozen_clock(MONDAY):
         runs = run_until(timedelta(hours=2), only="orders")

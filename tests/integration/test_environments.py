@@ -179,6 +179,7 @@ class TestStarts:
         node_clock.seconds += RECHECK_SECONDS
         assert reader.may_have_work(without=())
 
+    @pytest.mark.slow
     def test_a_manual_run_and_its_retries_stay_where_requested(self, limited, enter, clock):
         limited(job=failing_job(), max_attempts=2, retry_stops_at_next=True)
         enter("staging")
@@ -206,6 +207,7 @@ class TestStarts:
         assert run.state == "queued"
         assert "another environment" in explain_run(run, database_now()).warning
 
+    @pytest.mark.slow
     @pytest.mark.every_database
     def test_only_a_backfill_requested_here_continues(self, limited, enter, clock):
         schedule = limited()
@@ -332,6 +334,7 @@ class TestVerdicts:
             assert not schedules_matching(state=state).exists()
         assert "VEVENT" not in feed(troubled, now)
 
+    @pytest.mark.slow
     def test_metrics_leave_it_out(self, troubled, enter, client):
         enter("staging", METRICS_CLIENTS=["127.0.0.1"])
         text = client.get(reverse("distcron:metrics")).text

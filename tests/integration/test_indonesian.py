@@ -138,6 +138,7 @@ def locked(rows: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield rows
 
 
+@pytest.mark.slow
 def test_held_locks_are_shown_in_indonesian(reader: Client, locked: dict[str, Any]) -> None:
     page = reader.get(reverse("distcron:locks"))
     assert "web-1" in page.text
@@ -167,6 +168,7 @@ def test_release_of_a_lock_is_asked_and_refused_in_indonesian(
     assert [english_on(page) for page in (asked, refused)] == [set(), set()]
 
 
+@pytest.mark.slow
 def test_released_lock_is_shown_in_indonesian(reader: Client, locked: dict[str, Any]) -> None:
     lock = f"schedule:{locked['running'].schedule_id}"
     address = f"{reverse('distcron:release_lock')}?name={lock}&level=standard"
@@ -259,6 +261,7 @@ def test_other_pages_of_the_admin_are_indonesian(
     assert english_on(reader.get(reverse(f"admin:{name}", args=row))) == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verb", "done"), [("run", "masuk antrean"), ("pause", "1 jadwal dijeda")])
 def test_admin_action_confirms_and_reports_in_indonesian(
     verb: str, done: str, reader: Client
@@ -315,6 +318,7 @@ def test_command_of_the_locks_output_is_indonesian(
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
 
+@pytest.mark.slow
 def test_doctor_output_is_indonesian(locked: dict[str, Any]) -> None:
     answer = ctl("doctor", "--lang", "id")
     assert "name:orphan" in answer.out
@@ -361,6 +365,7 @@ def test_node_logs_its_events_in_indonesian() -> None:
         assert expected in line
 
 
+@pytest.mark.slow
 def test_english_page_is_recognised_as_such(client: Client, rows: dict[str, Any]) -> None:
     client.force_login(User.objects.create_superuser("ratna"))
     found = english_on(client.get(reverse("distcron:overview")))

@@ -115,6 +115,7 @@ def test_every_word_of_the_command_is_from_a_catalogue(
     assert plain_words(f"{answer.out}\n{answer.error}") == set()
 
 
+@pytest.mark.slow
 def test_a_page_in_plain_letters_is_recognised_as_such(
     reader: Client, rows: dict[str, Any]
 ) -> None:

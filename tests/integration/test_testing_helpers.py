@@ -138,6 +138,7 @@ def test_backfill_waits_for_the_end_of_maintenance(clock):
     assert {(run.trigger, run.started_at) for run in runs} == {("backfill", end)}
 
 
+@pytest.mark.slow
 def test_selection_priority_and_raising(empty):
     for key, priority in (("low", 0), ("high", 5), ("other", 9)):
         add(fail, key, priority=priority, concurrency_key="shared")

@@ -93,6 +93,7 @@ def test_a_stored_job_that_is_not_registered_is_shown_and_kept(admin: Client) ->
     assert "gone.job (not registered)" in admin.get(url(schedule)).text
 
 
+@pytest.mark.slow
 def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) -> None:
     sent = new(kind="once", cron="", run_at="2030-07-01T09:00:00", timezone="America/New_York")
     assert admin.post(reverse(ADD), sent).status_code == 302
@@ -108,6 +109,7 @@ def test_the_next_five_runs_are_shown_with_zone_and_utc(admin: Client) -> None:
     assert page.count("19:30 UTC") == 5
 
 
+@pytest.mark.slow
 def test_a_secret_argument_is_masked_and_kept_when_it_is_left_alone(admin: Client) -> None:
     schedule = make_schedule(job="tests.call_api", arguments={"api_key": "s3cret", "batch": 1})
     page = admin.get(url(schedule)).text
@@ -224,6 +226,7 @@ def queries_of(client: Client, address: str) -> list[str]:
     return [query["sql"] for query in captured.captured_queries]
 
 
+@pytest.mark.slow
 def test_the_list_of_schedules_takes_as_many_queries_for_twenty_rows_as_for_two(
     admin: Client,
 ) -> None:
@@ -324,6 +327,7 @@ def test_the_list_can_be_filtered_and_searched(admin: Client, query: str) -> Non
     assert "Wanted" in page and ">Other" not in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["run", "node", "auditentry"])
 def test_history_is_read_only(admin: Client, model: str) -> None:
     make_run(node=make_node())

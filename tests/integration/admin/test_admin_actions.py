@@ -152,6 +152,7 @@ def test_each_page_carries_its_own_key(admin: Client) -> None:
     assert len(keys) == 2 and all(len(key) == 32 for key in keys)
 
 
+@pytest.mark.slow
 def test_a_busy_schedule_names_the_run_that_blocks(admin: Client) -> None:
     schedule = make_schedule(name="Report")
     active = make_run(schedule=schedule, state="running")
@@ -209,6 +210,7 @@ def test_pause_and_resume_are_audited_and_logged(admin: Client) -> None:
     assert Schedule.objects.get().state == "active"
 
 
+@pytest.mark.slow
 def test_pausing_a_paused_schedule_is_reported(admin: Client) -> None:
     schedule = make_schedule(state="paused")
     page = admin.post(act("pause"), sent(schedule), follow=True).text

@@ -218,6 +218,7 @@ def test_it_is_not_deleted_and_the_page_says_why(code: Code, admin: Client) -> N
     assert deleted.startswith("1 ") and "defined in code" in kept
 
 
+@pytest.mark.slow
 def test_editing_a_schedule_removed_from_code_makes_it_user_managed(
     code: Code, admin: Client
 ) -> None:
@@ -264,6 +265,7 @@ def test_the_list_is_filtered_by_definition_source(
     assert page.text.count("Defined in code</span>") == (1 if KEY in shown else 0)
 
 
+@pytest.mark.slow
 def test_the_schedule_page_says_where_it_is_defined(code: Code, admin: Client) -> None:
     page = admin.get(row().get_absolute_url()).text
     assert "<dt>Defined in code</dt><dd><code>shop.jobs:42</code></dd>" in page
@@ -273,6 +275,7 @@ def test_the_schedule_page_says_where_it_is_defined(code: Code, admin: Client) -
     assert "deploy and sync" in page
 
 
+@pytest.mark.slow
 def test_page_shows_when_the_schedule_was_removed_from_code(code: Code, admin: Client) -> None:
     code.drop()
     synced()

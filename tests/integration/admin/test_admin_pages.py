@@ -74,6 +74,7 @@ def test_a_cell_without_anything_can_be_left_out_of_a_card(admin: Client) -> Non
     assert empty == ["Next run"]
 
 
+@pytest.mark.slow
 def test_a_filter_is_offered_if_schedules_differ(admin: Client) -> None:
     make_schedule(key="first", timezone="Asia/Jakarta")
     assert "?timezone=" not in page(admin, "schedule", "changelist")

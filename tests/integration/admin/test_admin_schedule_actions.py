@@ -70,6 +70,7 @@ def test_the_button_of_a_row_only_asks_and_its_key_makes_a_second_click_harmless
     assert Run.objects.count() == AuditEntry.objects.count() == 1
 
 
+@pytest.mark.slow
 def test_all_that_match_are_counted_and_changed_beyond_the_page(admin: Client) -> None:
     for number in range(53):
         make_schedule(name=f"Wanted {number}")

@@ -145,6 +145,7 @@ def test_validation_opens_no_file_and_prints_nothing(tmp_path, capsys):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["broken", "absent"])
 def test_a_command_that_only_nodes_can_load_is_saved_unchecked(admin_client, command):
     assert add(admin_client, "--anything", command).status_code == 302

@@ -102,6 +102,7 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
     assert next_run(schedule) == "2026-12-02 14:00:00"
 
 
+@pytest.mark.slow
 def test_list_page_and_form_show_the_scheduled_time_of_the_runner(
     editor: Client, set_clock: SetClock
 ) -> None:
@@ -150,6 +151,7 @@ def by_command(client: Client, schedule: Schedule) -> None:
     assert ctl("resume", schedule.key).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "resume", [by_form, by_list_action, by_queryset_update, by_save, by_command]
 )
@@ -293,6 +295,7 @@ def test_a_refused_page_shows_the_stored_schedules_next_runs(
     assert page.count("02:30\u00a0WIB") == 5
 
 
+@pytest.mark.slow
 def test_consent_to_one_change_does_not_cover_a_later_one(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")

@@ -57,6 +57,7 @@ def notes(found: Preview) -> dict[str, Note]:
 # --- without cron text ----------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
     admin: Client,
 ) -> None:

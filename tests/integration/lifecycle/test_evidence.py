@@ -141,6 +141,7 @@ def test_text_of_earlier_attempts_needs_view_output(rerun, client, allowed):
         assert ("second-output" in get(name, rerun.pk, attempt=2).text) is allowed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", ["0", "3", "first", "9" * 30])
 def test_unknown_attempt_is_refused(rerun, client, number):
     get = sign_in(client, *VIEWER, "distcron.view_output")

@@ -143,6 +143,7 @@ def test_unusable_settings_are_findings_and_nothing_else_is_asked() -> None:
     assert answer.data["problems"] == 2
 
 
+@pytest.mark.slow
 def test_system_checks_are_findings(healthy: None, good_redis: RedisServer) -> None:
     caches = cache_settings(good_redis.url)
     caches["distcron"]["OPTIONS"]["SOCKET_TIMEOUT"] = 5
@@ -399,6 +400,7 @@ def instances() -> Iterator[list[RedisServer]]:
         yield [a, b, c]
 
 
+@pytest.mark.slow
 def test_a_quorum_that_has_just_started(
     good_redis: RedisServer, instances: list[RedisServer]
 ) -> None:
@@ -435,6 +437,7 @@ def test_a_quorum_that_misses_instances(
     ]
 
 
+@pytest.mark.slow
 def test_two_instances_on_one_server(good_redis: RedisServer, instances: list[RedisServer]) -> None:
     make_node("web-1")
     a, b, _c = instances

@@ -143,6 +143,7 @@ def test_a_finished_one_off_can_be_rescheduled(edit, frozen_clock, seconds, outc
     assert run_node() == [(at, "succeeded"), (at + seconds * SECOND, outcome)]
 
 
+@pytest.mark.slow
 def test_fixing_an_invalid_schedule_reactivates_it(edit):
     at = database_now()
     build(kind="once", run_at=at, job="typo").save()

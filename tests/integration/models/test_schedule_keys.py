@@ -49,6 +49,7 @@ def test_a_key_that_cannot_be_stored_is_not_found(client, segment):
     assert client.get(f"/cron/badge/{segment}.svg").status_code == 404
 
 
+@pytest.mark.slow
 def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admin_client):
     schedule = make_schedule(key="digest:42")
     assert admin_client.post(url(schedule), typed(schedule, name="New")).status_code == 302

@@ -455,6 +455,7 @@ class TestNodes:
         assert Notification.objects.filter(sent_at__isnull=False).count() == 3
         assert len(smtp.messages) == 1
 
+    @pytest.mark.slow
     def test_a_hung_mail_server_does_not_block_scans(self, smtp: MailServer) -> None:
         smtp.greets.clear()
         ended(make_schedule())

@@ -93,6 +93,7 @@ def test_other_errors_and_commands_are_not_merged(after, settings):
     }
 
 
+@pytest.mark.slow
 def test_later_failures_follow_after_ten_minutes_and_then_hourly(after):
     fail(1, name="First")
     assert after(1) == ["First failed"]
@@ -150,6 +151,7 @@ def test_an_undelivered_alert_holds_nothing_back(after):
     assert after() == ["Second failed"]
 
 
+@pytest.mark.slow
 def test_recoveries_are_one_message_when_the_last_schedule_recovers(after):
     schedules = fail(4)
     after(2)

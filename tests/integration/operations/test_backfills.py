@@ -589,6 +589,7 @@ def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
     assert lifecycle.prune_backfills() == 1
 
 
+@pytest.mark.slow
 def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
     django_assert_max_num_queries,
 ) -> None:

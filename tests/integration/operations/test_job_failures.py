@@ -79,6 +79,7 @@ def test_commands_programs_and_tasks_are_jobs_of_their_own():
     assert all(failures.job_failures(each.error, since).count() == each.count for each in groups())
 
 
+@pytest.mark.slow
 def test_a_large_group_hides_no_other_and_costs_no_more_queries(monkeypatch):
     monkeypatch.setattr(failures, "MAX_RUNS", 5)
     monkeypatch.setattr(failures, "MAX_GROUPS", 5)

@@ -296,6 +296,7 @@ def test_a_schedule_that_chose_its_events_still_alerts(schedule):
     assert check() == ["invalid"]
 
 
+@pytest.mark.slow
 def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     invalid(schedule)
     check()
@@ -315,6 +316,7 @@ def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     assert check() == [*kinds, "recovered"]
 
 
+@pytest.mark.slow
 def test_deleting_the_schedule_closes_its_alert(schedule):
     invalid(schedule)
     check()
@@ -324,6 +326,7 @@ def test_deleting_the_schedule_closes_its_alert(schedule):
     assert not Incident.objects.exists()
 
 
+@pytest.mark.slow
 def test_incident_rows_are_compatible_with_the_first_release(schedule):
     invalid(schedule)
     check()
@@ -367,6 +370,7 @@ def test_the_checks_are_not_jit_compiled():
         assert cursor.fetchone() == ("off",)
 
 
+@pytest.mark.slow
 def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
     invalid(schedule)
     check()

@@ -83,6 +83,7 @@ def flood(priority: int) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("floods", [(0,), (-20, -10), (-20, -10, 0)])
 def test_higher_priority_rows_are_found_behind_floods(floods: tuple[int, ...]) -> None:
     for priority in floods:

@@ -79,6 +79,7 @@ def test_it_is_the_previous_success_and_skips_failures(clock, delivery):
     assert seen == [None, NINE, NINE, NINE + 2 * DAY]
 
 
+@pytest.mark.slow
 def test_a_manual_run_reads_it_but_does_not_advance_it(clock):
     seen = []
     add(lambda ctx: seen.append(ctx.last_success_at))

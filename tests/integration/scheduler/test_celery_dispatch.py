@@ -352,6 +352,7 @@ def test_the_run_page_says_that_celery_has_it(admin_client: Client) -> None:
     assert "missing, although" not in html
 
 
+@pytest.mark.slow
 def test_the_doctor_names_queues_in_which_runs_wait() -> None:
     run = dispatched()
     assert "schedules.celery" not in codes()

@@ -126,6 +126,7 @@ class TestOneTick:
         tick = member.dispatcher.tick(member.row.pk, 1, shard=Shard(number, 2))
         assert [run.schedule_id for run in tick.claimed.runs] == [urgent.pk]
 
+    @pytest.mark.slow
     def test_an_upcoming_burst_is_read_before_it_is_due(
         self, backend: Counting, django_assert_num_queries: Any
     ) -> None:

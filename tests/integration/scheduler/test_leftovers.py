@@ -130,6 +130,7 @@ def test_crash_names_the_killed_processes(leave):
     assert "its processes were killed (s" in died.cause
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lane", ["reused", "own"])
 def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_path, lane):
     gate, done = tmp_path / "gate", tmp_path / "done"
@@ -142,6 +143,7 @@ def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_
     wait_for(done.exists)
 
 
+@pytest.mark.slow
 def test_daemon_that_detaches_again_later_is_spared(pool, leave, tmp_path):
     gate, pid_file = tmp_path / "gate", tmp_path / "second"
     os.mkfifo(gate)

@@ -75,6 +75,7 @@ def test_a_sync_job_cannot_opt_in() -> None:
         job(name="tests.sync", shared_loop=True)(lambda: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("middleware", ["", "tenant"])
 def test_concurrent_runs_have_their_own_output_and_context(
     start: Start, settings: Any, middleware: str
@@ -86,6 +87,7 @@ def test_concurrent_runs_have_their_own_output_and_context(
         assert outcome.output == f"{pk}\nWARNING shop: {pk}\n{suffix}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("middleware", "in_task"), [("", False), ("", True), ("tenant", True)])
 def test_any_exception_ends_only_its_run(start: Start, middleware: str, in_task: bool) -> None:
     kinds = ["error", "exit", "exit_zero", "interrupt", "cancelled"]

@@ -104,6 +104,7 @@ class TestNodeRows:
 
 
 class TestHealth:
+    @pytest.mark.slow
     @pytest.mark.parametrize("state", ["left", "dead", "draining", "active"])
     def test_nothing_is_wrong_between_triggers(self, state):
         stopped(state=state)

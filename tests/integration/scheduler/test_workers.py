@@ -82,6 +82,7 @@ def test_outcomes_come_back_with_result_and_output(pool: ProcessPool) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> None:
     pool.submit(assignment(number, text=str(number)) for number in range(500))
     events = collect(pool, lambda seen: len(seen) >= 500)
@@ -98,6 +99,7 @@ def test_a_job_that_raises_is_a_failed_outcome(pool: ProcessPool) -> None:
     assert "tests/jobs.py" in outcome.traceback
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 def test_the_job_receives_the_runs_trigger(pool: ProcessPool, own_process: bool) -> None:
     parent = ParentRun(
@@ -337,6 +339,7 @@ def test_user_can_cancel_an_async_job(pool: ProcessPool) -> None:
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
 
 
+@pytest.mark.slow
 def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool: ProcessPool,
 ) -> None:

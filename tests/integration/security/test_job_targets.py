@@ -52,6 +52,7 @@ def _celery_app(monkeypatch):
     monkeypatch.setattr(celery_tasks, "project_app", lambda: app)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", WAYS)
 def test_an_operator_cannot_choose_another_command(how):
     stored, _same, other = CASES[COMMAND]

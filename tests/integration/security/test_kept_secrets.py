@@ -118,6 +118,7 @@ def test_the_cli_needs_no_job_permission():
     assert stored(schedule) == (OPEN, {"batch": 1})
 
 
+@pytest.mark.slow
 def test_a_revert_to_another_job_needs_the_permission_and_keeps_the_secret(owner):
     schedule = make_schedule(job=OPEN, arguments={})
     owner.edit_by_api(schedule, job=CHARGE)

@@ -129,6 +129,7 @@ def test_missing_calendar_is_reported(code, migrate):
     assert "'Holidays' does not exist" in banner()
 
 
+@pytest.mark.slow
 def test_code_that_differs_is_a_warning_until_it_is_synced(code, migrate, settings):
     code.define(cron("0 2 * * *", key="changed"), cron("0 2 * * *", key="removed"))
     migrate()

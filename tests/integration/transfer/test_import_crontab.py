@@ -330,6 +330,7 @@ class TestRepeatedImports:
         assert outcomes(load(f"A=b c\n@daily {command}")) == [("changed", "old")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("save", SAVED_FORMS.values(), ids=SAVED_FORMS)
 def test_saved_forms_are_read_alike_and_written_back_unchanged(load, tmp_path, save):
     text = "CRON_TZ=utc\n# José\x0c\n0 */24 * * *\t/bin/echo café\n"

@@ -76,6 +76,7 @@ def concurrently(send):
         return list(pool.map(call, range(3)))
 
 
+@pytest.mark.slow
 def test_create_update_and_delete_act_once_per_key(api):
     for _attempt in range(2):
         assert api("POST schedules", NEW, 201, KEY)["schedule"]["next_run_at"]
@@ -90,6 +91,7 @@ def test_create_update_and_delete_act_once_per_key(api):
     assert list(verbs) == ["delete", "change", "add"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fields",
     [

@@ -73,6 +73,7 @@ def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
     assert words(client, url_of(own)) == ["Close", "overdue"]
 
 
+@pytest.mark.slow
 def test_uses_only_the_requested_language(client: Client) -> None:
     address = url_of(make_schedule("close", state="paused"))
     assert words(client, f"{address}&lang=id") == ["Close", "dijeda"]

@@ -121,6 +121,7 @@ def test_only_the_counted_runs_are_retried_and_each_once(
     assert AuditEntry.objects.filter(verb="run_again", via="dashboard").count() == 3
 
 
+@pytest.mark.slow
 def test_matching_runs_are_cancelled_with_a_reason(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -167,6 +168,7 @@ def test_retrying_matches_needs_both_permissions(client: Client, api: Any, permi
     api("bulk/retry", {"filter": {"tag": "mail"}}, 403, user)
 
 
+@pytest.mark.slow
 def test_one_pause_reason_is_resumed_from_the_confirmation(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -192,6 +194,7 @@ def test_the_admin_links_to_each_pause_reason(
     assert set(admin_client.get(link).context["cl"].result_list) == set(customers[1:])
 
 
+@pytest.mark.slow
 def test_a_confirmed_preview_lasts_for_all_requests(admin_client: Client) -> None:
     url = f"{ADMIN}act/backfill/"
     period = {"first_at": "2025-06-01", "last_at": "2025-06-02"}

@@ -78,6 +78,7 @@ def links() -> list[tuple[str, str, str]]:
 class TestTheForm:
     """Links are inline rows in the form of the triggering schedule."""
 
+    @pytest.mark.slow
     def test_adding_changing_and_removing_is_audited(self) -> None:
         client, a, _b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
         new = {"event": "succeeded", "follower": "b"}

@@ -116,6 +116,7 @@ def test_empty_backfill_offers_no_button(admin_client: Client) -> None:
     assert 'name="expected"' not in html
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["backfill_schedule", "cancel_backfill"])
 def test_post_without_the_permission_changes_nothing(client: Client, name: str) -> None:
     of = own()

@@ -92,6 +92,7 @@ def test_last_error_requires_permission_to_view_runs(client):
     assert "OSError" not in client.get(schedule.get_absolute_url()).text
 
 
+@pytest.mark.slow
 def test_next_run_omits_a_holiday(admin_client):
     calendar = Calendar.objects.create(name="Holidays", timezone="UTC")
     schedule = make_schedule("close", timezone="UTC", calendar=calendar)

@@ -178,6 +178,7 @@ def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "sentence"),
     [

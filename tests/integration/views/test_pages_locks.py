@@ -104,6 +104,7 @@ def test_refused_settings_are_named(admin_client: Client) -> None:
     assert "LOCK_BACKEND" in answer.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["nodes/", "runs/", "runs/{}/", "failures/", "audit/"])
 def test_history_stays_readable_with_invalid_settings(admin_client, path):
     run = make_run(state="failed")

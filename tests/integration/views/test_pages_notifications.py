@@ -101,6 +101,7 @@ def test_an_unknown_schedule_is_named(reader: Client) -> None:
     assert "key “nope”" in answer.text
 
 
+@pytest.mark.slow
 def test_pages_continue_from_the_last_row(reader: Client) -> None:
     own = make_schedule("close")
     for number in range(120):

@@ -209,6 +209,7 @@ def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> No
     assert "its schedule was deleted" in answer.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "terms"),
     [

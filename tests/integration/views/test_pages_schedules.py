@@ -146,6 +146,7 @@ def bulk_action_links(html: str) -> list[str]:
     return re.findall(r'<button class="dc-button" formaction="([^"]+)"', html)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("choice", ["id={0}&id={1}", "all=yes&q=mail"])
 def test_the_list_links_to_the_admin_for_admin_only_actions(
     admin_client: Client, choice: str
@@ -198,6 +199,7 @@ def test_the_export_of_selected_schedules_asks_for_permission(client: Client) ->
     assert client.get(f"{path}?id={make_schedule('close').pk}").status_code == 403
 
 
+@pytest.mark.slow
 def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> None:
     own = make_schedule("close")
     due = database_now() - timedelta(hours=1)

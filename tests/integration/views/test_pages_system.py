@@ -53,6 +53,7 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
     assert "Drain…" not in rows["web-4"] + rows["web-5"]
 
 
+@pytest.mark.slow
 def test_maintenance_is_started_and_ended_once_and_requires_permission(client: Client) -> None:
     make_node("web-1")
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
@@ -109,6 +110,7 @@ def test_health_matches_the_doctor(admin_client: Client) -> None:
         assert finding.level in shown
 
 
+@pytest.mark.slow
 def test_health_prints_commands_as_code_and_breaks_no_name_at_its_hyphen(
     admin_client: Client,
 ) -> None:

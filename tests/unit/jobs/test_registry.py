@@ -744,6 +744,7 @@ def test_short_values_and_flags_are_not_searched_for():
     assert mask("abc True None", arguments) == "abc True None"
 
 
+@pytest.mark.slow
 def test_discovery_needs_no_database_and_no_models():
     code = textwrap.dedent("""
         import sys

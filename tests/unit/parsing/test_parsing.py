@@ -157,6 +157,7 @@ def test_any_text_gives_a_value_or_a_full_sentence(text):
         assert isinstance(outcome, type(expected)) or str(outcome).endswith((".", "?"))
 
 
+@pytest.mark.slow
 @seeded
 @given(st.datetimes(timezones=st.just(UTC)), st.integers(0, 10**8))
 def test_formatted_values_round_trip(instant, seconds):

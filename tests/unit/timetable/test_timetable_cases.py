@@ -45,6 +45,7 @@ def test_case(case: dict[str, Any]) -> None:
     assert any(answer(case, len(expected)) == expected for expected in accepted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case_is_computed_quickly(case: dict[str, Any]) -> None:
     answer(case, 1)  # fills the caches of zone data

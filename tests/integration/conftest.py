@@ -36,9 +36,10 @@ def _close_sessions(
 
 
 @pytest.fixture(autouse=True)
-def _clear_view_caches() -> None:
+def _clear_view_caches(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clear the view caches, which may hold another test's data."""
     clear_caches()
+    monkeypatch.setattr("distcron_app.views.locks._last_snapshots", {})
 
 
 @pytest.fixture(autouse=True)

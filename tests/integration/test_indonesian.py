@@ -146,8 +146,8 @@ def test_held_locks_are_shown_in_indonesian(reader: Client, locked: dict[str, An
     assert english_on(reader.get(locked["paused"].get_absolute_url())) == set()
 
 
-def test_unavailable_locks_are_shown_in_indonesian(reader: Client, settings: Any) -> None:
-    settings.DISTCRON = {"LOCK_BACKEND": "redis"}
+def test_unavailable_locks_are_shown_in_indonesian(reader: Client, locked: dict[str, Any]) -> None:
+    reader.get(reverse("distcron:locks"))  # The next page shows these locks as the last seen.
     with override_settings(CACHES=NO_REDIS):
         page = reader.get(reverse("distcron:locks"))
     assert "tidak diketahui" in page.text

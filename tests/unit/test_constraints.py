@@ -93,7 +93,8 @@ def test_make_installs_with_the_pins(arguments, expected, monkeypatch):
     monkeypatch.delenv("MAKEFLAGS", raising=False)
     command = ["make", "--dry-run", "--always-make", "PYTHON=python3", *arguments.split()]
     recipes = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert {shlex.split(call)[2] for call in re.findall(r"\.ci/venv (.*)", recipes)} == expected
+    calls = re.findall(r"\bsh \.ci/venv (.*)", recipes)
+    assert {shlex.split(call)[2] for call in calls} == expected
 
 
 def test_the_demo_reinstalls_when_the_pins_change(tmp_path, monkeypatch):

@@ -13,7 +13,6 @@ from django.test import Client, override_settings
 from django.urls import reverse
 
 from distcron_app.locks import get_backend, get_level
-from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_run, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
@@ -141,7 +140,9 @@ def test_the_servers_of_a_quorum_are_shown_with_their_state(
     admin_client: Client, namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     states = (Server("r1", "up", ""), Server("r2", "up", ""), Server("r3", "down", "Timeout"))
-    monkeypatch.setattr(RedisLockBackend, "members", lambda backend: states, raising=False)
+    # A patched class would stay in the subclass cache of the protocol that recognizes a quorum.
+    backend = get_level("standard").backend.guarded
+    monkeypatch.setattr(backend, "members", lambda: states, raising=False)
     shown = words(page(admin_client))
     assert "r1 up r2 up r3 unavailable Timeout quorum 2 of 3" in shown
 

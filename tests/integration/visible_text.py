@@ -23,9 +23,9 @@ why will with without yes yet you your zone
 """
 ENGLISH = frozenset(_WORDS.split())
 # Words from the test data and query strings, and words that Django itself
-# does not translate.
+# does not translate in every supported release.
 _ROWS = re.compile(
-    r"- Select an option -"
+    r"- Select an option -|Model name|Add link|Change or view list link"
     r"|Vendor outage until Monday|Job 'shop\.export': not registered\.|Page \d\d of 80"
     r"|\(state: [^)]*\)|(?<=Pilih salah satu dari: )[\w, ]+"
     r"|\w+Error: (?:451 )?The mail server [\w ,]+\."

@@ -1,8 +1,12 @@
 """Zone names, zone data, and the table of clock changes."""
 
-from datetime import UTC, datetime
+import re
+import zoneinfo
+from datetime import UTC, datetime, timedelta
+from importlib import resources
 
 import pytest
+import tzdata
 
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
@@ -81,13 +85,28 @@ def test_value_that_is_not_text_is_refused(value: object) -> None:
         timetable.check_timezone(value)  # type: ignore[arg-type]
 
 
-def test_zone_data_comes_from_the_package_and_not_from_the_system() -> None:
-    # 2026f moved Morocco to UTC+0 for good; the data of 2025 says UTC+1.
-    casablanca = timetable.zone("Africa/Casablanca")
-    offset = datetime(2026, 12, 1, tzinfo=UTC).astimezone(casablanca).utcoffset()
-    assert offset is not None
-    assert offset.total_seconds() == 0
-    assert casablanca.key == "Africa/Casablanca"
+@pytest.fixture
+def system_says_jakarta_is_utc(tmp_path):
+    def search(directories):
+        zoneinfo.reset_tzpath(directories)
+        zoneinfo.ZoneInfo.clear_cache(only_keys=["Asia/Jakarta"])
+        timetable.zone.cache_clear()
+
+    (tmp_path / "Asia").mkdir()
+    utc = resources.files("tzdata.zoneinfo") / "UTC"
+    (tmp_path / "Asia" / "Jakarta").write_bytes(utc.read_bytes())
+    original = zoneinfo.TZPATH
+    search([tmp_path])
+    yield
+    search(original)
+
+
+def test_zone_data_comes_from_the_package_and_not_from_the_system(system_says_jakarta_is_utc):
+    moment = datetime(2020, 1, 1, tzinfo=UTC)
+    assert moment.astimezone(zoneinfo.ZoneInfo("Asia/Jakarta")).utcoffset() == timedelta(0)
+    jakarta = timetable.zone("Asia/Jakarta")
+    assert moment.astimezone(jakarta).utcoffset() == timedelta(hours=7)
+    assert jakarta.key == "Asia/Jakarta"
 
 
 def test_zone_is_loaded_once() -> None:
@@ -95,8 +114,8 @@ def test_zone_is_loaded_once() -> None:
 
 
 def test_version_of_the_zone_data_is_reported() -> None:
-    assert timetable.tzdata_version() >= "2026a"
-    assert timetable.tzdata_version()[:4].isdigit()
+    assert timetable.tzdata_version() == tzdata.IANA_VERSION
+    assert re.fullmatch(r"\d{4}[a-z]+", timetable.tzdata_version())
 
 
 def test_changes_are_found_to_the_second() -> None:

@@ -87,7 +87,7 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
 
     def work() -> None:
         def saw(text: str) -> None:
-            wait_for(lambda: text in "".join(printed), 10, f"{text!r} to be printed")
+            wait_for(lambda: text in "".join(printed), what=f"{text!r} to be printed")
 
         try:
             saw("one\n")
@@ -98,8 +98,9 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
                 Run.objects.filter(pk=run.pk).update(attempt=2)
             written(run, "again\n")
             saw("again")
-            Run.objects.filter(pk=run.pk).update(state="succeeded")
         finally:
+            # The command follows the run until it ends, also if a wait above has failed.
+            Run.objects.filter(pk=run.pk).update(state="succeeded")
             connection.close()
 
     thread = threading.Thread(target=work)

@@ -187,7 +187,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("scheduled"))
     def scheduled_shown(self, run: Run) -> str:
-        return _format_time(run, "instant")
+        return _format_time(run, "scheduled_time")
 
     @admin.display(description=gettext_lazy("due"))
     def due_shown(self, run: Run) -> str:

@@ -68,7 +68,7 @@ class OpenTelemetryMiddleware:
             run.job,
             _PROPAGATOR.extract({"traceparent": sent.traceparent if sent else ""}, Context()),
             kind=trace.SpanKind.CONSUMER,
-            attributes=_attributes(run.job, key, run.pk, run.attempt, run.instant or run.due_at),
+            attributes=_attributes(run.job, key, run.pk, run.attempt, run.scheduled_time),
             start_time=int(run.started_at.timestamp() * 1e9),
         )
         exceptions = report.failure.exceptions if report.failure else ()

@@ -57,6 +57,7 @@ def queue_backfill(
             backfill=backfill,
             requested_in=backfill.requested_in,
             nominal_at=scheduled_at,
+            effective_at=scheduled_at,
             due_at=start + index * gap,
             state=Run.State.QUEUED,
         )

@@ -151,13 +151,6 @@ class _Trigger:
         chain_start: ChainStart | None = getattr(self.parent, "chain_start", None)
         return 1 if chain_start is None else chain_start.depth + 1
 
-    @property
-    def scheduled_at(self) -> datetime:
-        """The scheduled time of the first run in the chain."""
-        chain_start: ChainStart | None = getattr(self.parent, "chain_start", None)
-        scheduled_at: datetime = self.parent.scheduled_at or self.parent.due_at
-        return scheduled_at if chain_start is None else chain_start.scheduled_at
-
     def reaches(self, follower: Schedule) -> bool:
         """Return whether the follower runs in the environment in which the parent ran."""
         environment = current_environment()
@@ -178,7 +171,7 @@ class _Trigger:
             parent_key=parent.schedule.key if parent.schedule else "",
             state=parent.state,
             reason=parent.reason,
-            scheduled_at=self.scheduled_at,
+            scheduled_at=parent.scheduled_time,
             result=parent.result if parent.state == Run.State.SUCCEEDED else None,
             depth=self.depth,
         )
@@ -336,6 +329,7 @@ def _new_run(schedule: Schedule, parent: Run, now: datetime) -> Run:
         concurrency_key=schedule.scope(),
         trigger=Run.Trigger.CHAIN,
         parent=parent,
+        effective_at=parent.scheduled_time,
         due_at=now,
         state=Run.State.QUEUED,
     )

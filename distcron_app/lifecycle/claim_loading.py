@@ -32,7 +32,8 @@ _FROM_SCHEDULE = {
 # The fields that ``to_claimed_runs`` reads. Any other would cost a query if it were deferred.
 RUN_FIELDS = (
     *("id", *_FROM_RUN),
-    *("trigger", "scheduled_at", "nominal_at", "due_at", "state", "reason", "attempt"),
+    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *("state", "reason", "attempt"),
     *("recoveries", "fencing_token", "owner_token", "checkpoint", "first_started_at"),
     "backfill_id",
 )
@@ -86,13 +87,12 @@ def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EndedAttempt]:
 
 def _to_claimed_run(run: Run, parent: ParentRun | None, earlier: EndedAttempt | None) -> ClaimedRun:
     schedule = run.schedule or Schedule()
-    fallback_time = run.due_at if parent is None else parent.scheduled_at
     values = {name: getattr(schedule, column) for name, column in _FROM_SCHEDULE.items()}
     values |= {name: getattr(run, name) for name in _FROM_RUN}
     values["schedule_id"] = run.schedule_id or 0
     return new_claimed_run(
         run_id=run.pk,
-        scheduled_at=run.instant or fallback_time,
+        scheduled_at=run.scheduled_time,
         due_at=run.due_at,
         state=run.state,
         attempt=run.attempt,

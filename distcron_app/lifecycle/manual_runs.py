@@ -49,6 +49,7 @@ def queue_manual(
         if blocking and not behind:
             raise _busy_error(schedule, blocking[0])
         must_wait = limit is not None and len(blocking) >= limit
+        now = database_now()
         return Run.objects.create(
             schedule=schedule,
             schedule_name=schedule.name,
@@ -62,7 +63,8 @@ def queue_manual(
             triggered_by=by,
             requested_in=locked.request_environment,
             nominal_at=nominal_at,
-            due_at=database_now(),
+            effective_at=nominal_at or now,
+            due_at=now,
             state=Run.State.QUEUED,
             reason=Run.Reason.OVERLAP if must_wait else Run.Reason.NONE,
             details={"blocked_by": blocking[0].pk} if must_wait else None,
@@ -105,7 +107,8 @@ def queue_retry(
         now = database_now()
         if run.attempt and not Attempt.objects.filter(run=run, number=run.attempt).exists():
             store_attempts([ended_attempt(run, run.reason, run.finished_at or now, run.error)])
-        run.state, run.reason, run.due_at = Run.State.QUEUED, Run.Reason.AGAIN, now
+        run.state, run.reason = Run.State.QUEUED, Run.Reason.AGAIN
+        run.postpone(now)
         run.owner_token, run.node_id, run.finished_at = "", None, None
         run.first_started_at, run.requested_in = None, schedule.request_environment
         run.cancel_requested_at, run.cancel_cause, run.late = None, "", False
@@ -118,7 +121,7 @@ def queue_retry(
 _RETRY_FIELDS = (
     "state",
     "reason",
-    "due_at",
+    *Run.POSTPONED_FIELDS,
     "owner_token",
     "node",
     "first_started_at",

@@ -280,7 +280,8 @@ def _retry(reports: Sequence[Finished]) -> dict[int, datetime]:
         attempt = ended_attempt(run, report.reason, now, report.error)
         attempt.output, attempt.traceback = report.output, report.traceback
         attempts.append(attempt)
-        run.state, run.reason, run.due_at = Run.State.QUEUED, Run.Reason.RETRY, due_at
+        run.state, run.reason = Run.State.QUEUED, Run.Reason.RETRY
+        run.postpone(due_at)
         run.error, run.owner_token, run.node_id = by_id[run.pk].error, "", None
         run.progress_percent, run.progress_message, run.details = None, "", None
         rows.append(run)
@@ -346,7 +347,7 @@ def _unless_all_default(values: list[str | None], default: str | None) -> list[s
 _RETRY_FIELDS = (
     "state",
     "reason",
-    "due_at",
+    *Run.POSTPONED_FIELDS,
     "error",
     "owner_token",
     "node_id",

@@ -153,7 +153,7 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
     return SkippedRun(
         run_id=run.pk or 0,
         schedule_key=schedule.key,
-        scheduled_at=run.scheduled_at or run.due_at,
+        scheduled_at=run.scheduled_time,
         reason=run.reason,
         details=run.details,
     )

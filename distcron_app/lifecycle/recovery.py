@@ -263,10 +263,20 @@ def _with_deadline(environment: Environment) -> RunQuerySet:
 def _is_too_late(run: Run, now: datetime) -> bool:
     assert run.schedule is not None  # noqa: S101 - the filter joins it
     seconds = run.schedule.start_deadline_seconds or 0
-    due_at: datetime = run.scheduled_at or run.due_at
-    if run.is_jitter_pending:
-        due_at = max(due_at, run.due_at)
-    return now > due_at + timedelta(seconds=seconds)
+    return now > _deadline_start(run) + timedelta(seconds=seconds)
+
+
+def _deadline_start(run: Run) -> datetime:
+    """Return when the start deadline begins.
+
+    That is the scheduled time of a scheduled run, unless start jitter or a manual retry delays it.
+    Any other run may stand for a time long ago.
+    """
+    is_delayed = run.is_jitter_pending or run.reason == Run.Reason.AGAIN
+    if run.trigger == Run.Trigger.TIMETABLE and not is_delayed:
+        return run.scheduled_time
+    due_at: datetime = run.due_at
+    return due_at
 
 
 def recover_untracked(node_id: UUID, known: Collection[int], older_than: timedelta) -> Recovered:

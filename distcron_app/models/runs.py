@@ -65,6 +65,12 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         """Return open runs that would block a new run of their schedule."""
         return self.open().exclude(_waits_in_backfill())
 
+    def skipped_while_catching_up(self) -> RunQuerySet:
+        """Return runs that were skipped as overlapping only because of a catch-up or backfill."""
+        return self.filter(
+            state=Run.State.SKIPPED, reason=Run.Reason.OVERLAP, details__has_key=Run.CATCHING_UP
+        )
+
     def not_silenced(self) -> RunQuerySet:
         """Exclude failures that are currently silenced, for their schedule or their job."""
         silences = FailureSilence.objects.filter(
@@ -193,9 +199,10 @@ def _count(runs: RunQuerySet, column: str) -> models.Subquery:
 class Run(PrimaryModel):
     """The record of one scheduled time, or of a manual, chained or backfill run.
 
-    ``scheduled_at`` is None unless the timetable triggered the run, so the unique constraint
-    applies only to scheduled runs. ``nominal_at`` is the time that another run stands for: always
-    set in a backfill, and optional for a manual run.
+    Every run has a ``scheduled_time``. ``scheduled_at`` holds it if the timetable triggered the
+    run, so that the unique constraint applies only to scheduled runs, and ``effective_at`` holds it
+    otherwise. ``nominal_at`` is set if a user chose the time, in a backfill or for a manual run.
+    ``due_at`` is when the next attempt may start, so retries move it.
     """
 
     class State(Choices):
@@ -270,6 +277,9 @@ class Run(PrimaryModel):
     NON_TRIGGERING_REASONS = ("paused", "chain_depth", "environment")
     # No user requested these stops, so they count as failures and not as cancellations.
     SYSTEM_STOP_REASONS = ("shutdown", "lease_lost", "stale")
+    POSTPONED_FIELDS = ("due_at", "effective_at")
+    # A key in the details of a run that overlapped another only in a catch-up or backfill.
+    CATCHING_UP = "catching_up"
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
@@ -309,6 +319,7 @@ class Run(PrimaryModel):
     )
     scheduled_at = InstantField(_("scheduled"), null=True)
     nominal_at = InstantField(_("nominal time"), null=True)
+    effective_at = InstantField(null=True, editable=False)
     backfill = models.ForeignKey(
         Backfill,
         on_delete=models.DO_NOTHING,
@@ -399,6 +410,16 @@ class Run(PrimaryModel):
             ),
             # For time range filters.
             models.Index(fields=["due_at"], name="distcron_run_due"),
+            models.Index(
+                fields=["scheduled_at", "due_at"],
+                name="distcron_run_delayed",
+                condition=Q(due_at__gt=models.F("scheduled_at")),
+            ),
+            models.Index(
+                fields=["effective_at"],
+                name="distcron_run_effective",
+                condition=Q(effective_at__isnull=False),
+            ),
             # For pruning and charts.
             models.Index(
                 fields=["schedule", "state", "finished_at"],
@@ -467,8 +488,29 @@ class Run(PrimaryModel):
         return str(_REASONS.get(self.reason, self.reason))
 
     @property
+    def scheduled_time(self) -> datetime:
+        """Return the time that the run stands for, which is the same in all its attempts.
+
+        A manual run has the time that was given, or else that of the request. A chained run has
+        the time of the first run in the chain.
+        """
+        stored: datetime | None = self.effective_at or self.instant
+        if stored is not None:
+            return stored
+        # A release without ``effective_at`` wrote the row.
+        start = getattr(self, "chain_start", None) if self.trigger == self.Trigger.CHAIN else None
+        derived: datetime = self.due_at if start is None else start.scheduled_at
+        return derived
+
+    def postpone(self, due_at: datetime) -> None:
+        """Set when the next attempt is due, keeping the scheduled time. Save POSTPONED_FIELDS."""
+        if self.scheduled_at is None:
+            self.effective_at = self.scheduled_time
+        self.due_at = due_at
+
+    @property
     def instant(self) -> datetime | None:
-        """Return the scheduled or nominal time; None for a manual run without one."""
+        """Return the scheduled time if the timetable or a user chose it, otherwise None."""
         instant: datetime | None = self.scheduled_at or self.nominal_at
         return instant
 

@@ -316,7 +316,7 @@ def admin_form_url(context: Mapping[str, Any], name: str, *args: Any) -> str:
 @register.simple_tag
 def explain_url(run: Run) -> str:
     """Return the URL that explains a run. Select the related schedule to avoid a query."""
-    at = (run.instant or run.due_at).astimezone(UTC).isoformat().replace("+00:00", "Z")
+    at = run.scheduled_time.astimezone(UTC).isoformat().replace("+00:00", "Z")
     key = run.schedule.key if run.schedule else ""
     return f"{page_url('explain')}?{urlencode({'schedule': key, 'at': at})}"
 

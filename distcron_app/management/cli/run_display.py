@@ -34,7 +34,7 @@ def run_row(run: Run, zone_name: str, now: datetime) -> list[Cell | str]:
     return [
         str(run.pk),
         states.cell(run.state, states.run_label(run.state)),
-        times.format_short_datetime(run.instant or run.due_at, zone_name, now),
+        times.format_short_datetime(run.scheduled_time, zone_name, now),
         "-" if duration is None else format_duration(duration),
         run_explanations.node_label(run) or "-",
         run.error or str(run.get_reason_display() if run.reason else ""),

@@ -71,7 +71,7 @@ def _find_covering_run(inquiry: Inquiry, reasons: Sequence[str]) -> Run | None:
 
 def _covers(run: Run, inquiry: Inquiry) -> bool:
     """Return True if the run's range includes the time and matches the current rule."""
-    last, own = _range_end(run), run.scheduled_at or run.due_at
+    last, own = _range_end(run), run.scheduled_time
     if inquiry.at > last:
         return False
     decided_at, planned_from = run.finished_at, inquiry.schedule.planned_from
@@ -83,7 +83,7 @@ def _covers(run: Run, inquiry: Inquiry) -> bool:
 
 def _range_end(run: Run) -> datetime:
     """Return the last scheduled time that the run covers."""
-    own: datetime = run.scheduled_at or run.due_at
+    own = run.scheduled_time
     details = run.details if isinstance(run.details, dict) else {}
     try:
         last = parse_datetime(str(details.get("last_at", "")))

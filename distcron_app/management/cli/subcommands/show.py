@@ -224,7 +224,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     yield _("advice"), explanation.advice
     yield _("warning"), explanation.warning
     yield _("triggered by"), run_explanations.describe_trigger(run)
-    yield _("scheduled time"), format_time(run.instant)
+    yield _("scheduled time"), format_time(run.scheduled_time)
     yield _("due"), format_time(run.due_at)
     yield _("started"), format_time(run.started_at)
     yield _("ended"), format_time(run.finished_at)

@@ -32,9 +32,10 @@ from distcron_app.lifecycle.retention import (
     default_retention,
     group_by_retention,
 )
-from distcron_app.models import Run
+from distcron_app.models import NotificationLook, Run
 
 SCHEDULES_PER_STEP = 500
+_NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
 # A search by count reads the runs that stay, so schedules with a high limit share fewer queries.
 _RETAINED_PER_SEARCH = 10_000
 # Allows for runs that are over the count limit, but stay because they could be claimed again.
@@ -50,6 +51,8 @@ class Search(abc.ABC):
     schedule_ids: Sequence[int]
     states: tuple[str, ...]
     retention: Retention
+    # Runs that have ended since then stay if they may still raise an alert.
+    unscanned_since: datetime | None = None
 
     @property
     def retained_count(self) -> int:
@@ -71,6 +74,12 @@ class Search(abc.ABC):
     def source(self, limit: int | None) -> tuple[str, list[Any]]:
         """Return the SQL after FROM, and its parameters. It may omit runs beyond ``limit``."""
 
+    def _is_scanned(self) -> tuple[str, list[Any]]:
+        if self.unscanned_since is None:
+            return "TRUE", []
+        since = InstantField().get_db_prep_value(self.unscanned_since, connection)
+        return f"(r.finished_at < %s OR {has_state(_NEVER_ALERTING)})", [since]
+
     def _finished_runs(self) -> str:
         return (
             f"{runs_by('distcron_run_ended')} WHERE {among('r.schedule_id', self.schedule_ids)} "
@@ -86,7 +95,9 @@ class _ByAge(Search):
     def source(self, limit: int | None) -> tuple[str, list[Any]]:
         condition = "r.scheduled_at IS NULL" if self.only_unscheduled else is_unclaimable()
         before = InstantField().get_db_prep_value(self.before, connection)
-        return f"{self._finished_runs()} AND r.finished_at < %s AND {condition}", [before]
+        is_scanned, params = self._is_scanned()
+        sql = f"{self._finished_runs()} AND r.finished_at < %s AND {is_scanned} AND {condition}"
+        return sql, [before, *params]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,12 +115,15 @@ class _ByCount(Search):
         return self.count * len(self.schedule_ids)
 
     def source(self, limit: int | None) -> tuple[str, list[Any]]:
-        sample = f"SELECT id, schedule_id, scheduled_at, finished_at FROM {self._finished_runs()}"
+        columns = "id, schedule_id, scheduled_at, state, finished_at"
+        sample = f"SELECT {columns} FROM {self._finished_runs()}"
         if limit is not None:
             sample += f" LIMIT {self.retained_count + _CLAIMABLE_MARGIN + limit:d}"
         recency = "ROW_NUMBER() OVER (PARTITION BY schedule_id ORDER BY id DESC)"
         ranked = f"SELECT sample.*, {recency} AS recency FROM ({sample}) sample"
-        return f"({ranked}) r WHERE r.recency > %s AND {is_unclaimable()}", [self.count]
+        is_scanned, params = self._is_scanned()
+        sql = f"({ranked}) r WHERE r.recency > %s AND {is_scanned} AND {is_unclaimable()}"
+        return sql, [self.count, *params]
 
 
 def next_schedules(
@@ -141,21 +155,25 @@ def searches(ids: Sequence[int], limits: PruneOptions | None = None) -> Iterator
     if not ids:
         return
     delay = timedelta() if limits else _partition_drop_delay()
-    now = database_now()
+    now, since = database_now(), NotificationLook.objects.unscanned_since()
     for retention, group in group_by_retention(ids, limits or PruneOptions()).items():
-        yield from _by_age(group, retention, now=now, delay=delay)
+        for by_age in _by_age(group, retention, now=now, delay=delay):
+            yield dataclasses.replace(by_age, unscanned_since=since)
         for search in _by_count(group, retention):
             size = max(1, _RETAINED_PER_SEARCH // search.count)
             for start in range(0, len(group), size):
-                yield dataclasses.replace(search, schedule_ids=group[start : start + size])
+                part = group[start : start + size]
+                yield dataclasses.replace(search, schedule_ids=part, unscanned_since=since)
 
 
 def count_expired(ids: Sequence[int], limits: PruneOptions) -> int:
     """Count the expired runs of these schedules. A run over two limits is counted once."""
-    total, now = 0, database_now()
+    total, now, since = 0, database_now(), NotificationLook.objects.unscanned_since()
     for retention, group in group_by_retention(ids, limits).items():
         found = (*_by_age(group, retention, now=now), *_by_count(group, retention))
-        if sources := [search.source(None) for search in found]:
+        if sources := [
+            dataclasses.replace(each, unscanned_since=since).source(None) for each in found
+        ]:
             union = " UNION ".join(f"SELECT r.id FROM {sql}" for sql, _params in sources)
             params = [value for _sql, values in sources for value in values]
             with indexed_cursor() as cursor:

@@ -12,7 +12,15 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, reserve_write
 from distcron_app.lifecycle.retention import Retention, one_off_retention
-from distcron_app.models import ChainLink, ChainStart, Run, RunDay, Schedule, ScheduleQuerySet
+from distcron_app.models import (
+    ChainLink,
+    ChainStart,
+    NotificationLook,
+    Run,
+    RunDay,
+    Schedule,
+    ScheduleQuerySet,
+)
 
 
 def finished_one_offs() -> ScheduleQuerySet:
@@ -32,6 +40,9 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
     is_expired = Q(pk__in=())
     for days in finished.values_list("keep_days", flat=True).distinct():
         is_expired |= Q(keep_days=days) & _is_older(one_off_retention(days))
+    if since := NotificationLook.objects.unscanned_since():
+        # These runs may still raise an alert.
+        is_expired &= ~Exists(Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since))
     return finished.filter(is_expired, *(~Exists(rows) for rows in _dependents()))
 
 

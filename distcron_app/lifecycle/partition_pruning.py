@@ -27,6 +27,7 @@ from distcron_app.lifecycle.partitions import (
 )
 from distcron_app.lifecycle.pruning_sql import record_successes_sql, roll_up_sql
 from distcron_app.lifecycle.retention import default_retention, schedules_kept_longer
+from distcron_app.models import NotificationLook
 
 # A partition with more runs to retain is pruned row by row instead.
 _MAX_RETAINED_RUNS = 10_000
@@ -72,6 +73,8 @@ def expired_partitions() -> list[Partition]:
     if retention is None:
         return []
     limit = database_now() - retention
+    # Later runs may still raise an alert.
+    limit = min(limit, NotificationLook.objects.unscanned_since() or limit)
     return [each for each in partitions() or () if each.end <= limit]
 
 
@@ -113,6 +116,8 @@ UNION SELECT id FROM {name} WHERE state IN ('queued', 'claimed', 'running')
 -- Retried manually within the retention period.
 UNION SELECT id FROM {name} WHERE due_at >= %(limit)s
 UNION SELECT id FROM {name} WHERE schedule_id = ANY(%(longer)s)
+-- May still raise an alert.
+UNION SELECT id FROM {name} WHERE state IN ('failed', 'lost') AND finished_at >= %(unscanned)s
 -- Could be claimed again, for example after an edit.
 UNION SELECT r.id FROM distcron_schedule s JOIN {name} r ON r.schedule_id = s.id
 WHERE s.next_run_at < %(end)s AND r.scheduled_at >= s.next_run_at
@@ -127,6 +132,7 @@ def _try_detach(partition: Partition) -> None:
         "end": partition.end,
         "limit": now - (default_retention() or (now - partition.end)),
         "longer": schedules_kept_longer(now - partition.end),
+        "unscanned": NotificationLook.objects.unscanned_since() or now,
         "most": _MAX_RETAINED_RUNS,
     }
     with connection.cursor() as cursor:

@@ -10,7 +10,7 @@
   ``RunTotal``. Only ``notifications`` writes ``Notification`` and ``Incident``.
 
 Foreign keys of history rows have no database constraint, so deleting a schedule with a million runs
-deletes one row, and its history keeps the names it had.
+takes no longer than any other, and its history keeps the names it had.
 """
 
 from distcron_app import compat
@@ -24,6 +24,7 @@ from distcron_app.models.calendars import (
 )
 from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart, find_path
 from distcron_app.models.dashboard import Dashboard
+from distcron_app.models.deletions import DeletedSchedule as DeletedSchedule
 from distcron_app.models.failures import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.idempotency import IdempotencyKey
 from distcron_app.models.incidents import Incident

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import zlib
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import models
-from django.db.models import Case, Count, Exists, F, Max, Q, When
+from django.db.models import Case, Count, Exists, F, Max, OuterRef, Q, When
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app import compat
+from distcron_app.clock import EPOCH
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
-from distcron_app.models.environments import schedule_runs_here
+from distcron_app.models.deletions import DeletedSchedule
+from distcron_app.models.environments import runs_elsewhere, runs_here
 from distcron_app.models.incidents import Incident
 from distcron_app.models.schedules import Schedule
 
@@ -24,7 +26,18 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
 
     def here(self, environment: Environment | None = None) -> NotificationQuerySet:
         """Return the notifications of the schedules that run here. No others are sent."""
-        return self.filter(schedule_runs_here(Notification, environment))
+        environment = environment or current_environment()
+        stored, deleted = (
+            model.objects.filter(pk=OuterRef("schedule")).order_by()
+            for model in (Schedule, DeletedSchedule)
+        )
+        # Without a record of the schedule, the project's default applies.
+        is_default = environment.runs("")
+        differs = runs_elsewhere(environment) if is_default else runs_here(environment)
+        is_exception = Q(Exists(stored.filter(differs))) | Q(
+            Exists(deleted.filter(differs)), ~Exists(stored)
+        )
+        return self.filter(~is_exception if is_default else is_exception)
 
     def waiting(self) -> NotificationQuerySet:
         """Return notifications that are neither sent nor abandoned."""
@@ -194,6 +207,19 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
         own = When(is_partial, then=_cursor_id(environment))
         return self.filter(pk=Case(own, default=NotificationLook.ONLY))
 
+    def scanning(self) -> NotificationLookQuerySet:
+        """Exclude the cursors of environments in which alerts are off."""
+        return self.filter(until__gt=NotificationLook.OFF)
+
+    def unscanned_since(self) -> datetime | None:
+        """Return the time from which the next scan reads runs, or None if alerts are off."""
+        until = self.here().scanning().values_list("until", flat=True).first()
+        return until and until - NotificationLook.OVERLAP
+
+    def own_or_shared(self) -> NotificationLookQuerySet:
+        """Return the two rows between which this environment switches."""
+        return self.filter(pk__in=[NotificationLook.ONLY, _cursor_id(current_environment())])
+
     def begin(self, until: datetime) -> NotificationLook:
         """Insert this environment's row, unless another node just has, and return it as sent."""
         is_partial = Schedule.objects.elsewhere().exists()
@@ -215,6 +241,10 @@ class NotificationLook(PrimaryModel):
     """
 
     ONLY = 1
+    # The value of ``until`` while there are no recipients. Earlier events are never reported.
+    OFF = EPOCH
+    # Scans overlap, because an outcome only becomes visible when its transaction commits.
+    OVERLAP = timedelta(minutes=1)
 
     id = models.PositiveSmallIntegerField(primary_key=True, default=ONLY)
     until = InstantField(_("until"))

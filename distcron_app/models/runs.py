@@ -71,18 +71,24 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
             state=Run.State.SKIPPED, reason=Run.Reason.OVERLAP, details__has_key=Run.CATCHING_UP
         )
 
-    def not_silenced(self) -> RunQuerySet:
-        """Exclude failures that are currently silenced, for their schedule or their job."""
+    def not_silenced(self, *, when_finished: bool = False) -> RunQuerySet:
+        """Exclude failures that are currently silenced, for their schedule or their job.
+
+        With ``when_finished``, also exclude those that occurred in a silence that has expired.
+        """
+        applies, finished_at = Q(until__gt=DatabaseNow()), models.OuterRef("finished_at")
+        if when_finished:
+            applies |= Q(at__lte=finished_at, until__gt=finished_at)
         silences = FailureSilence.objects.filter(
+            applies,
             schedule=models.OuterRef("schedule"),
             fingerprint=models.OuterRef("fingerprint"),
-            until__gt=DatabaseNow(),
         )
         job_silences = JobSilence.objects.alias(exactly=ExactText("target")).filter(
+            applies,
             job=models.OuterRef("job"),
             exactly=models.OuterRef("exact_target"),
             fingerprint=models.OuterRef("fingerprint"),
-            until__gt=DatabaseNow(),
         )
         runs = self.alias(exact_target=ExactText(job_target()))
         return runs.filter(~Exists(silences), ~Exists(job_silences))

@@ -17,6 +17,7 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lazy import deferred
 from distcron_app.models import replanning
 from distcron_app.models.base import PrimaryQuerySet
+from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.normalization import normalized
 from distcron_app.models.schedule_fields import (
     DEFINED_FIELDS,
@@ -105,6 +106,16 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
                 past = rows.filter(run_at__lte=now, planned_from=now)
                 replanning.record_missed_one_offs([x for x in past if x.pk not in existing], now)
         return created
+
+    def delete(self) -> tuple[int, dict[str, int]]:
+        """Delete rows. Failures of their runs are still reported."""
+        with transaction.atomic(using=self.db):
+            if not (self.query.is_sliced or self.query.combinator):  # Django refuses these
+                DeletedSchedule.objects.using(self.db).record(self)
+            return super().delete()
+
+    # As in Django: templates cannot call it, and managers do not have it.
+    delete.alters_data = delete.queryset_only = True  # type: ignore[attr-defined]
 
     def replan_active(self) -> int:
         """Replan the active rows after a change to their calendar; return how many."""

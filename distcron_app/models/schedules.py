@@ -26,6 +26,7 @@ from distcron_app.lazy import deferred
 from distcron_app.models import replanning, schedule_validation
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone, exclusions_of
+from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
 from distcron_app.models.normalization import normalized
 from distcron_app.models.policies import Policies
@@ -356,6 +357,15 @@ class Schedule(Policies):
         else:
             self._save_guarded(options)
         transaction.on_commit(wakeup.wake_nodes, using=using)
+
+    def delete(self, using: Any = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
+        """Delete the schedule. Its runs are kept, and their failures are still reported."""
+        using = using or router.db_for_write(type(self), instance=self)
+        with transaction.atomic(using=using):
+            DeletedSchedule.objects.using(using).record(
+                Schedule.objects.using(using).filter(pk=self.pk)
+            )
+            return super().delete(using, keep_parents)
 
     def get_absolute_url(self) -> str:
         return page_url("schedule", self.pk)

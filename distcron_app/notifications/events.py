@@ -1,23 +1,26 @@
 """Detect failures, recoveries, late runs and automatic pauses that need a notification.
 
 A failed run opens an alert, which stays open until a run succeeds. Further failures send a reminder
-at most every NOTIFY_REMIND_HOURS.
+at most every NOTIFY_REMIND_HOURS. That is decided for each recipient, from what it has been told.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
+from typing import Any, NamedTuple
 
-from django.db.models import Exists, Max, Min, OuterRef, Q, Subquery
+from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet, Subquery
 
 from distcron_app.conf import NOBODY, Config
+from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, SecondsBetween
-from distcron_app.models import Notification, Run, Schedule, ScheduleQuerySet
+from distcron_app.models import DeletedSchedule, Notification, Run, Schedule
 from distcron_app.models.failing import latest_outcome
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
@@ -27,31 +30,30 @@ Event = Notification.Event
 # after STABLE_AFTER without a failure.
 FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
-# A one-off that was skipped although no user asked for it. It alerts as failed.
-_DROPPED = Q(kind=Schedule.Kind.ONCE, runs__state=Run.State.SKIPPED) & (
-    Q(runs__reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
-    # Its queue was full, or the node was of a release in which one-offs do not wait.
-    | Q(runs__reason=Run.Reason.OVERLAP, overlap=Schedule.Overlap.SKIP, max_queued__gt=0)
-)
 # Rows written before the clock was set back would otherwise hide everything that follows.
 _PRESENT = DatabaseNow(CLOCK_TOLERANCE)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class DetectedEvent:
-    """An event to notify about. ``since`` is when the related alert was opened."""
+    """An event to notify about.
+
+    ``recipients`` maps each name to the time when its related alert was opened, if it has one.
+    ``ended_at`` is None for a failure that no success has followed.
+    """
 
     schedule_id: int
     event: str
     at: datetime
+    recipients: Mapping[str, datetime | None]
+    ended_at: datetime | None
     run_id: int | None = None
-    since: datetime | None = None
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class _PastNotification:
-    """An event that was already reported to at least one recipient."""
+class _PastNotification(NamedTuple):
+    """An event that is stored for one recipient."""
 
+    recipient: str
     event: str
     at: datetime
     ended_at: datetime | None
@@ -59,188 +61,280 @@ class _PastNotification:
 
 def has_recipients(config: Config) -> bool:
     """Return whether any recipient is configured, using at most one query."""
-    return (
-        bool(config.notify or config.notify_channels) or _schedules_with_own_recipients().exists()
-    )
+    return bool(config.notify or config.notify_channels or _own_recipients().rows(1))
 
 
 @compiled
-def _schedules_with_own_recipients() -> ScheduleQuerySet:
-    return Schedule.objects.exclude(notify__in=["", NOBODY])
+def _own_recipients() -> QuerySet[Any]:
+    stored, deleted = (
+        model.objects.exclude(notify__in=["", NOBODY]).order_by().values_list("pk")
+        for model in (Schedule, DeletedSchedule)
+    )
+    return stored.union(deleted, all=True)
 
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
     """Return the unreported events after ``since``. Read-only."""
-    subscribed = _schedules_with_recipients(config)
-    remind_after = now - timedelta(hours=config.notify_remind_hours)
-    recovered = _recoveries(since, remind_after)
-    recovered_at = {each.schedule_id: each.at for each in recovered}
-    paused = subscribed.filter(
-        state=Schedule.State.PAUSED,
-        state_by=Schedule.SCHEDULER_ACTOR,
-        state_at__range=(since, _PRESENT),
-        auto_pause_after__isnull=False,
+    stored = _Search(Schedule.objects.here(), config, since, now)
+    events = [*stored.run_events(), *stored.pauses()]
+    deleted = DeletedSchedule.objects.here().filter(
+        ~Exists(Schedule.objects.filter(pk=OuterRef("pk")))
     )
-    return [
-        *recovered,
-        *_failures(subscribed, since, remind_after, recovered_at),
-        *_late_runs(subscribed, config, since, remind_after),
-        *(
-            DetectedEvent(schedule_id=pk, event=Event.PAUSED, at=at)
-            for pk, at in paused.values_list("pk", "state_at")
-        ),
-    ]
+    if deleted.exists():
+        events += _Search(deleted, config, since, now).run_events()
+    return events
 
 
-def _schedules_with_recipients(config: Config) -> ScheduleQuerySet:
-    silent = [NOBODY] if config.notify else ["", NOBODY]
-    return Schedule.objects.here().exclude(notify__in=silent).order_by()
+class _Search:
+    """Finds the events of some schedules, which are either all stored or all deleted."""
 
+    def __init__(
+        self, schedules: QuerySet[Any], config: Config, since: datetime, now: datetime
+    ) -> None:
+        self._schedules: Any = schedules.order_by()
+        silent = [NOBODY] if config.notify else ["", NOBODY]
+        self._subscribed = self._schedules.exclude(notify__in=silent)
+        self._config = config
+        self._since = since
+        self._remind_after = now - timedelta(hours=config.notify_remind_hours)
 
-def _failures(
-    subscribed: ScheduleQuerySet,
-    since: datetime,
-    remind_after: datetime,
-    recovered_at: Mapping[int, datetime],
-) -> list[DetectedEvent]:
-    """Return the failures that open an alert or are due for a reminder.
+    def run_events(self) -> list[DetectedEvent]:
+        """Return the recoveries, failures and late runs."""
+        recovered = list(self._recoveries())
+        recovered_at = {each.schedule_id: each.at for each in recovered}
+        return [*self._failures(recovered_at), *recovered, *self._late_runs()]
 
-    ``recovered_at`` maps schedules that have just recovered to the time of recovery.
-    """
-    ended = Q(runs__trigger__in=Run.AUTOMATIC_TRIGGERS, runs__finished_at__range=(since, _PRESENT))
-    failed, dropped = (
-        subscribed.filter(ended & condition).values_list(
-            "pk", "runs__state", "runs__finished_at", "runs__pk"
+    def pauses(self) -> Iterator[DetectedEvent]:
+        """Yield the automatic pauses."""
+        paused = self._subscribed.filter(
+            state=Schedule.State.PAUSED,
+            state_by=Schedule.SCHEDULER_ACTOR,
+            state_at__range=(self._since, _PRESENT),
+            auto_pause_after__isnull=False,
         )
-        for condition in (Q(runs__state__in=Run.BROKEN_STATES), _DROPPED)
-    )
-    rows = list(failed.union(dropped, all=True).order_by())
-    if not rows:
-        return []
-    runs = Run.objects.filter(pk__in=inline_ids([run_id for *_rest, run_id in rows]))
-    unsilenced = set(runs.not_silenced().order_by().values_list("pk", flat=True))
-    newest: dict[tuple[int, str], tuple[datetime, int]] = {}
-    for schedule_id, state, at, run_id in rows:
-        if run_id in unsilenced:
-            event = state if state in Run.BROKEN_STATES else Event.FAILED.value
-            known = newest.get((schedule_id, event))
-            newest[schedule_id, event] = max(filter(None, (known, (at, run_id))))
-    history = _past_notifications({schedule_id for schedule_id, _state in newest}, remind_after)
-    return [
-        DetectedEvent(
-            schedule_id=schedule_id,
-            event=state,
-            at=at,
-            run_id=run_id,
-            since=min(
-                (each.at for each in history[schedule_id] if each.ended_at is None), default=None
-            ),
+        times = dict(paused.values_list("pk", "state_at"))
+        audience, history = self._audience(times), self._history(times)
+        for pk, at in times.items():
+            told = {
+                each.recipient
+                for each in history[pk]
+                if each.event == Event.PAUSED and each.at == at
+            }
+            if names := [name for name in audience[pk].of(Event.PAUSED) if name not in told]:
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=Event.PAUSED,
+                    at=at,
+                    recipients=dict.fromkeys(names),
+                    ended_at=at,
+                )
+
+    def _ended_runs(self, *conditions: Q, **filters: Any) -> Any:
+        """Return the recent automatic runs of the subscribed schedules that match the arguments."""
+        return Run.objects.order_by().filter(
+            schedule__in=self._subscribed.filter(*conditions, **filters).values("pk"),
+            trigger__in=Run.AUTOMATIC_TRIGGERS,
+            finished_at__range=(self._since, _PRESENT),
         )
-        for (schedule_id, state), (at, run_id) in newest.items()
-        if not (schedule_id in recovered_at and at <= recovered_at[schedule_id])
-        and _should_notify(state, at, history[schedule_id], remind_after)
-    ]
 
+    def _failures(self, recovered_at: Mapping[int, datetime]) -> Iterator[DetectedEvent]:
+        """Yield the failures that open an alert or are due for a reminder.
 
-def _should_notify(
-    event: str, at: datetime, history: Iterable[_PastNotification], remind_after: datetime
-) -> bool:
-    """Return whether no earlier notification covers the event."""
-    for past in history:
-        is_failure = past.event in Notification.FAILURE_EVENTS
-        if is_failure and past.ended_at is not None and past.ended_at >= at:
-            return False  # part of an alert that is already resolved
-        is_known = past.at >= at or (past.ended_at is None and past.at > remind_after)
-        if past.event == event and is_known:
-            return False
-    return True
+        ``recovered_at`` maps schedules that have just recovered to the time of recovery.
+        """
+        newest: dict[tuple[int, str], tuple[datetime, int]] = {}
+        for pk, state, at, run_id in self._unsilenced(self._failed_run_ids()):
+            newest[pk, state if state in Run.BROKEN_STATES else Event.FAILED.value] = at, run_id
+        ids = {pk for pk, _event in newest}
+        audience, history = self._audience(ids), self._history(ids)
+        for (pk, event), (at, run_id) in newest.items():
+            alerts = [each for each in history[pk] if each.event in Notification.FAILURE_EVENTS]
+            if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
+                continue  # part of an alert that is already resolved
+            ended_at = recovered_at[pk] if pk in recovered_at and at <= recovered_at[pk] else None
+            told = {
+                each.recipient
+                for each in alerts
+                if (ended_at and each.ended_at is None) or self._covers(each, event, at)
+            }
+            recipients = {
+                name: _opened_at(alerts, name)
+                for name in audience[pk].of(event)
+                if name not in told
+            }
+            if recipients:
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=event,
+                    at=at,
+                    recipients=recipients,
+                    ended_at=ended_at,
+                    run_id=run_id,
+                )
 
-
-def _past_notifications(
-    schedules: Collection[int], remind_after: datetime
-) -> Mapping[int, list[_PastNotification]]:
-    """Return each schedule's open alerts and its notifications in the reminder period."""
-    rows = Notification.objects.filter(
-        Q(ended_at=None) | Q(ended_at__gt=remind_after), schedule__in=schedules, problem=""
-    )
-    history = defaultdict[int, list[_PastNotification]](list)
-    for schedule_id, *values in rows.values_list("schedule", "event", "at", "ended_at").distinct():
-        history[schedule_id].append(_PastNotification(*values))
-    return history
-
-
-def _recoveries(since: datetime, remind_after: datetime) -> list[DetectedEvent]:
-    """Return recoveries: schedules with an open alert whose latest outcome is now a success."""
-    open_alerts = Notification.objects.filter(ended_at=None).order_by().values_list("schedule")
-    spans = {
-        pk: (first, last)
-        for pk, first, last in open_alerts.annotate(first=Min("at"), last=Max("at"))
-    }
-    if not spans:
-        return []
-    runs = Run.objects.filter(schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
-    succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=since)
-    newest = succeeded.order_by("-finished_at")
-    failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
-    latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk"))))
-    schedules = (
-        Schedule.objects.here()
-        .filter(pk__in=spans)
-        .order_by()
-        .annotate(
-            success_at=Subquery(newest.values("finished_at")[:1]),
-            success=Subquery(newest.values("pk")[:1]),
+    def _failed_run_ids(self) -> list[int]:
+        """Return failed and lost runs, and one-offs that were skipped although nobody asked."""
+        failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
+        # Its queue was full, or the node was of a release in which one-offs do not wait.
+        waiting = self._schedules.filter(
+            pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )
-        .filter(success_at__isnull=False)
-        .annotate(
-            fails=Exists(latest.filter(state__in=Run.BROKEN_STATES)),
-            failed_recently=Exists(failed.filter(finished_at__gt=DatabaseNow(-STABLE_AFTER))),
+        dropped = self._ended_runs(kind=Schedule.Kind.ONCE).filter(
+            Q(reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
+            | Q(Exists(waiting), reason=Run.Reason.OVERLAP),
+            state=Run.State.SKIPPED,
         )
-        .values_list("pk", "success", "success_at", "failed_recently")
-        .filter(fails=False)
-    )
-    recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
-    history = (
-        _past_notifications({pk for pk, *_rest in recovered}, remind_after) if recovered else {}
-    )
-    return [
-        DetectedEvent(schedule_id=pk, event=Event.RECOVERED, at=at, run_id=run, since=spans[pk][0])
-        for pk, run, at, failed_recently in recovered
-        if not failed_recently or _count_failure_alerts(history[pk]) < FLAPPING_COUNT
-    ]
+        return [pk for (pk,) in failed.values_list("pk").union(dropped.values_list("pk"), all=True)]
+
+    def _unsilenced(self, run_ids: Collection[int]) -> list[tuple[int, str, datetime, int]]:
+        """Return the schedule, state, end and id of each run that is not silenced, oldest first."""
+        if not run_ids:
+            return []
+        runs = Run.objects.filter(pk__in=inline_ids(run_ids), finished_at__isnull=False)
+        rows = (
+            runs.not_silenced(when_finished=True)
+            .order_by("finished_at", "pk")
+            .values_list("schedule", "state", "finished_at", "pk", "fingerprint")
+        )
+        deleted = {}
+        if self._schedules.model is DeletedSchedule:
+            deleted = {
+                each.pk: each for each in self._schedules.filter(pk__in=runs.values("schedule"))
+            }
+        return [
+            (pk, state, at, run_id)
+            for pk, state, at, run_id, fingerprint in rows
+            if not (pk in deleted and deleted[pk].has_silenced(fingerprint, at))
+        ]
+
+    def _covers(self, past: _PastNotification, event: str, at: datetime) -> bool:
+        """Return whether its recipient needs no notification of a failure."""
+        is_recent = past.ended_at is None and past.at > self._remind_after
+        return past.event == event and (past.at >= at or is_recent)
+
+    def _recoveries(self) -> Iterator[DetectedEvent]:
+        """Yield recoveries: schedules with an open alert whose latest outcome is now a success."""
+        open_alerts = Notification.objects.filter(ended_at=None).order_by().values_list("schedule")
+        spans = {
+            pk: (first, last)
+            for pk, first, last in open_alerts.annotate(first=Min("at"), last=Max("at"))
+        }
+        if not spans:
+            return
+        runs = Run.objects.filter(schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
+        succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=self._since)
+        newest = succeeded.order_by("-finished_at")
+        failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
+        latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk"))))
+        schedules = (
+            self._schedules.filter(pk__in=inline_ids(spans))
+            .annotate(
+                success_at=Subquery(newest.values("finished_at")[:1]),
+                success=Subquery(newest.values("pk")[:1]),
+            )
+            .filter(success_at__isnull=False)
+            .annotate(
+                fails=Exists(latest.filter(state__in=Run.BROKEN_STATES)),
+                failed_recently=Exists(failed.filter(finished_at__gt=DatabaseNow(-STABLE_AFTER))),
+            )
+            .values_list("pk", "success", "success_at", "failed_recently")
+            .filter(fails=False)
+        )
+        recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
+        ids = {pk for pk, *_rest in recovered}
+        audience, history = self._audience(ids), self._history(ids)
+        for pk, run_id, at, failed_recently in recovered:
+            if failed_recently and self._is_flapping(history[pk]):
+                continue
+            # An open PagerDuty alert is resolved whatever the schedule says.
+            alerted = {each.recipient for each in history[pk] if each.ended_at is None}
+            names = [*audience[pk].of(Event.RECOVERED), *alerted & self._config.resolving_channels]
+            yield DetectedEvent(
+                schedule_id=pk,
+                event=Event.RECOVERED,
+                at=at,
+                recipients=dict.fromkeys(names, spans[pk][0]),
+                ended_at=at,
+                run_id=run_id,
+            )
+
+    def _is_flapping(self, history: Iterable[_PastNotification]) -> bool:
+        alerts = defaultdict[str, set[datetime]](set)
+        for each in history:
+            is_recent = each.ended_at is None or each.ended_at > self._remind_after
+            if is_recent and each.event in Notification.FAILURE_EVENTS:
+                alerts[each.recipient].add(each.at)
+        return any(len(times) >= FLAPPING_COUNT for times in alerts.values())
+
+    def _late_runs(self) -> Iterator[DetectedEvent]:
+        """Yield the latest skipped or late run of each schedule that notifies on late runs."""
+        is_enabled = Q(notify_on__contains=Event.LATE)
+        if Event.LATE in self._config.notify_on:
+            is_enabled |= Q(notify_on="")
+        if not self._subscribed.filter(is_enabled).exists():
+            return
+        is_skipped = Q(state=Run.State.SKIPPED, reason__in=Run.LATE_REASONS)
+        is_late = Q(
+            state__in=(Run.State.SUCCEEDED, *Run.BROKEN_STATES),
+            attempt=1,
+            lag__gt=self._config.allowed_delay_seconds(),
+        )
+        runs = self._ended_runs(is_enabled).alias(lag=SecondsBetween("due_at", "started_at"))
+        rows = runs.filter(is_skipped | is_late).order_by("finished_at")
+        newest = {pk: rest for pk, *rest in rows.values_list("schedule", "finished_at", "pk")}
+        audience, history = self._audience(newest), self._history(newest)
+        for pk, (at, run_id) in newest.items():
+            told = {
+                each.recipient
+                for each in history[pk]
+                if each.event == Event.LATE and (each.at >= at or each.at > self._remind_after)
+            }
+            if names := [name for name in audience[pk].of(Event.LATE) if name not in told]:
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=Event.LATE,
+                    at=at,
+                    recipients=dict.fromkeys(names),
+                    ended_at=at,
+                    run_id=run_id,
+                )
+
+    def _audience(self, ids: Collection[int]) -> Mapping[int, _Audience]:
+        """Return who is notified about each schedule."""
+
+        @functools.cache
+        def resolve(notify: str, notify_on: str) -> _Audience:
+            config = self._config
+            return _Audience(resolve_recipients(notify, config), resolve_events(notify_on, config))
+
+        columns = ("pk", "notify", "notify_on")
+        rows = self._schedules.filter(pk__in=inline_ids(ids)).values_list(*columns) if ids else ()
+        # A schedule that was deleted a moment ago is left to the search of the deleted ones.
+        return defaultdict(_Audience, {pk: resolve(*texts) for pk, *texts in rows})
+
+    def _history(self, ids: Collection[int]) -> Mapping[int, list[_PastNotification]]:
+        """Return each schedule's open alerts, and its notifications that can cover an event."""
+        history = defaultdict[int, list[_PastNotification]](list)
+        if not ids:
+            return history
+        is_recent = Q(ended_at=None) | Q(ended_at__gte=min(self._since, self._remind_after))
+        rows = Notification.objects.filter(is_recent, schedule__in=inline_ids(ids), problem="")
+        for pk, *values in rows.values_list("schedule", *_PastNotification._fields):
+            history[pk].append(_PastNotification(*values))
+        return history
 
 
-def _count_failure_alerts(history: Iterable[_PastNotification]) -> int:
-    return len({each.at for each in history if each.event in Notification.FAILURE_EVENTS})
+class _Audience(NamedTuple):
+    """The recipients of a schedule, and the events that they have selected."""
+
+    names: Sequence[str] = ()
+    events: Sequence[str] = ()
+
+    def of(self, *events: str) -> Sequence[str]:
+        """Return who is notified of any of the events."""
+        return self.names if any(event in self.events for event in events) else ()
 
 
-def _late_runs(
-    subscribed: ScheduleQuerySet, config: Config, since: datetime, remind_after: datetime
-) -> list[DetectedEvent]:
-    """Return the latest skipped or late run of each schedule that notifies on late runs."""
-    is_enabled = Q(notify_on__contains=Event.LATE)
-    if Event.LATE in config.notify_on:
-        is_enabled |= Q(notify_on="")
-    schedules = list(subscribed.filter(is_enabled).values_list("pk", flat=True))
-    if not schedules:
-        return []
-    is_skipped = Q(state=Run.State.SKIPPED, reason__in=Run.LATE_REASONS)
-    is_late = Q(
-        state__in=(Run.State.SUCCEEDED, *Run.BROKEN_STATES),
-        attempt=1,
-        lag__gt=config.allowed_delay_seconds(),
-    )
-    ended = Run.objects.annotate(lag=SecondsBetween("due_at", "started_at")).filter(
-        is_skipped | is_late,
-        schedule__in=schedules,
-        trigger__in=Run.AUTOMATIC_TRIGGERS,
-        finished_at__range=(since, _PRESENT),
-    )
-    rows = ended.order_by("finished_at").values_list("schedule", "finished_at", "pk")
-    newest = {schedule_id: (at, run_id) for schedule_id, at, run_id in rows}
-    history = _past_notifications(newest, remind_after) if newest else {}
-    return [
-        DetectedEvent(schedule_id=schedule_id, event=Event.LATE, at=at, run_id=run_id)
-        for schedule_id, (at, run_id) in newest.items()
-        if all(each.event != Event.LATE for each in history[schedule_id])
-    ]
+def _opened_at(alerts: Iterable[_PastNotification], recipient: str) -> datetime | None:
+    times = (each.at for each in alerts if each.recipient == recipient and each.ended_at is None)
+    return min(times, default=None)

@@ -24,7 +24,7 @@ from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due
 from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.pings import ping_fleet
-from distcron_app.notifications.scanner import recent_scan, scan, scan_until_now
+from distcron_app.notifications.scanner import open_cursor, recent_scan, scan, scan_until_now
 
 logger = logging.getLogger("distcron.notifications")
 
@@ -79,6 +79,11 @@ class Notifier:
     def connection_error(self) -> str:
         """Why the database last refused a new connection, or "" if it has accepted one since."""
         return self._probe.error
+
+    def start(self) -> None:
+        """Note that alerts are on, because the node may be killed before its first scan."""
+        if has_recipients(self._config):
+            open_cursor()
 
     def invalidate(self) -> None:
         """Check for recipients again on the next poll, because a schedule was edited."""

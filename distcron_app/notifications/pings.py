@@ -34,7 +34,8 @@ _IGNORED = ("OK (not found)", "OK (rate limited)")
 def ping_fleet(config: Config) -> None:
     """Ping ``PING_URL``, unless another node has done so within ``PING_SECONDS``."""
     now = database_now()
-    cursor = NotificationLook.objects.here().first() or NotificationLook.objects.begin(now)
+    cursors = NotificationLook.objects
+    cursor = cursors.here().first() or cursors.begin(NotificationLook.OFF)
     row = NotificationLook.objects.filter(pk=cursor.pk)
     recently = (DatabaseNow(timedelta(seconds=-config.ping_seconds)), DatabaseNow())
     if not row.exclude(pinged_at__range=recently).update(pinged_at=now):

@@ -2,7 +2,7 @@
 
 Any node may scan. It advances a shared cursor (``NotificationLook.until``) by compare-and-set in
 the transaction that stores the notifications, so concurrent scans and crashes neither duplicate nor
-lose events.
+lose events. The cursor waits for as long as no node runs, and pruning keeps the runs beyond it.
 """
 
 from __future__ import annotations
@@ -14,26 +14,34 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import Error, transaction
-from django.db.models import Max, Q, QuerySet
+from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from distcron_app.conf import Config, Environment
-from distcron_app.conf.recipients import resolve_events, resolve_recipients
+from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.models import Incident, Notification, NotificationLook, Run, Schedule
+from distcron_app.models import (
+    DeletedSchedule,
+    Incident,
+    Notification,
+    NotificationLook,
+    Run,
+    Schedule,
+)
+from distcron_app.models.environments import runs_elsewhere
 from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.notifications import storing
-from distcron_app.notifications.events import DetectedEvent, find_events
+from distcron_app.notifications.events import DetectedEvent, find_events, has_recipients
 
 logger = logging.getLogger("distcron.notifications")
 
 Event = Notification.Event
 
 _SCAN_INTERVAL = timedelta(seconds=4)
-# Scans overlap, because an outcome only becomes visible when its transaction commits.
-_OVERLAP = timedelta(minutes=1)
-# An older cursor is ignored: alerts were disabled, or no node was running.
-_MAX_LOOKBACK = timedelta(days=1)
+# A node without recipients turns off an older cursor. A newer one may be another node's.
+_ABANDONED_AFTER = timedelta(days=1)
+# The least time for which a deleted schedule is remembered, and the most for another environment.
+_MIN_REMEMBERED, _MAX_REMEMBERED = timedelta(days=1), timedelta(days=90)
 _BATCH = 500
 # A node that loses the cursor this often leaves its events to the next scan.
 _MAX_RACES = 5
@@ -61,17 +69,17 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
 
     Nothing is stored if another node finishes a scan first.
     """
-    cursor = NotificationLook.objects.here().first()
+    cursor = open_cursor()
     now = database_now()
-    if cursor is None:
-        cursor = NotificationLook.objects.begin(now - _SCAN_INTERVAL)
     if cursor.until > now + _SCAN_INTERVAL:
         _rewind(cursor.until, now)
     if cursor.until > now - interval:
         return
-    lookback = _MAX_LOOKBACK + timedelta(seconds=config.trigger_interval_seconds)
-    since = (now if cursor.until < now - lookback else cursor.until) - _OVERLAP
-    events = find_events(config, since, now)
+    until = cursor.until
+    if until < now - _ABANDONED_AFTER:
+        # The environment may have used its other cursor in the meantime.
+        until = _latest(NotificationLook.objects.own_or_shared()) or until
+    events = find_events(config, until - NotificationLook.OVERLAP, now)
     rows = _build_notifications(events, config, now) if events else []
     with transaction.atomic():
         if NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until).update(until=now):
@@ -81,16 +89,52 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
             storing.insert(rows)
 
 
+def open_cursor() -> NotificationLook:
+    """Return this environment's cursor. If alerts were off, they apply from now on."""
+    cursors = NotificationLook.objects
+    cursor = cursors.here().first()
+    if cursor is None:
+        # An environment that has just begun to leave schedules out continues where it was.
+        return cursors.begin(_latest(cursors.all()) or database_now() - _SCAN_INTERVAL)
+    if cursor.until == NotificationLook.OFF:
+        cursor.until = database_now() - _SCAN_INTERVAL
+        cursors.filter(pk=cursor.pk, until=NotificationLook.OFF).update(until=cursor.until)
+    return cursor
+
+
+def _latest(cursors: Any) -> datetime | None:
+    until: datetime | None = cursors.scanning().aggregate(latest=Max("until"))["latest"]
+    return until
+
+
+def clean_up(config: Config) -> None:
+    """Note that alerts are off, and forget the deleted schedules with nothing left to report."""
+    now, cursors = database_now(), NotificationLook.objects
+    if not has_recipients(config):
+        limit = now - _ABANDONED_AFTER - timedelta(seconds=config.trigger_interval_seconds)
+        cursors.own_or_shared().scanning().filter(until__lt=limit).update(
+            until=NotificationLook.OFF
+        )
+    since = min(cursors.unscanned_since() or now, now - _MIN_REMEMBERED)
+    runs = Run.objects.filter(schedule=OuterRef("pk"))
+    DeletedSchedule.objects.here().filter(
+        ~Exists(runs.open()),
+        ~Exists(runs.filter(finished_at__gte=since)),
+        ~Exists(Notification.objects.waiting().filter(schedule=OuterRef("pk"))),
+        deleted_at__lt=since,
+    ).delete()
+    DeletedSchedule.objects.filter(runs_elsewhere(), deleted_at__lt=now - _MAX_REMEMBERED).delete()
+
+
 def rescan_from(finished_at: datetime, now: datetime) -> None:
     """Rewind the cursor to include an outcome that was stored long after its run finished.
 
     Other nodes keep scanning while one waits for a row lock or is cut off from the database.
     """
-    if now - finished_at < _OVERLAP / 2:
+    if now - finished_at < NotificationLook.OVERLAP / 2:
         return
-    until = max(finished_at, now - _MAX_LOOKBACK + _OVERLAP)
     try:
-        NotificationLook.objects.filter(until__gt=until).update(until=until)
+        NotificationLook.objects.filter(until__gt=finished_at).update(until=finished_at)
     except Error:
         logger.exception("notifications_failed")
 
@@ -118,43 +162,52 @@ def _close_alerts(ended: Mapping[int, datetime]) -> None:
     """Close the open alerts of these schedules at the given times."""
     if not ended:
         return
-    rows = list(Notification.objects.filter(schedule__in=ended, ended_at=None).only("schedule"))
-    for row in rows:
-        row.ended_at = ended[row.schedule_id]
-    Notification.objects.bulk_update(rows, ["ended_at"], _BATCH)
+    rows = Notification.objects.filter(schedule__in=inline_ids(ended), ended_at=None)
+    times = {pk: [ended[schedule_id]] for pk, schedule_id in rows.values_list("pk", "schedule")}
+    update_rows(Notification, ["ended_at"], times)
 
 
 def _build_notifications(
     events: Sequence[DetectedEvent], config: Config, now: datetime
 ) -> list[Notification]:
     """Return an unsaved notification for each event and recipient."""
-    schedules = with_targets().in_bulk({detected.schedule_id for detected in events})
+    schedules = _read_schedules({detected.schedule_id for detected in events})
     runs = (
         Run.objects.select_related("node")
         .defer("result", "arguments", "checkpoint")
         .annotate(target=job_target())
         .in_bulk({detected.run_id for detected in events if detected.run_id is not None})
     )
-    paged = Notification.objects.filter(ended_at=None, recipient__in=config.resolving_channels)
-    open_alerts = set(paged.values_list("schedule", "recipient"))
     rows = [
         Notification(
             schedule_id=detected.schedule_id,
             event=detected.event,
             at=detected.at,
             recipient=recipient,
-            facts=_event_details(detected, schedule, run, config),
+            facts=facts | {"since": since.isoformat() if since else None},
             job_label=label_of(run or schedule),
             cause=(run.fingerprint or run.reason) if run and run.state != "succeeded" else "",
-            ended_at=None if detected.event in Notification.FAILURE_EVENTS else detected.at,
+            ended_at=detected.ended_at,
         )
         for detected in events
         if (schedule := schedules.get(detected.schedule_id)) is not None
         for run in (runs.get(detected.run_id or 0),)
-        for recipient in _recipients(detected.event, schedule, open_alerts, config)
+        for facts in (_event_details(detected, schedule, run, config),)
+        for recipient, since in detected.recipients.items()
     ]
     plan_delivery(rows, config, now)
     return rows
+
+
+def _read_schedules(ids: Collection[int]) -> dict[int, Schedule]:
+    """Return the schedules by id, with unsaved stand-ins for the deleted ones."""
+    schedules = {each.pk: each for each in with_targets().filter(pk__in=inline_ids(ids)).order_by()}
+    if missing := [pk for pk in ids if pk not in schedules]:
+        for each in DeletedSchedule.objects.filter(pk__in=inline_ids(missing)):
+            schedule: Any = Schedule(pk=each.pk, created_at=each.created_at, **each.details)
+            schedule.target = ""
+            schedules[each.pk] = schedule
+    return schedules
 
 
 def with_targets() -> QuerySet[Schedule]:
@@ -165,18 +218,6 @@ def with_targets() -> QuerySet[Schedule]:
 def label_of(row: Any) -> str:
     """Return the job label of a run or schedule that is annotated with its ``target``."""
     return job_label(row.job, row.target)
-
-
-def _recipients(
-    event: str, schedule: Schedule, open_alerts: Collection[tuple[int, str]], config: Config
-) -> list[str]:
-    """Return who is notified. An open PagerDuty alert is resolved whatever the schedule says."""
-    is_wanted = event in resolve_events(schedule.notify_on, config)
-    names = list(resolve_recipients(schedule.notify, config)) if is_wanted else []
-    if event == Event.RECOVERED:
-        others = config.resolving_channels.difference(names)
-        names += [name for name in others if (schedule.pk, name) in open_alerts]
-    return names
 
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:
@@ -220,7 +261,6 @@ def _event_details(
 ) -> dict[str, Any]:
     details = schedule_details(schedule) | {
         "alert": alert_key(schedule, "late" if detected.event == Event.LATE else "failing", config),
-        "since": detected.since.isoformat() if detected.since else None,
     }
     if detected.event == Event.PAUSED:
         until = schedule.paused_until

@@ -5,10 +5,19 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from django.db.models import Q
+
 from distcron_app.conf import get_config
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.lifecycle import audit
-from distcron_app.models import FailureKey, FailureSilence, JobSilence, Notification, Schedule
+from distcron_app.models import (
+    FailureKey,
+    FailureSilence,
+    JobSilence,
+    Notification,
+    NotificationLook,
+    Schedule,
+)
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
 from distcron_app.operations.runs import RetryResult as RetryResult
 from distcron_app.operations.runs import retry_runs as retry_runs
@@ -39,7 +48,9 @@ def silence_failure(
     key = audit_key("silence", schedule.pk, idempotency_key)
 
     def begin() -> bool:
-        FailureSilence.objects.filter(until__lte=DatabaseNow()).delete()
+        FailureSilence.objects.filter(
+            _obsolete(schedule=schedule, fingerprint=fingerprint)
+        ).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         FailureSilence.objects.update_or_create(
             schedule=schedule, fingerprint=fingerprint, defaults=values
@@ -94,7 +105,7 @@ def silence_job_error(
     key = audit_key(f"silence:{error}", 0, idempotency_key)
 
     def begin() -> bool:
-        JobSilence.objects.filter(until__lte=DatabaseNow()).delete()
+        JobSilence.objects.filter(_obsolete(**error._asdict())).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         silence, _is_new = JobSilence.objects.update_or_create(**error._asdict(), defaults=values)
         _drop_unsent_alerts(error)
@@ -130,6 +141,12 @@ def end_job_silence(
         return True
 
     return idempotent(key, _is_done, end)
+
+
+def _obsolete(**replaced: Any) -> Q:
+    """Return the condition for expired silences, except those that a scan has yet to apply."""
+    expired, since = Q(until__lte=DatabaseNow()), NotificationLook.objects.unscanned_since()
+    return expired if since is None else expired & (Q(until__lt=since) | Q(**replaced))
 
 
 def _drop_unsent_alerts(error: FailureKey) -> None:

@@ -99,6 +99,7 @@ class Scheduler:
         """
         watchdog.catch_stop_signals(self._shutdown.time_drain, self._shutdown.longest_seconds)
         signal.signal(signal.SIGUSR1, self._on_status_signal)
+        self._sweeper.notifier.start()
         self._register()
         listener = WakeupListener(self._on_wakeup)
         listener.start()

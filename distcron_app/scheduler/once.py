@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError
@@ -39,6 +39,8 @@ _POLL_SECONDS = 0.2
 # The limits on the time after the drain. The minimum applies even beyond the time limit.
 _MIN_FINISH_SECONDS = 10.0
 _MAX_FINISH_SECONDS = 120.0
+# After a stop signal, the platform kills the process soon. Unsent alerts wait for the next trigger.
+_SIGNAL_FINISH_SECONDS = 3.0
 
 
 class OneShotScheduler(Scheduler):
@@ -63,7 +65,7 @@ class OneShotScheduler(Scheduler):
         code = super().run(watchdog)
         if self._has_given_up:
             return EXIT_DEPENDENCY_DOWN
-        if not (watchdog.stop_signals or self._health.database_error):
+        if watchdog.stop_signals < 2 and not self._health.database_error:
             self._finish(watchdog)
         return code
 
@@ -133,10 +135,27 @@ class OneShotScheduler(Scheduler):
 
     def _finish(self, watchdog: Watchdog) -> None:
         """Do the remaining housekeeping in threads, so that signals and limits are noticed."""
-        now = self._clock.monotonic()
+        now, signals, notifier = (
+            self._clock.monotonic(),
+            watchdog.stop_signals,
+            self._sweeper.notifier,
+        )
         seconds = min(max((self._deadline or now) - now, _MIN_FINISH_SECONDS), _MAX_FINISH_SECONDS)
+
+        def wait(is_busy: Callable[[], bool], until: float) -> None:
+            never = threading.Event()
+            while (
+                is_busy() and watchdog.stop_signals == signals and self._clock.monotonic() < until
+            ):
+                watchdog.reset()
+                self._clock.wait(never, FLUSH_SECONDS / 5)
+
+        notifier.flush()
+        # Alerts go first, because after a long break the cleanup would delete unsent ones.
+        wait(lambda: notifier.is_busy, now + (_SIGNAL_FINISH_SECONDS if signals else seconds / 2))
+        if watchdog.stop_signals:
+            return
         pruner = Pruner(clock=self._clock, log=self._log, shard=lambda: nodes.SINGLE_SHARD)
-        self._sweeper.notifier.flush()
         try:
             # The last node to leave does this for all.
             if not Node.objects.alive().scheduling().exists():
@@ -144,12 +163,7 @@ class OneShotScheduler(Scheduler):
                 self._sweeper.clean_up()
         except (DatabaseError, InterfaceError) as error:
             logger.warning("cleanup_failed error=%s", error)
-        never = threading.Event()
-        while self._sweeper.is_busy or pruner.is_busy:
-            if watchdog.stop_signals or self._clock.monotonic() >= now + seconds:
-                break
-            watchdog.reset()
-            self._clock.wait(never, FLUSH_SECONDS / 5)
+        wait(lambda: self._sweeper.is_busy or pruner.is_busy, now + seconds)
         pruner.stop()
         pruner.join()
 

@@ -19,7 +19,7 @@ from django.utils.translation import ngettext
 
 from distcron_app import lifecycle, notifications, operations, signals
 from distcron_app.clock import Clock
-from distcron_app.conf import Config, Environment, current_environment
+from distcron_app.conf import Config, Environment, current_environment, get_config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
@@ -27,6 +27,7 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes, totals
 from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
+from distcron_app.notifications import scanner
 from distcron_app.scheduler import replanning
 from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.console import EventLog
@@ -290,6 +291,7 @@ def _clean_up() -> None:
     nodes.prune_nodes()
     totals.prune(database_now())
     notifications.prune_notifications()
+    scanner.clean_up(get_config())
 
 
 def _maintain_partitions() -> None:

@@ -208,6 +208,18 @@ def test_stop_signal_drains(cluster):
     assert outcomes(cluster, "a") == [("succeeded", "")]
 
 
+def test_a_run_that_a_stop_signal_interrupts_is_alerted(make_cluster, default_lease):
+    with webhook_server() as server:
+        cluster = make_cluster(config=alerting(server))
+        arguments = {"gate": str(cluster.gate())}
+        pk = cluster.add("endless", "hold", every=HOUR, first=ago(5), arguments=arguments)
+        node = launch(cluster, "--drain-seconds", "0")
+        wait_for_begin(cluster, pk)
+        node.send(signal.SIGTERM)
+        assert node.wait() == 3
+        assert alerts(server) == ["lost"]
+
+
 def test_work_that_cannot_be_claimed_does_not_keep_the_node(make_cluster, default_lease):
     with redis_server() as broker:
         options = settings_for(broker.url)

@@ -1,0 +1,84 @@
+"""What alerts need to know about a schedule after it has been deleted."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from datetime import datetime
+from typing import Any
+
+from django.db import models
+
+from distcron_app.conf import Environment
+from distcron_app.database.bulk import batches, inline_ids
+from distcron_app.database.instants import InstantField, database_now
+from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
+from distcron_app.models.environments import runs_here
+
+# Named as on Schedule, so that one condition applies to both models.
+_COLUMNS = ("id", "notify", "notify_on", "environments", "kind", "overlap", "max_queued")
+_DETAILS = ("key", "name", "job", "timezone", "owner", "runbook_url")
+
+
+class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
+    """Records and filters deleted schedules."""
+
+    def here(self, environment: Environment | None = None) -> DeletedScheduleQuerySet:
+        """Return the schedules that ran here."""
+        return self.filter(runs_here(environment))
+
+    def record(self, schedules: models.QuerySet[Any]) -> None:
+        """Remember schedules that this transaction is about to delete."""
+        now = database_now(self.db)
+        stored = models.QuerySet[Any](schedules.model, using=self.db).order_by()
+        for ids in batches(sorted(set(schedules.order_by().values_list("pk", flat=True)))):
+            rows = stored.filter(pk__in=inline_ids(ids))
+            silences = defaultdict[int, dict[str, str]](dict)
+            for pk, fingerprint, until in rows.filter(silences__isnull=False).values_list(
+                "pk", "silences__fingerprint", "silences__until"
+            ):
+                silences[pk][fingerprint] = until.isoformat()
+            # Restored data may have brought a deleted schedule back.
+            self.filter(pk__in=inline_ids(ids)).delete()
+            self.bulk_create(
+                (
+                    DeletedSchedule(
+                        details={name: row.pop(name) for name in _DETAILS},
+                        silences=silences[row["id"]],
+                        deleted_at=now,
+                        **row,
+                    )
+                    for row in rows.values(*_COLUMNS, *_DETAILS, "created_at")
+                ),
+                ignore_conflicts=True,
+            )
+
+
+class DeletedSchedule(PrimaryModel):
+    """The alert settings of a deleted schedule, kept until its last run has been reported."""
+
+    id = models.BigIntegerField(primary_key=True)
+    notify = models.CharField(max_length=500)
+    notify_on = models.CharField(max_length=60)
+    environments = models.CharField(max_length=200)
+    kind = models.CharField(max_length=10)
+    overlap = models.CharField(max_length=10)
+    max_queued = models.PositiveSmallIntegerField()
+    # The fields that messages show.
+    details = models.JSONField()
+    # The end of each silence, by fingerprint.
+    silences = models.JSONField()
+    created_at = InstantField()
+    deleted_at = InstantField()
+
+    objects = DeletedScheduleQuerySet.as_manager()  # type: ignore[misc]
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return str(self.details["key"])
+
+    def has_silenced(self, fingerprint: str | None, at: datetime) -> bool:
+        """Return whether a silence of the schedule covers a failure."""
+        until = self.silences.get(fingerprint)
+        return until is not None and at < datetime.fromisoformat(until)

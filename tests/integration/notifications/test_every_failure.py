@@ -1,0 +1,260 @@
+"""Each recipient hears of each failure, whatever happens before it is reported."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.core import mail
+
+from distcron_app import lifecycle, notifications
+from distcron_app.clock import Clock
+from distcron_app.conf import get_config
+from distcron_app.database.instants import database_now
+from distcron_app.models import (
+    DeletedSchedule,
+    FailureKey,
+    Notification,
+    NotificationLook,
+    Run,
+    Schedule,
+)
+from distcron_app.notifications import scanner
+from distcron_app.notifications.events import has_recipients
+from distcron_app.notifications.pings import ping_fleet
+from distcron_app.operations import edits, failures
+from distcron_app.operations.pruning import prune_one_offs
+from tests.factories import make_run, make_schedule
+from tests.integration.notifications.scans import SECOND, ended
+from tests.receivers import webhook_server
+
+pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+
+HOUR, DAY = timedelta(hours=1), timedelta(days=1)
+OPS, SITI = "ops@example.com", "siti@example.com"
+AUTHOR = {"actor": "siti", "via": "cli"}
+ERROR = FailureKey("project.demo.heartbeat", "", "OSError in shop.send")
+
+
+@pytest.fixture(autouse=True)
+def configure(settings):
+    def change(**keys):
+        settings.DISTCRON = {**settings.DISTCRON, **keys}
+
+    change(NOTIFY=[OPS], NOTIFY_GATHER_SECONDS=0)
+    return change
+
+
+@pytest.fixture
+def wait(frozen_clock):
+    return lambda period: frozen_clock.advance(period.total_seconds())
+
+
+@pytest.fixture
+def mails(wait):
+    """Return a function that scans a little later, and returns the addresses and subjects."""
+
+    def read():
+        wait(5 * SECOND)
+        scanner.scan(get_config())
+        notifications.deliver(get_config())
+        sent = [(each.to[0], each.subject.partition("] ")[2]) for each in mail.outbox]
+        mail.outbox.clear()
+        return sorted(sent)
+
+    return read
+
+
+def one_off(key, **values):
+    return make_schedule(key, kind="once", cron="", run_at=database_now() + HOUR, **values)
+
+
+class TestRecipients:
+    def test_a_mail_that_a_silence_dropped_follows_the_next_failure(self, configure, mails, wait):
+        with webhook_server() as server:
+            configure(NOTIFY_CHANNELS={"hook": {"webhook": server.url}}, NOTIFY=[OPS, "hook"])
+            schedule = make_schedule("close")
+            ended(schedule)
+            scanner.scan(get_config())
+            failures.silence_job_error(ERROR, until=database_now() + HOUR, reason="x", **AUTHOR)
+            assert mails() == []
+            wait(HOUR)
+            ended(schedule)
+            assert mails() == [(OPS, "Close failed")]
+        assert len(server.posts) == 1
+
+    @pytest.mark.parametrize(
+        ("state", "reason"), [("failed", "error"), ("lost", "node_died"), ("skipped", "overlap")]
+    )
+    def test_one_added_during_an_alert_hears_of_the_next_run(self, mails, wait, state, reason):
+        schedule = make_schedule(notify_on="failed lost late")
+        ended(schedule, state, reason=reason)
+        ((_address, subject),) = mails()
+        wait(HOUR)
+        Schedule.objects.update(notify=f"{OPS} {SITI}")
+        ended(schedule, state, reason=reason)
+        assert (mails(), mails()) == ([(SITI, subject)], [])
+
+    def test_one_added_just_before_the_recovery_hears_of_both(self, mails):
+        schedule = make_schedule("close")
+        ended(schedule)
+        mails()
+        Schedule.objects.update(notify=f"{OPS} {SITI}")
+        ended(schedule, ago=2 * SECOND)
+        ended(schedule, "succeeded")
+        assert mails() == [(OPS, "Close recovered"), (SITI, "Close failed; Close recovered")]
+        assert not Notification.objects.filter(ended_at=None).exists()
+
+    def test_a_failure_during_a_silence_is_not_reported_after_it(self, mails, wait):
+        schedule = make_schedule()
+        mails()
+        until = database_now() + HOUR
+        failures.silence_failure(schedule, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
+        wait(HOUR / 2)
+        ended(schedule)
+        wait(HOUR)
+        failures.silence_failure(schedule, "other", until=until + DAY, reason="x", **AUTHOR)
+        assert mails() == []
+
+
+class TestLongBreak:
+    @pytest.mark.parametrize("days", [3, 400])
+    def test_a_failure_before_it_is_reported_once(self, mails, wait, days):
+        ended(make_schedule("reported"), ago=3 * SECOND)
+        mails()
+        ended(Schedule.objects.get(), "succeeded")
+        mails()
+        ended(make_schedule("close"))
+        wait(days * DAY)
+        assert (mails(), mails()) == ([(OPS, "Close failed")], [])
+
+    def test_the_first_node_need_not_live_until_its_first_scan(self, mails, wait):
+        notifications.Notifier(config=get_config(), clock=Clock()).start()
+        ended(make_schedule("close"))
+        wait(3 * DAY)
+        assert mails() == [(OPS, "Close failed")]
+
+    def test_pruning_waits_for_the_scan(self, configure, mails, wait):
+        configure(KEEP_DAYS=1, KEEP_FAILED_DAYS=1, KEEP_ONE_OFF_DAYS=1, KEEP_FAILED=1)
+        mails()
+        chained = make_schedule("chained")
+        ended(chained, trigger="chain", scheduled_at=None)
+        ended(chained, trigger="manual", scheduled_at=None)
+        ended(one_off("once"), "skipped", reason="misfire")
+        Schedule.objects.filter(key="once").update(state="exhausted", next_run_at=None)
+        wait(3 * DAY)
+
+        def prune():
+            runs = lifecycle.prune().count
+            return runs, prune_one_offs(should_continue=lambda _count: True, **AUTHOR)
+
+        assert (lifecycle.count_prunable(), prune()) == (0, (0, 0))
+        assert mails() == [(OPS, "Chained failed; Once failed")]
+        assert prune() == (2, 1)
+
+    def test_history_is_not_reported_when_alerts_are_turned_on_again(self, configure, mails, wait):
+        mails()
+        configure(NOTIFY=[])
+        wait(2 * DAY)
+        scanner.clean_up(get_config())
+        assert NotificationLook.objects.unscanned_since() is None
+        ended(make_schedule(), ago=HOUR)
+        configure(NOTIFY=[OPS])
+        assert mails() == []
+        ended(make_schedule("close"))
+        assert mails() == [(OPS, "Close failed")]
+
+    def test_a_ping_does_not_turn_alerts_on(self, configure, mails, wait):
+        with webhook_server() as server:
+            configure(PING_URL=server.url)
+            ping_fleet(get_config())
+        ended(make_schedule())
+        wait(HOUR)
+        assert mails() == []
+
+    def test_switching_cursors_neither_repeats_nor_loses_events(self, configure, mails, wait):
+        configure(ENVIRONMENT="production")
+        mails()
+        ended(make_schedule("close"))
+        wait(3 * DAY)
+        limited = make_schedule(environments="staging")
+        assert mails() == [(OPS, "Close failed")]
+        ended(make_schedule("quiet", notify="nobody"))
+        wait(3 * DAY)
+        mails()
+        Schedule.objects.filter(key="quiet").update(notify="")
+        limited.delete()
+        assert mails() == []
+
+
+DELETIONS = {
+    "instance": lambda schedule: schedule.delete(),
+    "queryset": lambda _schedule: Schedule.objects.all().delete(),
+    "operation": lambda schedule: edits.delete_schedules([schedule], reason="gone", **AUTHOR),
+}
+
+
+class TestDeletedSchedule:
+    @pytest.mark.parametrize("way", DELETIONS)
+    def test_its_own_recipients_hear_of_a_run_that_fails_later(self, configure, mails, wait, way):
+        configure(NOTIFY=[])
+        schedule = make_schedule("close", notify=SITI)
+        run = make_run(schedule, "running")
+        mails()
+        DELETIONS[way](schedule)
+        wait(3 * DAY)
+        mails()
+        scanner.clean_up(get_config())
+        Run.objects.filter(pk=run.pk).update(state="failed", finished_at=database_now())
+        assert has_recipients(get_config())
+        assert (mails(), mails()) == ([(SITI, "Close failed")], [])
+        wait(2 * DAY)
+        mails()
+        scanner.clean_up(get_config())
+        assert not DeletedSchedule.objects.exists()
+
+    def test_its_settings_and_silences_still_apply(self, mails):
+        ended(make_schedule(notify="nobody"))
+        ended(make_schedule(notify_on="lost"))
+        silenced, until = make_schedule(), database_now() + HOUR
+        failures.silence_failure(silenced, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
+        ended(silenced)
+        ended(one_off("once"), "skipped", reason="expired")
+        Schedule.objects.all().delete()
+        assert mails() == [(OPS, "Once failed")]
+
+    @pytest.mark.parametrize("default", [[], ["production"]])
+    def test_only_its_environment_finds_and_sends_the_alert(self, configure, mails, default):
+        configure(ENVIRONMENT="production", DEFAULT_ENVIRONMENTS=default)
+        schedule = make_schedule("close", environments="staging")
+        ended(schedule)
+        schedule.delete()
+        assert mails() == []
+        configure(ENVIRONMENT="staging")
+        scanner.scan_until_now(get_config())
+        configure(ENVIRONMENT="production")
+        assert mails() == []
+        configure(ENVIRONMENT="staging")
+        assert mails() == [(OPS, "Close failed")]
+
+    def test_its_recovery_has_the_key_of_its_alert(self, mails):
+        schedule = make_schedule("close")
+        ended(schedule)
+        mails()
+        ended(schedule, "succeeded")
+        schedule.delete()
+        assert mails() == [(OPS, "Close recovered")]
+        assert len({row.facts["alert"] for row in Notification.objects.all()}) == 1
+
+    def test_a_restored_schedule_has_its_present_settings(self, mails):
+        schedule = make_schedule("close")
+        pk = schedule.pk
+        schedule.delete()
+        restored = make_schedule("close", pk=pk, notify=SITI)
+        ended(restored)
+        assert mails() == [(SITI, "Close failed")]
+        restored.delete()
+        assert DeletedSchedule.objects.get().notify == SITI
+
+    def test_the_manager_cannot_delete(self):
+        assert not hasattr(Schedule.objects, "delete")

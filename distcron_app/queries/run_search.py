@@ -10,14 +10,16 @@ import dataclasses
 import functools
 import operator
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
 from typing import Any, Literal
 
 from django.db import connections
 from django.db.models import F, Q, QuerySet, Subquery
+from django.db.models.functions import Coalesce
 from django.db.models.lookups import Exact, In
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
 from distcron_app.queries.command_search import is_job, mentions_command
@@ -28,6 +30,8 @@ MAX_SCANNED_RUNS = 250_000
 MAX_SEARCHED_RUNS = 25_000
 
 _BY_DUE = ("-due_at", "-id")
+# The same order, which keeps the database from choosing the index on due_at for a rare condition.
+_BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
 _RUN_ID = re.compile(r"#?[0-9]{1,18}")
 # The states in the partial index distcron_run_trouble.
 _INDEXED_STATES = {*Run.BROKEN_STATES, Run.State.CANCELLED}
@@ -67,8 +71,9 @@ class RunSearch:
     """Conditions that a run must all meet. Empty ones are ignored.
 
     ``text`` is a case-insensitive substring of the error, the job or the schedule's name or key;
-    ``#123`` is a run id. ``since`` and ``until`` are inclusive bounds on the due time.
-    ``of_schedules`` limits the search to the runs of these schedules.
+    ``#123`` is a run id. ``since`` and ``until`` are inclusive bounds, which match a run's
+    scheduled time or the due time of its latest attempt. ``of_schedules`` limits the search to the
+    runs of these schedules.
     """
 
     text: str = ""
@@ -86,7 +91,19 @@ class RunSearch:
     of_schedules: QuerySet[Schedule] | None = None
 
     def matching(self) -> RunQuerySet:
-        """Return all matching runs, without a scan limit."""
+        """Return all matching runs, without a scan limit. Use ``page()`` to read the first few."""
+        return self._unbounded().filter(functools.reduce(operator.or_, self._periods()))
+
+    def all_pages(self) -> Iterator[Sequence[Run]]:
+        """Yield the matching runs page by page, newest first and without a scan limit."""
+        page = self._read(self._unbounded())
+        yield page.rows
+        while page.older is not None:
+            page = self._read(self._unbounded(), before=page.older)
+            yield page.rows
+
+    def _unbounded(self) -> RunQuerySet:
+        """Apply all conditions except ``since`` and ``until``."""
         exact = {
             "state__in": self.states,
             "trigger": self.trigger,
@@ -119,12 +136,12 @@ class RunSearch:
     ) -> RunListPage:
         """Return one page within the scan limit. See ``run_page()`` for the arguments."""
         cursor: dict[str, Any] = {"before": before, "after": after, "top": top, "is_last": is_last}
-        runs, last_scanned = self.matching(), self._last_scanned(**cursor)
+        runs, last_scanned = self._unbounded(), self._last_scanned(**cursor)
         if last_scanned is None:
-            return run_page(runs, size=size, **cursor)
+            return self._read(runs, size=size, **cursor)
         is_upward = after is not None or is_last
         scanned = _position(runs, "lte" if is_upward else "gte", last_scanned)
-        page = run_page(runs.filter(scanned), size=size, **cursor)
+        page = self._read(runs.filter(scanned), size=size, **cursor)
         if page.newer if is_upward else page.older:
             return page
         return RunListPage(
@@ -137,10 +154,11 @@ class RunSearch:
 
     def count_newer(self, top: int) -> int:
         """Count the matching runs newer than ``top``, up to one more than a page."""
-        runs = self.matching()
+        runs = self._unbounded()
         # ``top`` is 0 for a page without rows; each of its polls would scan the whole table.
         if last_scanned := self._last_scanned():
             runs = runs.filter(_position(runs, "gte", last_scanned))
+        runs = self._in_period(runs, PAGE_SIZE + 1, after=top)
         return len(_from_cursor(runs, after=top).values_list("id")[: PAGE_SIZE + 1])
 
     def narrow(self, runs: QuerySet[Run], limit: int) -> tuple[QuerySet[Run], bool]:
@@ -164,14 +182,50 @@ class RunSearch:
         other_ids = list(recent.exclude(exact).values_list("pk", flat=True)[:limit])
         return runs.filter(exact | Q(pk__in=other_ids)), True
 
-    def _in_scope(self) -> RunQuerySet:
-        """Apply the conditions that an index supports on every database."""
-        runs = Run.objects.all()
-        # In id order, every newer run would be read before the requested period.
-        if self.since is not None:
-            runs = runs.filter(due_at__gte=self.since).order_by(*_BY_DUE)
+    def _read(self, runs: RunQuerySet, size: int | None = None, **cursor: Any) -> RunListPage:
+        count = (size or PAGE_SIZE) + 1
+        return run_page(self._in_period(runs, count, **cursor), size=size, **cursor)
+
+    def _periods(self) -> list[Q]:
+        """Return the period's alternative conditions, due time first. Each has an index."""
+
+        def within(column: str) -> Q:
+            bounds = {f"{column}__gte": self.since, f"{column}__lte": self.until}
+            return Q(**{lookup: at for lookup, at in bounds.items() if at is not None})
+
+        is_due = within("due_at")
+        periods = [is_due]
+        if is_due:
+            periods.append(within("effective_at") & ~is_due)
         if self.until is not None:
-            runs = runs.filter(due_at__lte=self.until).order_by(*_BY_DUE)
+            is_delayed = Q(due_at__gt=F("scheduled_at")) & Q(due_at__gt=self.until)
+            periods.append(within("scheduled_at") & is_delayed)
+        return periods
+
+    def _in_period(self, runs: RunQuerySet, count: int, **cursor: Any) -> RunQuerySet:
+        """Return runs in the period, including the first ``count`` beyond the cursor.
+
+        With the alternatives in one query, the database would read every newer run.
+        """
+        is_due, *others = self._periods()
+        ids = [
+            pk
+            for condition in others
+            for pk in _from_cursor(runs.filter(condition), **cursor)
+            .order_by(*_BY_DUE_UNINDEXED)
+            .values_list("pk", flat=True)[:count]
+        ]
+        if not ids:
+            return runs.filter(is_due)
+        ids += _from_cursor(runs.filter(is_due), **cursor).values_list("pk", flat=True)[:count]
+        return runs.filter(pk__in=inline_ids(ids))
+
+    def _in_scope(self) -> RunQuerySet:
+        """Apply the conditions, other than the period, that an index supports on every database."""
+        runs = Run.objects.all()
+        if self.since or self.until:
+            # In id order, every newer run would be read before the requested period.
+            runs = runs.order_by(*_BY_DUE)
         if self.schedule_id is not None:
             runs = runs.filter(Exact(F("schedule_id"), self.schedule_id))
         return runs if self.backfill_id is None else runs.filter(backfill=self.backfill_id)
@@ -190,7 +244,7 @@ class RunSearch:
         limit = self._scan_limit()
         if limit is None:
             return None
-        runs = self._in_scope()
+        runs = self._in_scope().filter(self._periods()[0])
         has_state_index = connections[runs.db].vendor == "postgresql"
         if has_state_index and self.states and _INDEXED_STATES.issuperset(self.states):
             runs = runs.filter(state__in=self.states)
@@ -241,7 +295,8 @@ def with_schedule_and_node(runs: RunQuerySet) -> RunQuerySet:
     ``filter(schedule=...)`` would make this an inner join and hide the runs of a deleted schedule,
     so the filters in this module compare the column instead.
     """
-    return runs.select_related("schedule", "node").defer("checkpoint", *_DEFERRED_FIELDS)
+    joined = runs.select_related("schedule", "node", "chain_start")
+    return joined.defer("checkpoint", "chain_start__result", *_DEFERRED_FIELDS)
 
 
 def _from_cursor(

@@ -255,6 +255,7 @@ def serialize_run(run: Run) -> dict[str, Any]:
         "node": node and node.name,
         "trigger": run.trigger,
         "scheduled_at": iso(run.instant),
+        "scheduled_time": iso(run.scheduled_time),
         "backfill": run.backfill_id,
         "due_at": iso(run.due_at),
         "started_at": iso(run.started_at),

@@ -6,7 +6,7 @@ import csv
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator
 from datetime import UTC, datetime
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, ClassVar
 
 from asgiref.sync import sync_to_async
@@ -15,9 +15,9 @@ from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 
 from distcron_app.forms.filters import RunFilters
 from distcron_app.jobs import registry
-from distcron_app.models import Run, RunQuerySet
+from distcron_app.models import Run
 from distcron_app.queries.run_explanations import node_label
-from distcron_app.queries.run_search import PAGE_SIZE, run_page
+from distcron_app.queries.run_search import PAGE_SIZE, RunSearch
 from distcron_app.views.page import Page
 
 MAX_EXPORT_ROWS = 10_000
@@ -37,7 +37,7 @@ class RunsExport(Page):
         form = RunFilters(request.GET)
         if not form.is_valid():
             return self.render_page("distcron_app/export_error.html", {"form": form}, status=400)
-        lines = self.lines(_serialize(run) for run in _iter_runs(form.runs()))
+        lines = self.lines(_serialize(run) for run in _iter_runs(form.search()))
         return StreamingHttpResponse(
             _async_chunks(lines) if isinstance(request, ASGIRequest) else lines,
             content_type=self.content_type,
@@ -84,14 +84,9 @@ async def _async_chunks(lines: Iterator[str]) -> AsyncIterator[str]:
         yield chunk
 
 
-def _iter_runs(runs: RunQuerySet) -> Iterator[Run]:
+def _iter_runs(search: RunSearch) -> Iterator[Run]:
     # Read page by page, so that no cursor stays open during a slow download.
-    page = run_page(runs)
-    for _number in range(MAX_EXPORT_ROWS // PAGE_SIZE):
-        yield from page.rows
-        if page.older is None:
-            return
-        page = run_page(runs, before=page.older)
+    return islice(chain.from_iterable(search.all_pages()), MAX_EXPORT_ROWS)
 
 
 # The same names as in the CLI's JSON output.

@@ -71,6 +71,7 @@ class Inquiry:
         # A chained run inherits its time from the schedule that triggered it.
         started = ChainStart.objects.filter(own & within("scheduled_at")).order_by("pk")
         wanted = own & within("scheduled_at") | own & within("nominal_at")
+        wanted |= own & within("effective_at")
         runs = Run.objects.filter(wanted | Q(pk=Subquery(started.values("pk")[:1])))
         return list(runs.select_related("node", "schedule").order_by("-id"))
 

@@ -23,6 +23,7 @@ from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
+from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
 from distcron_app.timetable import span
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.results import (
@@ -122,6 +123,10 @@ class Resume(AdminAction):
     name = "resume"
     icon = "M3.5 3.5v9M6.5 3.5l6.5 4.5-6.5 4.5z"
 
+    def description(self, schedule_ids: Sequence[int]) -> str:
+        warning = describe_dropped_one_offs(schedule_ids)
+        return f"{super().description(schedule_ids)} {warning}".rstrip()
+
     def note(self, schedule: Schedule, now: datetime) -> str:
         since = schedule.planned_from
         try:
@@ -153,7 +158,7 @@ class StartBackfill(AdminAction):
             display.local_time(at, zone) for at in (request.first_at, request.last_at)
         )
         return ActionPreview(
-            notes={pk: _describe_plan(plan) for pk, plan in plans.items()},
+            notes={pk: _describe_plan(pk, plan) for pk, plan in plans.items()},
             summary=f"{text % group_digits(total)} {period}. {capfirst(describe_pace(request))}.",
             token=",".join(f"{pk}:{plan.count}" for pk, plan in plans.items()),
             is_empty=not total,
@@ -247,9 +252,11 @@ ADMIN_ACTIONS: dict[str, AdminAction] = {
 }
 
 
-def _describe_plan(plan: operations.BackfillPlan) -> str:
+def _describe_plan(schedule_id: int, plan: operations.BackfillPlan) -> str:
     text = ngettext("%(count)s run", "%(count)s runs", plan.count)
-    return " · ".join([text % {"count": group_digits(plan.count)}, *describe_exclusions(plan)])
+    warning = describe_skipping_followers([schedule_id], plan.count)
+    parts = (text % {"count": group_digits(plan.count)}, *describe_exclusions(plan), warning)
+    return " · ".join(filter(None, parts))
 
 
 def _describe_move(schedule: Schedule, zone: str, now: datetime) -> str:

@@ -18,6 +18,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
+from distcron_app.lifecycle import catching_up
 from distcron_app.lifecycle.overlap import (
     OpenRuns,
     OverlapAction,
@@ -132,6 +133,7 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
         [trigger.start(run) for trigger, run in zip(batch.triggers, batch.rows, strict=True)],
         batch_size=_CHUNK,
     )
+    catching_up.mark_skips(batch.blockers(skipped))
     return [*skipped, *(run.pk for run in batch.rows if run.state == Run.State.SKIPPED)]
 
 
@@ -219,6 +221,16 @@ class _FollowerBatch:
             self._queue(run, schedule)
         self.triggers.append(trigger)
         self.rows.append(run)
+
+    def blockers(self, replaced_ids: Collection[int]) -> dict[int, int | None]:
+        """Return the id of the run that blocked or replaced each skipped one, after the insert."""
+        queued = {run.schedule_id: run.pk for run in self.rows if run.state == Run.State.QUEUED}
+        replaced = Run.objects.filter(pk__in=inline_ids(replaced_ids)) if replaced_ids else ()
+        return {
+            run.pk: (run.details or {}).get("blocked_by") or queued.get(run.schedule_id)
+            for run in (*replaced, *self.rows)
+            if (run.state, run.reason) == (Run.State.SKIPPED, Run.Reason.OVERLAP)
+        }
 
     def _queue(self, run: Run, schedule: Schedule) -> None:
         existing = self._open_runs.get(schedule.pk, OpenRuns())

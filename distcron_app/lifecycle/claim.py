@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.db import connection, transaction
 
-from distcron_app.lifecycle import claim_portable, claim_postgres
+from distcron_app.lifecycle import catching_up, claim_portable, claim_postgres
 from distcron_app.lifecycle.scope_locks import lock_scopes
 from distcron_app.lifecycle.types import (
     Claimed,
@@ -45,9 +45,10 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
         ordered = sorted(decisions, key=operator.attrgetter("schedule_id"))
         if not ordered:
             return Claimed()
-        if connection.vendor == "postgresql":
-            return claim_postgres.claim(ordered, node_id, may_start=may_start)
-        return claim_portable.claim(ordered, node_id, may_start=may_start)
+        write = claim_postgres.claim if connection.vendor == "postgresql" else claim_portable.claim
+        claimed = write(ordered, node_id, may_start=may_start)
+        catching_up.mark_skips(catching_up.blockers_of(claimed.skipped))
+        return claimed
 
 
 def first_per_scope(decisions: Iterable[Decision]) -> list[Decision]:

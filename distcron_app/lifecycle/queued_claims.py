@@ -11,6 +11,7 @@ from django.db import connection, transaction
 
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.instants import DatabaseNow, database_now
+from distcron_app.lifecycle import catching_up
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import has_followers, queue_followers
 from distcron_app.lifecycle.claim_loading import to_claimed_runs
@@ -109,6 +110,8 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
                 decided.append(run)
         update_instances(decided, ["state", "reason", "details", "finished_at"])
         skipped = [run for run in decided if run.state == Run.State.SKIPPED]
+        reported = tuple(_to_skipped_run(run, schedules[run.schedule_id or 0]) for run in skipped)
+        catching_up.mark_skips(catching_up.blockers_of(reported))
         followed = _with_skip_followers(schedules)
         also_skipped += queue_followers(
             [*ended, *(run.pk for run in skipped if run.schedule_id in followed)]
@@ -116,7 +119,7 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
         return Claimed(
             also_skipped=also_skipped,
             runs=tuple(_write_queued_claims(claimed, schedules, owner_tokens, node_id)),
-            skipped=tuple(_to_skipped_run(run, schedules[run.schedule_id or 0]) for run in skipped),
+            skipped=reported,
         )
 
 

@@ -9,6 +9,7 @@ from datetime import timedelta
 from distcron_app.conf import get_config
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, Schedule
+from distcron_app.models.replanning import one_off_days
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,11 +56,8 @@ def default_retention() -> timedelta | None:
 
 
 def one_off_retention(keep_days: int | None) -> Retention:
-    """Return the age limits of a finished one-off. Its own ``keep_days`` can only extend them."""
-    days = get_config().keep_one_off_days
-    if keep_days is not None:
-        days = keep_days and max(days, keep_days)
-    return _retention(days=days, succeeded=0, failed=0)
+    """Return the age limits of a finished one-off."""
+    return _retention(days=one_off_days(keep_days), succeeded=0, failed=0)
 
 
 def schedules_kept_longer(age: timedelta) -> list[int]:

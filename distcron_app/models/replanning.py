@@ -17,6 +17,7 @@ from django.db import models, router
 from django.dispatch import Signal
 
 from distcron_app import timetable
+from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
 from distcron_app.models.schedule_fields import PLANNING_FIELDS
 
@@ -130,11 +131,26 @@ def initial_start(schedule: Schedule, now: datetime) -> datetime:
     return due.first - TICK if due is not None and now - due.first <= tolerance else now
 
 
+def one_off_days(keep_days: int | None) -> int:
+    """Return how long a finished one-off is kept; 0 is forever. ``keep_days`` only extends it."""
+    days = get_config().keep_one_off_days
+    return days if keep_days is None else days and keep_days and max(days, keep_days)
+
+
+def may_have_expired(schedule: Schedule, now: datetime) -> bool:
+    """Return whether a new one-off is so old that it may have run and been deleted since."""
+    if schedule.kind != schedule.Kind.ONCE or schedule.run_at is None:
+        return False
+    days = one_off_days(schedule.keep_days)
+    return bool(days and schedule.run_at < now - timedelta(days=days))
+
+
 def record_missed_one_offs(schedules: Sequence[Schedule], now: datetime) -> None:
     """Record new one-offs as skipped if their time was too far in the past to run."""
     history = History(schedules)
     for schedule in schedules:
-        _drop_missed_one_off(schedule, now, history)
+        if not may_have_expired(schedule, now):
+            _drop_missed_one_off(schedule, now, history)
     history.write()
 
 

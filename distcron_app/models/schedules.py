@@ -607,7 +607,8 @@ class Schedule(Policies):
         """Plan a new schedule. Saves nothing."""
         self.updated_at = now
         self.reactivate()
-        self.replan(replanning.initial_start(self, now))
+        is_over = replanning.may_have_expired(self, now)
+        self.replan(now if is_over else replanning.initial_start(self, now))
 
     def prepare_update(
         self,

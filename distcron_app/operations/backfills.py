@@ -18,6 +18,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
+from distcron_app.queries.dropped_work import followers_that_may_skip
 from distcron_app.queries.serializers import iso
 from distcron_app.timetable.text.phrases import group_digits
 
@@ -375,4 +376,5 @@ def serialize_plan(schedule: Schedule, plan: BackfillPlan) -> dict[str, Any]:
         "upcoming": plan.upcoming,
         "outside": plan.outside,
         "paced_seconds": plan.paced_seconds,
+        "may_skip": followers_that_may_skip([schedule.pk], plan.count),
     }

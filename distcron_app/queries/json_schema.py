@@ -58,6 +58,7 @@ RUN = record(
     node=nullable(STRING),
     trigger=enum(*Run.Trigger.values),
     scheduled_at=nullable(DATETIME),
+    scheduled_time=DATETIME,
     backfill=nullable(INTEGER),
     due_at=nullable(DATETIME),
     started_at=nullable(DATETIME),
@@ -241,6 +242,7 @@ BACKFILL_PLAN = record(
     upcoming=COUNT,
     outside=COUNT,
     paced_seconds=NUMBER,
+    may_skip=array(STRING),
 )
 OCCURRENCE = record(
     scheduled_at=DATETIME,

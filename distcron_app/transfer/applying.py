@@ -10,14 +10,17 @@ import dataclasses
 import functools
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
+from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.models import Schedule
+from distcron_app.models.replanning import may_have_expired
 from distcron_app.operations import actions, permissions
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer.importer import (
@@ -76,9 +79,11 @@ def apply_entries(
     entries = {key: e for key, e in given if isinstance(e, ImportEntry) and key not in errors}
     outcomes: dict[str, Outcome] = {}
     pending, ids = [], []
+    now = functools.cache(database_now)
     for result in _results(entries.values(), author, errors, dry_run=True):
-        outcomes[result.wanted.key] = result.outcome
-        if result.outcome != "unchanged":
+        outcome = "unchanged" if _has_expired(result, now) else result.outcome
+        outcomes[result.wanted.key] = outcome
+        if outcome != "unchanged":
             # The entry as it was given, since admission depends on the stored row.
             checked = result.checked
             pending.append(dataclasses.replace(entries[result.wanted.key], checked=checked))
@@ -101,6 +106,14 @@ def apply_entries(
         unchanged=keys("unchanged"),
         removed=tuple(sorted(removed)),
     )
+
+
+def _has_expired(result: ImportResult, now: Callable[[], datetime]) -> bool:
+    """Return whether the entry would bring back a one-off that KEEP_ONE_OFF_DAYS deletes."""
+    row = result.after
+    if result.outcome != "created" or row is None or row.run_at is None:
+        return False
+    return may_have_expired(row, now())
 
 
 def _duplicates(keys: Sequence[str]) -> dict[str, ValidationError]:

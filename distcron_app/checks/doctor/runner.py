@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
+from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.database import check_database
 from distcron_app.checks.doctor.database_rules import DatabaseInfo, evaluate_connections
@@ -90,7 +91,8 @@ def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Fin
 
 
 def _check_schedules_and_alerts(config: Config) -> list[Finding]:
-    return [*check_schedules(config), *check_notifications(config), *check_trigger(config)]
+    checks = (check_schedules, check_catching_up, check_notifications, check_trigger)
+    return [finding for check in checks for finding in check(config)]
 
 
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:

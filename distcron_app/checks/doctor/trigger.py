@@ -9,22 +9,21 @@ from datetime import datetime
 from typing import Any
 
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
 
 from distcron_app import timetable
 from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
-from distcron_app.models import TIMETABLE_FIELDS, Schedule
+from distcron_app.models import TIMETABLE_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.timetables import timetable_of
+from distcron_app.queries.dropped_work import list_keys
 
 # Enough scheduled times to pass from one hour's minutes to the next, or from a day's hours.
 _SAMPLE_SIZE = 62
 # Daylight saving time shortens a day by up to this.
 _DST_SECONDS = 3600
 _DAY_SECONDS = 86_400
-_MAX_NAMED = 20
 
 
 def check_trigger(config: Config) -> list[Finding]:
@@ -33,13 +32,21 @@ def check_trigger(config: Config) -> list[Finding]:
     if not seconds:
         return []
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).order_by("key")
-    is_frequent = functools.cache(functools.partial(_is_frequent, seconds, database_now()))
-    rows = active.values_list("key", *TIMETABLE_FIELDS).iterator()
-    frequent = [key for key, *columns in rows if is_frequent(tuple(columns))]
+    frequent = list(more_frequent_than_trigger(active, config).values())
     expiring = active.filter(start_deadline_seconds__lt=seconds).values_list("key", flat=True)
     findings = [*_too_frequent(frequent, seconds), *_expiring(list(expiring), seconds)]
     passed = Finding(code="timing.trigger", level=OK, text=_("trigger every %d s") % seconds)
     return findings or [passed]
+
+
+def more_frequent_than_trigger(schedules: ScheduleQuerySet, config: Config) -> dict[int, str]:
+    """Return the keys, by id, of the schedules that can be due twice between two triggers."""
+    seconds = config.trigger_interval_seconds
+    if not seconds:
+        return {}
+    is_frequent = functools.cache(functools.partial(_is_frequent, seconds, database_now()))
+    rows = schedules.values_list("pk", "key", *TIMETABLE_FIELDS).iterator()
+    return {pk: key for pk, key, *columns in rows if is_frequent(tuple(columns))}
 
 
 def _is_frequent(seconds: int, now: datetime, columns: tuple[Any, ...]) -> bool:
@@ -62,7 +69,7 @@ def _too_frequent(keys: Sequence[str], seconds: int) -> Iterator[Finding]:
         yield Finding(
             code="timing.trigger",
             level=WARNING,
-            text=text % {"seconds": seconds, "keys": _names(keys)},
+            text=text % {"seconds": seconds, "keys": list_keys(keys)},
             consequence=_("Several runs start together at each trigger, and may overlap."),
             fix=_("Trigger more often, run these schedules less often, or keep a node running."),
         )
@@ -74,16 +81,7 @@ def _expiring(keys: Sequence[str], seconds: int) -> Iterator[Finding]:
         yield Finding(
             code="timing.deadline",
             level=WARNING,
-            text=text % {"seconds": seconds, "keys": _names(keys)},
+            text=text % {"seconds": seconds, "keys": list_keys(keys)},
             consequence=_("A run that is due between two triggers may expire before it starts."),
             fix=_("Trigger more often, or increase the start deadline."),
         )
-
-
-def _names(keys: Sequence[str]) -> str:
-    names = ", ".join(keys[:_MAX_NAMED])
-    if len(keys) <= _MAX_NAMED:
-        return names
-    count = len(keys) - _MAX_NAMED
-    message = ngettext("%(names)s and %(count)d more", "%(names)s and %(count)d more", count)
-    return message % {"names": names, "count": count}

@@ -272,6 +272,11 @@ def _explain_overlap(details: dict[str, Any]) -> Explanation:
         "If this keeps happening, check the blocking run. It may take longer than the interval, "
         "or be waiting for a retry or for a node that has its job."
     )
+    if details.get(Run.CATCHING_UP):
+        advice = _(
+            "A catch-up or backfill ran several periods back to back. To run every one, give the "
+            'schedule overlap="queue_all" and a large enough max_queued.'
+        )
     blocked_by = _as_int(details.get("blocked_by"))
     waiting = _as_int(details.get("waiting"))
     if details.get("replaced"):

@@ -14,6 +14,7 @@ from distcron_app.errors import BackfillMovedOn
 from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Backfill
 from distcron_app.operations import actions
+from distcron_app.queries.dropped_work import describe_skipping_followers
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView, SingleScheduleActionView
 from distcron_app.views.actions.results import DESCRIPTIONS, describe_exclusions, describe_pace
@@ -57,6 +58,7 @@ class BackfillSchedule(SingleScheduleActionView):
             plan=plan,
             exclusions=describe_exclusions(plan),
             pace=describe_pace(request),
+            warning=describe_skipping_followers([self.target.pk], plan.count),
             **extra,
         )
 

@@ -20,6 +20,7 @@ from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
+from distcron_app.queries.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.runs import run_arguments
 from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
@@ -168,7 +169,11 @@ class ResumeSchedules(BatchActionView):
         missed = self.schedule and operations.missed_while_paused(self.schedule)
         counts = [] if self.schedule else count_pause_reasons(self.target.ids)
         reasons = [(reason, count, self._url_with_reason(reason)) for reason, count in counts]
-        return super().confirmation_context() | {"missed": missed, "pause_reasons": reasons}
+        return super().confirmation_context() | {
+            "missed": missed,
+            "pause_reasons": reasons,
+            "warning": describe_dropped_one_offs(self.target.ids),
+        }
 
     def _url_with_reason(self, reason: str) -> str:
         query = self.request.GET.copy()

@@ -37,6 +37,7 @@ from distcron_app.operations import (
 )
 from distcron_app.operations.backfills import serialize_plan
 from distcron_app.parsing.instants import read_end, read_instant
+from distcron_app.queries.dropped_work import describe_skipping_followers
 from distcron_app.queries.json_schema import (
     BACKFILL,
     BACKFILL_PLAN,
@@ -120,6 +121,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     request = _request(schedule, options)
     actions.BACKFILL.check(user, schedule, request=request)
     plan = operations.plan_backfill(schedule, request)
+    if warning := describe_skipping_followers([schedule.pk], plan.count):
+        console.info(warning, "yellow")
     if options["dry_run"] or not plan.instants:
         _show_result(console, schedule, plan, None, dry_run=options["dry_run"])
         return

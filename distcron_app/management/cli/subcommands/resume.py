@@ -15,6 +15,7 @@ from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
 from distcron_app.queries.json_schema import Schemas
 
 HELP = gettext_lazy("Resume paused schedules.")
@@ -49,6 +50,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESUME, paused, missed=missed)
     if missed in Schedule.CatchUp.values:
         _announce_catch_up(console, paused, missed)
+    if warning := describe_dropped_one_offs([schedule.pk for schedule in paused], missed):
+        console.info(f"{warning} {_('To run them, add --missed latest.')}", "yellow")
     change_state(console, options, actions.RESUME, _RESUMABLE, missed=missed, **actor_kwargs(user))
 
 
@@ -57,3 +60,7 @@ def _announce_catch_up(console: Console, paused: list[Schedule], missed: str) ->
     count = sum(plan.count for plan in plans if plan)
     text = ngettext("%d missed run to catch up.", "%d missed runs to catch up.", count)
     console.info(text % count)
+    counts = {row.pk: plan.count for row, plan in zip(paused, plans, strict=True) if plan}
+    several = [pk for pk, runs in counts.items() if runs > 1]
+    if warning := describe_skipping_followers(several, max(counts.values(), default=0)):
+        console.info(warning, "yellow")

@@ -1,0 +1,89 @@
+"""Mark the runs that overlapped only because several periods were executed back to back.
+
+A node lets the runs of an ordinary job wait for each other after an outage. It cannot do that for
+chained runs and tasks, so their overlap policy skips them, and the mark makes them alert.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from distcron_app.conf import get_config
+from distcron_app.database.bulk import inline_ids, update_instances
+from distcron_app.jobs import registry
+from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.lifecycle.types import SkippedRun
+from distcron_app.models import Run
+
+_FIELDS = (
+    *("job", "queue", "trigger", "parent", "details"),
+    *("scheduled_at", "nominal_at", "effective_at", "due_at", "claimed_at", "first_started_at"),
+)
+
+
+def task_jobs() -> set[str]:
+    """Return the names of the jobs that send a Celery or Django task."""
+    wrapped = (name for name in registry.names() if registry.get(name).django_task is not None)
+    return {CELERY_TASK, *wrapped}
+
+
+def blockers_of(skipped: Iterable[SkippedRun]) -> dict[int, int | None]:
+    """Return the argument of ``mark_skips`` for the runs that a claim skipped."""
+    overlapped = (run for run in skipped if run.reason == Run.Reason.OVERLAP)
+    return {run.run_id: (run.details or {}).get("blocked_by") for run in overlapped}
+
+
+def mark_skips(blockers: Mapping[int, int | None]) -> None:
+    """Set ``Run.CATCHING_UP`` in the details of the skipped runs to which it applies.
+
+    ``blockers`` maps the id of each run that was skipped as overlapping to the id of the run that
+    blocked it. Takes one query, plus one for each level of their chains and one to write.
+    """
+    pairs = {pk: blocker for pk, blocker in blockers.items() if blocker is not None}
+    if not pairs:
+        return
+    runs = _with_ancestors({*pairs, *pairs.values()})
+    tasks, celery_queues = task_jobs(), get_config().celery_queues
+
+    def cannot_wait(run: Run) -> bool:
+        return run.trigger == Run.Trigger.CHAIN or run.job in tasks or run.queue in celery_queues
+
+    marked = [
+        run
+        for pk, blocker_id in pairs.items()
+        if (run := runs.get(pk)) and (blocker := runs.get(blocker_id))
+        if cannot_wait(run) or cannot_wait(blocker)
+        if _are_back_to_back(_first_of_chain(run, runs), _first_of_chain(blocker, runs))
+    ]
+    for run in marked:
+        run.details = (run.details or {}) | {Run.CATCHING_UP: True}
+    update_instances(marked, ["details"])
+
+
+def _with_ancestors(run_ids: Collection[int]) -> dict[int, Run]:
+    runs: dict[int, Run] = {}
+    while run_ids:
+        level = list(Run.objects.filter(pk__in=inline_ids(run_ids)).only(*_FIELDS).order_by())
+        runs |= {run.pk: run for run in level}
+        run_ids = {run.parent_id for run in level if run.parent_id} - runs.keys()
+    return runs
+
+
+def _first_of_chain(run: Run, runs: Mapping[int, Run]) -> Run:
+    """Return the run itself if it is not chained, or the oldest ancestor that was not pruned."""
+    while (parent := runs.get(run.parent_id or 0)) is not None and parent.pk < run.pk:
+        run = parent
+    return run
+
+
+def _are_back_to_back(one: Run, other: Run) -> bool:
+    """Return whether a user chose the time of either, or both were due before the first began."""
+    if one.pk == other.pk:
+        return False
+    if one.nominal_at or other.nominal_at:
+        return True
+    earlier, later = sorted((one, other), key=lambda run: run.scheduled_time)
+    began_at = earlier.first_started_at or earlier.claimed_at
+    if began_at is None or earlier.trigger != Run.Trigger.TIMETABLE:
+        return False
+    return bool(earlier.scheduled_time < later.scheduled_time <= began_at)

@@ -1,0 +1,96 @@
+"""Find the work that a resume, a catch-up or a backfill would drop, to warn beforehand."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from django.db.models import F, Q
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
+from distcron_app.models import ChainLink, Schedule
+from distcron_app.timetable.text.phrases import group_digits
+
+# What ``overlap_action()`` reads.
+OVERLAP_FIELDS = ("key", "kind", "overlap", "max_active", "max_queued")
+_MAX_NAMED = 20
+
+
+def count_dropped_one_offs(ids: Collection[int], missed: str = "") -> int:
+    """Count the one-offs among these schedules that ``resume(missed=missed)`` would skip."""
+    if missed in Schedule.CatchUp.values:
+        return 0
+    passed = Schedule.objects.filter(
+        pk__in=inline_ids(ids),
+        state=Schedule.State.PAUSED,
+        kind=Schedule.Kind.ONCE,
+        run_at__gt=F("planned_from"),
+        run_at__lte=DatabaseNow(),
+    )
+    if missed == Schedule.OnResume.FROM_NOW:
+        return passed.count()
+    is_skipped = Q(misfire=Schedule.Misfire.SKIP)
+    if not missed:
+        is_skipped |= Q(on_resume=Schedule.OnResume.FROM_NOW)
+    return passed.filter(is_skipped).count()
+
+
+def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:
+    """Return the warning for a resume confirmation, or "" if it drops no one-off."""
+    count = count_dropped_one_offs(ids, missed)
+    message = ngettext(
+        "%s one-off became due while it was paused. Unless you run the missed runs, it never runs.",
+        "%s one-offs became due while they were paused. Unless you run the missed runs, they never "
+        "run.",
+        count,
+    )
+    return message % group_digits(count) if count else ""
+
+
+def may_skip(schedule: Schedule, count: int) -> bool:
+    """Return whether the overlap policy drops any of ``count`` runs that arrive together."""
+    limit = schedule.active_limit
+    if limit is None or count <= limit:
+        return False
+    ahead = OpenRuns(active=limit, executing=limit, waiting=count - limit - 1)
+    is_replacing = schedule.overlap == Schedule.Overlap.REPLACE
+    return is_replacing or overlap_action(schedule, ahead) == "skip"
+
+
+def followers_that_may_skip(schedule_ids: Collection[int], count: int) -> list[str]:
+    """Return the keys of the chained schedules, at any depth, that may skip one of ``count`` runs.
+
+    Takes one query for each level of the chains.
+    """
+    found: dict[int, Schedule] = {}
+    while schedule_ids and count > 1:
+        links = ChainLink.objects.filter(schedule__in=inline_ids(schedule_ids))
+        followers = Schedule.objects.filter(pk__in=links.values("follower")).only(*OVERLAP_FIELDS)
+        level = {each.pk: each for each in followers.order_by() if each.pk not in found}
+        found |= level
+        schedule_ids = level.keys()
+    return sorted(each.key for each in found.values() if may_skip(each, count))
+
+
+def describe_skipping_followers(schedule_ids: Collection[int], count: int) -> str:
+    """Return the warning for a backfill confirmation, or "" if all chained runs can wait."""
+    keys = followers_that_may_skip(schedule_ids, count)
+    message = _(
+        "These chained schedules skip a run that arrives while they are busy: %(keys)s. To run "
+        'every one, first give them overlap="queue_all" and a max_queued of at least %(count)d.'
+    )
+    return message % {"keys": list_keys(keys), "count": count - 1} if keys else ""
+
+
+def list_keys(keys: Iterable[str]) -> str:
+    """Join the first few keys, and count the rest."""
+    keys = list(keys)
+    names = ", ".join(keys[:_MAX_NAMED])
+    if len(keys) <= _MAX_NAMED:
+        return names
+    count = len(keys) - _MAX_NAMED
+    message = ngettext("%(names)s and %(count)d more", "%(names)s and %(count)d more", count)
+    return message % {"names": names, "count": count}

@@ -20,7 +20,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, SecondsBetween
-from distcron_app.models import DeletedSchedule, Notification, Run, Schedule
+from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.failing import latest_outcome
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
@@ -48,6 +48,8 @@ class DetectedEvent:
     recipients: Mapping[str, datetime | None]
     ended_at: datetime | None
     run_id: int | None = None
+    # Set if the run's fingerprint or reason does not give the cause.
+    cause: str = ""
 
 
 class _PastNotification(NamedTuple):
@@ -55,6 +57,7 @@ class _PastNotification(NamedTuple):
 
     recipient: str
     event: str
+    cause: str
     at: datetime
     ended_at: datetime | None
 
@@ -102,7 +105,7 @@ class _Search:
         """Return the recoveries, failures and late runs."""
         recovered = list(self._recoveries())
         recovered_at = {each.schedule_id: each.at for each in recovered}
-        return [*self._failures(recovered_at), *recovered, *self._late_runs()]
+        return [*self._failures(recovered_at), *recovered, *self._late_events()]
 
     def pauses(self) -> Iterator[DetectedEvent]:
         """Yield the automatic pauses."""
@@ -129,11 +132,13 @@ class _Search:
                     ended_at=at,
                 )
 
-    def _ended_runs(self, *conditions: Q, **filters: Any) -> Any:
-        """Return the recent automatic runs of the subscribed schedules that match the arguments."""
+    def _ended_runs(
+        self, *conditions: Q, triggers: Sequence[str] = Run.AUTOMATIC_TRIGGERS
+    ) -> RunQuerySet:
+        """Return the recent runs of the subscribed schedules that meet the conditions."""
         return Run.objects.order_by().filter(
-            schedule__in=self._subscribed.filter(*conditions, **filters).values("pk"),
-            trigger__in=Run.AUTOMATIC_TRIGGERS,
+            schedule__in=self._subscribed.filter(*conditions).values("pk"),
+            trigger__in=triggers,
             finished_at__range=(self._since, _PRESENT),
         )
 
@@ -179,12 +184,25 @@ class _Search:
         waiting = self._schedules.filter(
             pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )
-        dropped = self._ended_runs(kind=Schedule.Kind.ONCE).filter(
-            Q(reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
-            | Q(Exists(waiting), reason=Run.Reason.OVERLAP),
-            state=Run.State.SKIPPED,
+        # A resume that catches up skips the one-off, and runs it in a backfill instead.
+        siblings = Run.objects.filter(schedule=OuterRef("schedule"))
+        stand_in = siblings.filter(
+            trigger=Run.Trigger.BACKFILL, nominal_at=OuterRef("scheduled_at")
         )
-        return [pk for (pk,) in failed.values_list("pk").union(dropped.values_list("pk"), all=True)]
+        paused = siblings.filter(reason=Run.Reason.PAUSED, scheduled_at=OuterRef("nominal_at"))
+        is_dropped = Q(state=Run.State.SKIPPED, trigger__in=Run.AUTOMATIC_TRIGGERS) & (
+            Q(reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
+            | Q(Exists(waiting), reason=Run.Reason.OVERLAP)
+            | Q(~Exists(stand_in), reason=Run.Reason.PAUSED, trigger=Run.Trigger.TIMETABLE)
+        )
+        is_failed_stand_in = Q(
+            Exists(paused), trigger=Run.Trigger.BACKFILL, state__in=Run.BROKEN_STATES
+        )
+        one_offs = self._ended_runs(Q(kind=Schedule.Kind.ONCE), triggers=Run.Trigger.values).filter(
+            is_dropped | is_failed_stand_in, state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES)
+        )
+        ids = failed.values_list("pk").union(one_offs.values_list("pk"), all=True)
+        return [pk for (pk,) in ids]
 
     def _unsilenced(self, run_ids: Collection[int]) -> list[tuple[int, str, datetime, int]]:
         """Return the schedule, state, end and id of each run that is not silenced, oldest first."""
@@ -266,13 +284,21 @@ class _Search:
                 alerts[each.recipient].add(each.at)
         return any(len(times) >= FLAPPING_COUNT for times in alerts.values())
 
-    def _late_runs(self) -> Iterator[DetectedEvent]:
-        """Yield the latest skipped or late run of each schedule that notifies on late runs."""
+    def _late_events(self) -> list[DetectedEvent]:
+        """Return at most one event for each schedule and recipient."""
+        skipped = self._ended_runs().skipped_while_catching_up()
+        # The user's own settings did not ask for these skips, so they also count as failures.
+        catching_up = list(self._latest(skipped, (Event.LATE, Event.FAILED), Run.CATCHING_UP))
+        told = {(each.schedule_id, name) for each in catching_up for name in each.recipients}
+        return [*catching_up, *self._latest(self._late_runs(), (Event.LATE,), exclude=told)]
+
+    def _late_runs(self) -> RunQuerySet:
+        """Return the skipped and late runs of the schedules that notify on them."""
         is_enabled = Q(notify_on__contains=Event.LATE)
         if Event.LATE in self._config.notify_on:
             is_enabled |= Q(notify_on="")
         if not self._subscribed.filter(is_enabled).exists():
-            return
+            return Run.objects.none()
         is_skipped = Q(state=Run.State.SKIPPED, reason__in=Run.LATE_REASONS)
         is_late = Q(
             state__in=(Run.State.SUCCEEDED, *Run.BROKEN_STATES),
@@ -280,16 +306,36 @@ class _Search:
             lag__gt=self._config.allowed_delay_seconds(),
         )
         runs = self._ended_runs(is_enabled).alias(lag=SecondsBetween("due_at", "started_at"))
-        rows = runs.filter(is_skipped | is_late).order_by("finished_at")
-        newest = {pk: rest for pk, *rest in rows.values_list("schedule", "finished_at", "pk")}
+        return runs.filter(is_skipped | is_late)
+
+    def _latest(
+        self,
+        runs: RunQuerySet,
+        selected_by: Sequence[str],
+        cause: str = "",
+        exclude: Collection[tuple[int, str]] = (),
+    ) -> Iterator[DetectedEvent]:
+        """Yield a late event for each schedule's latest run, once in a reminder period.
+
+        An event with a ``cause`` is covered only by one with the same cause.
+        """
+        rows = runs.order_by("finished_at", "pk").values_list("schedule", "finished_at", "pk")
+        newest = {pk: (at, run_id) for pk, at, run_id in rows}
         audience, history = self._audience(newest), self._history(newest)
         for pk, (at, run_id) in newest.items():
             told = {
                 each.recipient
                 for each in history[pk]
-                if each.event == Event.LATE and (each.at >= at or each.at > self._remind_after)
+                if each.event == Event.LATE
+                and cause in ("", each.cause)
+                and (each.at >= at or each.at > self._remind_after)
             }
-            if names := [name for name in audience[pk].of(Event.LATE) if name not in told]:
+            names = [
+                name
+                for name in audience[pk].of(*selected_by)
+                if name not in told and (pk, name) not in exclude
+            ]
+            if names:
                 yield DetectedEvent(
                     schedule_id=pk,
                     event=Event.LATE,
@@ -297,6 +343,7 @@ class _Search:
                     recipients=dict.fromkeys(names),
                     ended_at=at,
                     run_id=run_id,
+                    cause=cause,
                 )
 
     def _audience(self, ids: Collection[int]) -> Mapping[int, _Audience]:

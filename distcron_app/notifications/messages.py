@@ -224,7 +224,7 @@ class _EventFormatter:
             return f"python manage.py schedulerctl show {self._run or self._data['key']}"
         if self.event == Event.PAUSED:
             return f"python manage.py schedulerctl resume {self._data['key']}"
-        if self.event in (Event.LATE, Event.LOST):
+        if self.event in (Event.LATE, Event.LOST) or self._data.get("state") == Run.State.SKIPPED:
             # There may be no output, but "show" explains the reason.
             return f"python manage.py schedulerctl show {self._run}"
         if self.event == Event.RECOVERED:

@@ -13,8 +13,11 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.conf import settings
 from django.db import Error, transaction
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
+from django.utils import translation
+from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, Environment
 from distcron_app.database.bulk import inline_ids, update_rows
@@ -58,7 +61,7 @@ def recent_scan(environment: Environment) -> Any:
 def scan_until_now(config: Config) -> None:
     """Scan even if a node has just done so, until the cursor has passed the time of this call."""
     now = database_now()
-    for _ in range(_MAX_RACES):
+    for _race in range(_MAX_RACES):
         scan(config, interval=timedelta(0))
         if NotificationLook.objects.here().filter(until__gte=now).exists():
             return
@@ -173,7 +176,7 @@ def _build_notifications(
     """Return an unsaved notification for each event and recipient."""
     schedules = _read_schedules({detected.schedule_id for detected in events})
     runs = (
-        Run.objects.select_related("node")
+        Run.objects.select_related("node", "chain_start")
         .defer("result", "arguments", "checkpoint")
         .annotate(target=job_target())
         .in_bulk({detected.run_id for detected in events if detected.run_id is not None})
@@ -186,7 +189,7 @@ def _build_notifications(
             recipient=recipient,
             facts=facts | {"since": since.isoformat() if since else None},
             job_label=label_of(run or schedule),
-            cause=(run.fingerprint or run.reason) if run and run.state != "succeeded" else "",
+            cause=detected.cause or _cause_of(run),
             ended_at=detected.ended_at,
         )
         for detected in events
@@ -197,6 +200,10 @@ def _build_notifications(
     ]
     plan_delivery(rows, config, now)
     return rows
+
+
+def _cause_of(run: Run | None) -> str:
+    return (run.fingerprint or run.reason) if run and run.state != Run.State.SUCCEEDED else ""
 
 
 def _read_schedules(ids: Collection[int]) -> dict[int, Schedule]:
@@ -266,7 +273,8 @@ def _event_details(
         until = schedule.paused_until
         details |= {"error": schedule.state_reason, "until": until.isoformat() if until else None}
     if run is not None:
-        scheduled_at, node = run.instant, run.node
+        scheduled_at = run.instant if run.trigger == Run.Trigger.MANUAL else run.scheduled_time
+        node = run.node
         details |= {
             "run": run.pk,
             "scheduled_at": scheduled_at.isoformat() if scheduled_at else None,
@@ -276,4 +284,12 @@ def _event_details(
             "attempt": run.attempt,
             "node": node.name if node else "",
         }
+    if detected.cause == Run.CATCHING_UP:
+        # As the error, which every format shows, also if an older node sends the message.
+        with translation.override(settings.LANGUAGE_CODE):
+            details["error"] = _(
+                "A catch-up or backfill started several runs in a row, so this one overlapped and "
+                'was skipped. To run them all, set overlap="queue_all" and a large enough '
+                "max_queued."
+            )
     return details

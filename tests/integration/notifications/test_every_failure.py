@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import uuid
 from datetime import timedelta
 
 import pytest
 from django.core import mail
 
-from distcron_app import lifecycle, notifications
+from distcron_app import lifecycle, notifications, operations
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
@@ -24,6 +25,7 @@ from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.pings import ping_fleet
 from distcron_app.operations import edits, failures
 from distcron_app.operations.pruning import prune_one_offs
+from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications.scans import SECOND, ended
 from tests.receivers import webhook_server
@@ -185,6 +187,76 @@ class TestLongBreak:
         Schedule.objects.filter(key="quiet").update(notify="")
         limited.delete()
         assert mails() == []
+
+
+class TestPausedOneOff:
+    @pytest.fixture
+    def paused(self, mails, wait):
+        schedules = [one_off("once"), make_schedule("hourly", cron="0 * * * *")]
+        operations.pause(schedules, reason="outage", until=database_now() + 2 * HOUR, **AUTHOR)
+        assert mails() == []
+        wait(3 * HOUR)
+        return schedules
+
+    @pytest.mark.parametrize("way", ["operation", "expiry", "update", "save"])
+    def test_it_alerts_when_a_resume_drops_it(self, paused, mails, way):
+        if way == "operation":
+            operations.resume(paused, **AUTHOR)
+        elif way == "expiry":
+            Sweeper(config=get_config(), clock=Clock()).sweep(uuid.uuid4(), (), 0.0)
+        elif way == "update":
+            Schedule.objects.update(state="active")
+        else:
+            schedule = Schedule.objects.get(key="once")
+            schedule.state = "active"
+            schedule.save()
+        assert (mails(), mails()) == ([(OPS, "Once failed")], [])
+        assert Notification.objects.get().facts["reason"] == "paused"
+
+    @pytest.mark.parametrize("state", ["succeeded", "failed"])
+    def test_a_catch_up_alerts_only_if_it_fails(self, paused, mails, state):
+        operations.resume(paused, missed="all", **AUTHOR)
+        assert mails() == []
+        Run.objects.filter(trigger="backfill").update(state=state, finished_at=database_now())
+        assert mails() == ([(OPS, "Once failed")] if state == "failed" else [])
+
+
+class TestSkippedWhileCatchingUp:
+    def skip(self, schedule, **values):
+        marked = {"details": {Run.CATCHING_UP: True}, "trigger": "chain", "scheduled_at": None}
+        return ended(schedule, "skipped", reason="overlap", **marked | values)
+
+    def test_it_alerts_once_in_a_reminder_period_by_default(self, mails, wait):
+        schedule, expected = make_schedule("child"), [(OPS, "Child was skipped or ran late")]
+        self.skip(make_schedule(), details=None)
+        self.skip(make_schedule(notify_on="lost"))
+        for period, sent in ((HOUR, expected), (12 * HOUR, []), (HOUR, expected)):
+            self.skip(schedule)
+            self.skip(schedule)
+            assert mails() == sent
+            wait(period)
+
+    def test_a_recipient_of_late_runs_gets_the_advice_once(self, mails):
+        schedule = make_schedule(notify_on="failed late")
+        self.skip(schedule, details=None)
+        assert len(mails()) == 1
+        both = make_schedule(notify_on="late")
+        for each in (schedule, both):
+            self.skip(each, ago=2 * SECOND)
+            self.skip(each, details=None)
+        assert (len(mails()), mails()) == (1, [])
+        causes = Notification.objects.order_by("pk").values_list("cause", flat=True)
+        assert list(causes) == ["overlap", Run.CATCHING_UP, Run.CATCHING_UP]
+
+    @pytest.mark.parametrize("count", [1, 5])
+    def test_every_text_has_the_advice(self, count):
+        for _ in range(count):
+            self.skip(make_schedule())
+        scanner.scan(get_config())
+        rows = list(Notification.objects.all())
+        message = notifications.compose(rows, get_config(), summarize=True)
+        for text in (message.text, message.chat, message.events[0]["error"]):
+            assert 'overlap="queue_all"' in text
 
 
 DELETIONS = {

@@ -395,6 +395,18 @@ class TestVotes:
                 client.delete(KEY)
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
+    def test_undecided_renewal_keeps_rivals_out_until_the_holder_releases(
+        self, farm, backend, rival
+    ):
+        won = take_everywhere(farm, backend)
+        farm.servers[0].refuse_writes()
+        with farm.servers[1].client(LOCK_DATABASE) as client:
+            client.delete(KEY)
+        assert backend.renew(won.values(), LONG) == {}
+        assert take(rival, "schedule:1") == {}
+        backend.release(won.values())
+        wait_for(lambda: take(rival, "schedule:1"), what="the rival's lock")
+
     def test_vote_lost_to_a_quorum_is_not_retried(self, farm, rival):
         clock = RecordingClock()
         take_everywhere(farm, rival)

@@ -16,6 +16,7 @@ from distcron_app.locks import scripts
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 from distcron_app.locks.redlock.ballots import (
     Ballot,
+    Tally,
     cast_ballots,
     majority_holder,
     refused,
@@ -138,15 +139,18 @@ class RedlockBackend(LockBackend):
             if len(cast_ballots(ballots)) < self.quorum:
                 self._instances.roll_back(list(wanted.items()), owners, ballots)
                 raise self._unavailable(ballots)
-            won, split = self._resolve_vote(owners, ballots, expires_at)
+            won, lost, split = self._tally(owners, ballots, expires_at)
+            self._instances.roll_back(lost + split, owners, ballots)
             leases |= _leases(won, expires_at)
             owners = split
         return {name: leases[name] for name in wanted if name in leases}
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
-        """Extend the leases that a quorum still holds, and release the others.
+        """Extend the leases that a quorum still holds.
 
-        A lock is restored on instances that have lost it, so it survives a rolling restart.
+        A lock is restored on instances that have lost it, so it survives a rolling restart. One
+        that a quorum has lost is released. If the vote is split, the remaining keys stay until the
+        holder releases them: they may be all that keeps a rival out while the holder still works.
         """
         self._validate_ttl(ttl_ms)
         return self._extend(leases, ttl_ms)
@@ -230,15 +234,12 @@ class RedlockBackend(LockBackend):
         calls = self._acquire_calls(owners, ttl_ms)
         return self._instances.broadcast(calls, owners, quorum=self.quorum, is_vote=True)
 
-    def _resolve_vote(
-        self, owners: list[Owner], ballots: list[Ballot], expires_at: float
-    ) -> tuple[list[Owner], list[Owner]]:
-        """Roll back every lock that was not granted in time. Return the won and split owners."""
+    def _tally(self, owners: list[Owner], ballots: list[Ballot], expires_at: float) -> Tally:
+        """Count the votes. A lock that was not granted in time is lost."""
         won, lost, split = tally(owners, ballots, self.quorum)
         if expires_at <= self._clock.monotonic():
             won, lost = [], won + lost
-        self._instances.roll_back(lost + split, owners, ballots)
-        return won, split
+        return Tally(won, lost, split)
 
     def _extend(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
         owners = _owners(leases)
@@ -247,12 +248,13 @@ class RedlockBackend(LockBackend):
         replies = self._instances.broadcast(calls, owners, quorum=self.quorum)
         ballots = list(map(_renewal_ballot, self._voters, replies))
         self._require_quorum(ballots)
-        kept, _split = self._resolve_vote(owners, ballots, expires_at)
+        kept, lost, _split = self._tally(owners, ballots, expires_at)
+        self._instances.roll_back(lost, owners, ballots)
         # Restore the renewed locks on the instances that have lost them.
         missing = [list(refused(owners, ballot).intersection(kept)) for ballot in ballots]
         remaining_ms = int((expires_at - self._clock.monotonic()) * 1000)
         if any(missing) and remaining_ms > 0:
-            requests = [self._acquire_calls(lost, remaining_ms) for lost in missing]
+            requests = [self._acquire_calls(each, remaining_ms) for each in missing]
             self._instances.fanout.execute(requests)
         return _leases(kept, expires_at)
 

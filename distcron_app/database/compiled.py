@@ -146,8 +146,9 @@ class ExistsBatch:
         self._asked[query] = None
         return answer
 
-    def _notice_write(self, execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
-        if not sql.startswith("SELECT"):
+    def _notice_write(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
+        # Signal receivers may pass a driver's own objects, such as psycopg's composed SQL.
+        if not (isinstance(sql, str) and sql.startswith("SELECT")):
             self._answers = {}
         return execute(sql, *arguments)
 

@@ -77,7 +77,7 @@ def _is_direct(connection: Any) -> bool:
 
 
 def _limit_transaction(
-    execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]
+    execute: Callable[..., Any], sql: object, params: Any, many: bool, context: dict[str, Any]
 ) -> Any:
     connection = context["connection"]
     with contextlib.ExitStack() as stack:

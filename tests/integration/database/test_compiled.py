@@ -12,7 +12,7 @@ from django.db.models import QuerySet
 from django.db.models.sql.compiler import SQLCompiler
 
 from distcron_app.clock import Clock
-from distcron_app.database.compiled import Compiled, compiled
+from distcron_app.database.compiled import Compiled, ExistsBatch, compiled
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.scheduler.sweeper import Sweeper
@@ -95,6 +95,20 @@ def test_a_thread_asks_by_its_own_connection() -> None:
     thread.start()
     thread.join()
     assert answers == [list(Schedule.objects.values_list("pk", "next_run_at"))] * 2
+
+
+@pytest.mark.databases("postgresql")
+def test_a_composed_statement_runs_in_a_batch_and_counts_as_a_write() -> None:
+    from psycopg import sql
+
+    make_schedule(priority=0)
+    batch, urgent = ExistsBatch(), Compiled(Schedule.objects.filter(priority=1))
+    with batch.active():
+        urgent.exists()
+    with batch.active(), connection.cursor() as cursor:
+        assert not urgent.exists()
+        cursor.execute(sql.SQL("UPDATE distcron_schedule SET priority = {}").format(1))
+        assert urgent.exists()
 
 
 def test_an_idle_node_compiles_nothing_twice(compilations: list[str], monkeypatch) -> None:

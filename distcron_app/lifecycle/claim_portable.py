@@ -19,6 +19,7 @@ from django.db import connection
 from distcron_app.database.bulk import as_utc, batches, id_list, insert_rows, lock_rows, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
+from distcron_app.lifecycle.definitions import definition_digest_sql
 from distcron_app.lifecycle.overlap import (
     OpenRuns,
     OverlapAction,
@@ -120,17 +121,19 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     """Lock the available schedules, and return by id those that are as the node read them."""
     by_id = {decision.schedule_id: decision for decision in decisions}
     columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *_POLICY_COLUMNS, *SNAPSHOT_COLUMNS)
+    selected = (
+        definition_digest_sql(connection.vendor, Schedule._meta.db_table),
+        *map(connection.ops.quote_name, columns),
+    )
     claims = {}
-    for row in lock_rows(
-        Schedule, map(connection.ops.quote_name, columns), by_id, skip_locked=True
-    ):
-        state, version, next_run_at, *row = row
+    for row in lock_rows(Schedule, selected, by_id, skip_locked=True):
+        digest, state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
         kind, overlap, max_active, max_queued, *row = row
         pk, key, name, job, arguments, *others = row
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
-        if (state, version, as_utc(next_run_at)) == seen:
+        if (state, version, as_utc(next_run_at)) == seen and decision.digest in (None, digest):
             claims[pk] = _Claim(
                 decision=decision,
                 schedule=ScheduleSnapshot(pk, key, name, job, json.loads(arguments), *others),

@@ -13,6 +13,7 @@ from django.db import connection
 
 from distcron_app.lifecycle.arrays import array_literal, datetime_array_literal
 from distcron_app.lifecycle.chains import queue_followers
+from distcron_app.lifecycle.definitions import definition_digest_sql
 from distcron_app.lifecycle.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.types import (
     SNAPSHOT_COLUMNS,
@@ -40,6 +41,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
             {
                 "ids": array_literal(each.schedule_id for each in rest),
                 "versions": array_literal(each.version for each in rest),
+                "digests": _digests(rest),
                 "seen": datetime_array_literal([each.seen_next_run_at for each in rest]),
                 "node": node_id,
             },
@@ -70,6 +72,7 @@ def claim_ordinary(
             {
                 "ids": array_literal([each.schedule_id for each in decisions]),
                 "versions": array_literal([each.version for each in decisions]),
+                "digests": _digests(decisions),
                 "fencing": array_literal([each.seen_fencing_token for each in decisions]),
                 "seen": datetime_array_literal([each.seen_next_run_at for each in decisions]),
                 "nexts": datetime_array_literal([each.next_run_at for each in decisions]),
@@ -85,6 +88,10 @@ def claim_ordinary(
         for each in decisions
         if each.schedule_id in run_ids
     ]
+
+
+def _digests(decisions: Sequence[Decision]) -> str:
+    return array_literal(["NULL" if each.digest is None else each.digest for each in decisions])
 
 
 def _ordinary_run(decision: Decision, run_id: int, *, may_start: bool) -> ClaimedRun:
@@ -149,6 +156,8 @@ def _from_row(row: tuple[Any, ...]) -> ClaimedRun | SkippedRun:
 NEXT_RUN_GUARD = "AND s.next_run_at IS NOT DISTINCT FROM p.seen"
 FENCING_GUARD = "AND s.fencing_token = p.fencing_token"
 UNIQUE_RUN_GUARD = "ON CONFLICT (schedule_id, scheduled_at) DO NOTHING"
+_DEFINITION_GUARD = f"""AND s.version = p.version
+    AND (p.digest IS NULL OR p.digest = {definition_digest_sql("postgresql", "s")})"""
 
 # Fast path for the common case: one run that starts now, for a schedule without open runs. It
 # cannot miss a run claimed after its snapshot, because that claim changed the fencing token. Run
@@ -159,13 +168,14 @@ _CLAIM_ORDINARY_SQL = f"""
 WITH locked AS MATERIALIZED (
   SELECT s.place, p.seen, p.next_run_at, p.owner_token
   FROM unnest(%(ids)s::bigint[], %(versions)s::int[], %(fencing)s::bigint[],
-              %(seen)s::timestamptz[], %(nexts)s::timestamptz[], %(tokens)s::text[])
-         AS p(id, version, fencing_token, seen, next_run_at, owner_token)
+              %(seen)s::timestamptz[], %(nexts)s::timestamptz[], %(tokens)s::text[],
+              %(digests)s::bigint[])
+         AS p(id, version, fencing_token, seen, next_run_at, owner_token, digest)
   CROSS JOIN LATERAL (
     SELECT s.ctid AS place
     FROM distcron_schedule s
     WHERE s.id = p.id {NEXT_RUN_GUARD}
-      {FENCING_GUARD} AND s.version = p.version
+      {FENCING_GUARD} {_DEFINITION_GUARD}
       AND s.state = 'active' AND s.max_runs IS NULL AND s.overlap IN ('skip', 'allow')
       AND (SELECT r.id FROM distcron_run r
            WHERE r.schedule_id = s.id AND r.state IN ('queued', 'claimed', 'running')
@@ -207,12 +217,12 @@ RETURNING schedule_id, id
 
 _LOCK_SQL = f"""
 SELECT s.id
-FROM unnest(%(ids)s::bigint[], %(versions)s::int[], %(seen)s::timestamptz[])
-     AS p(id, version, seen)
+FROM unnest(%(ids)s::bigint[], %(versions)s::int[], %(seen)s::timestamptz[], %(digests)s::bigint[])
+     AS p(id, version, seen, digest)
 CROSS JOIN LATERAL (
   SELECT s.id
   FROM distcron_schedule s
-  WHERE s.id = p.id {NEXT_RUN_GUARD} AND s.version = p.version
+  WHERE s.id = p.id {NEXT_RUN_GUARD} {_DEFINITION_GUARD}
     AND s.state = 'active'
   FOR UPDATE OF s SKIP LOCKED
 ) s

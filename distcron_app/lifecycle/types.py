@@ -34,7 +34,7 @@ class Skip:
 
 
 class ScheduleSnapshot(NamedTuple):
-    """The schedule fields that are needed to execute a run. They change only with its version.
+    """The schedule fields that are needed to execute a run.
 
     Every query derives its columns from this list. Name a new field after its column in Schedule,
     and add it at the end.
@@ -88,7 +88,8 @@ class Decision(NamedTuple):
     if the schedule has no more runs. With ``only_if_active``, the decision applies only if a run is
     active, because the node holds no lock for starting one. ``concurrency_key`` is the rendered
     key, or "". ``snapshot`` and ``seen_fencing_token`` come from the node's last read and allow a
-    cheaper claim.
+    cheaper claim. With ``digest``, the decision applies only while the schedule has that
+    ``DEFINITION_DIGEST``.
     """
 
     schedule_id: int
@@ -104,6 +105,7 @@ class Decision(NamedTuple):
     concurrency_key: str = ""
     snapshot: ScheduleSnapshot | None = None
     seen_fencing_token: int = -1
+    digest: int | str | None = None
 
     @property
     def is_ordinary(self) -> bool:

@@ -40,6 +40,12 @@ def timetable_of(
     return _shifted_timetable(columns, calendar, action)
 
 
+def clear_calendar_caches() -> None:
+    """Forget everything that was built from a calendar."""
+    exclusions_of.cache_clear()
+    _shifted_timetable.cache_clear()
+
+
 @functools.lru_cache(maxsize=16_384)
 def _base_timetable(columns: tuple[Any, ...]) -> time_rules.Timetable:
     values = dict(zip(TIMETABLE_FIELDS, columns, strict=True))

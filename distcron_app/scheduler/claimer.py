@@ -47,7 +47,9 @@ class Claimer:
 
     def reconcile(self) -> None:
         """Accept the claims that were committed although their response was lost."""
-        runs = self.dispatcher.reconcile_claims(self._session.node_id)
+        runs = self.dispatcher.reconcile_claims(
+            self._session.node_id, active_here=self._session.runs.ids
+        )
         self._supervisor.accept(runs, self._slots)
 
     def begin_poll(self, until_due: float = math.inf) -> float | None:
@@ -120,7 +122,11 @@ class Claimer:
         capacity, reserved = self._slots.capacity()
         started_at = self._clock.monotonic()
         tick = self.dispatcher.tick(
-            self._session.node_id, capacity, reserved=reserved, shard=self._session.heartbeat.shard
+            self._session.node_id,
+            capacity,
+            reserved=reserved,
+            shard=self._session.heartbeat.shard,
+            active_here=self._session.runs.ids,
         )
         count = len(tick.claimed.runs)
         self._slots.prefetch.record_claim(count, self._clock.monotonic() - started_at)

@@ -62,6 +62,9 @@ class Dispatcher:
     Without ``may_start``, no run starts together with its claim, because Celery will execute it.
     The dispatchers of a node's lanes share one ``gate``. ``ended_runs`` returns the ids of this
     node's runs whose job has ended and whose outcome is about to be written.
+
+    The methods that claim leave the run ids in ``active_here`` to other nodes, so that this one
+    never executes two attempts with one id at once.
     """
 
     def __init__(
@@ -112,7 +115,13 @@ class Dispatcher:
         return self._reader.may_have_work(without=self.gate.blocked_levels())
 
     def tick(
-        self, node_id: UUID, capacity: int, *, reserved: int = 0, shard: Shard = SINGLE_SHARD
+        self,
+        node_id: UUID,
+        capacity: int,
+        *,
+        reserved: int = 0,
+        shard: Shard = SINGLE_SHARD,
+        active_here: Collection[int] = (),
     ) -> Tick:
         """Claim up to ``capacity`` runs of due schedules, highest priority first.
 
@@ -145,7 +154,7 @@ class Dispatcher:
             return Tick(wait_seconds=min(wait, BACKOFF_SECONDS) if due else wait)
         # Other schedules may have become due since the rows were preloaded.
         return self._dispatch(
-            selected, node_id, due_count=len(due), wait=0.0 if preloaded else wait
+            selected, node_id, active_here, due_count=len(due), wait=0.0 if preloaded else wait
         )
 
     def claim_queued(
@@ -153,8 +162,7 @@ class Dispatcher:
     ) -> Claimed:
         """Claim the queued runs (manual, requeued, recovered or backfill) that are due.
 
-        ``capacity`` and ``reserved`` are as in ``tick``. The runs in ``active_here`` are left to
-        other nodes, so that this one never executes two attempts of a run at once.
+        ``capacity`` and ``reserved`` are as in ``tick``.
         """
         blocked_levels = self.gate.blocked_levels()
         rows = self._reader.queued(capacity, reserved, without=blocked_levels)
@@ -176,13 +184,14 @@ class Dispatcher:
             self.queued_wait_seconds = 0.0
         return claimed
 
-    def reconcile_claims(self, node_id: UUID) -> list[ClaimedRun]:
+    def reconcile_claims(
+        self, node_id: UUID, *, active_here: Collection[int] = ()
+    ) -> list[ClaimedRun]:
         """Return the unconfirmed claims that were committed, and release the locks of the rest."""
         if not self._unconfirmed:
             return []
         runs = lifecycle.committed_claims(list(self._unconfirmed), node_id)
-        self._confirm(runs)
-        return runs
+        return list(self._confirm([Claimed(runs=tuple(runs))], active_here).runs)
 
     def _read_due(self, capacity: int, reserved: int, shard: Shard) -> list[DueSchedule]:
         blocked_levels = self.gate.blocked_levels()
@@ -258,7 +267,13 @@ class Dispatcher:
         return row.priority >= self._config.reserved_priority
 
     def _dispatch(
-        self, selected: Sequence[DueSchedule], node_id: UUID, *, due_count: int, wait: float
+        self,
+        selected: Sequence[DueSchedule],
+        node_id: UUID,
+        active_here: Collection[int],
+        *,
+        due_count: int,
+        wait: float,
     ) -> Tick:
         foreign = self._planner.for_other_nodes(selected)
         if foreign and self._reader.skip_unknown_jobs():
@@ -266,7 +281,7 @@ class Dispatcher:
         rows = {row.pk: row for row in selected if row.pk not in foreign}
         decisions, errors = self._planner.decide(list(rows.values()))
         invalid = self._mark_invalid(rows, errors)
-        claimed, lost_races, rejected = self._claim_schedules(decisions, rows, node_id)
+        claimed, lost_races, rejected = self._claim_schedules(decisions, rows, node_id, active_here)
         may_have_more = due_count > len(rows) or any(decision.run_at for decision in decisions)
         if may_have_more and (claimed.runs or claimed.skipped):
             wait = 0.0
@@ -299,7 +314,11 @@ class Dispatcher:
         return tuple(rows[pk].key for pk in reasons if mark(rows[pk]))
 
     def _claim_schedules(
-        self, decisions: Sequence[Decision], rows: Mapping[int, DueSchedule], node_id: UUID
+        self,
+        decisions: Sequence[Decision],
+        rows: Mapping[int, DueSchedule],
+        node_id: UUID,
+        active_here: Collection[int],
     ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...]]:
         """Return the claims, the keys whose lock race was lost, and those that became invalid."""
         gate, held = self.gate, self._leases.names()
@@ -333,8 +352,7 @@ class Dispatcher:
         )
         # Before the confirmation, so that the claims are reconciled if this fails.
         invalid = self._mark_invalid(rows, rejected)
-        claimed = _merge(parts)
-        self._confirm(claimed.runs)
+        claimed = self._confirm(parts, active_here)
         return claimed, tuple(lost_races), invalid
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
@@ -356,21 +374,27 @@ class Dispatcher:
             key=operator.itemgetter(0),
             settle=lambda item, cause: fail_queued(item[0], cause),
         )
-        claimed = _merge(parts)
-        self._confirm(claimed.runs)
+        claimed = self._confirm(parts)
         if tokens and not claimed.runs:
             # Locked rows at the head of the queue must not use up the capacity each time.
             self._blocked_runs.defer(locked_runs(tokens), 2 * self._config.poll_seconds)
         return claimed
 
-    def _confirm(self, runs: Collection[ClaimedRun]) -> None:
-        """Register the locks of the committed claims and release all others."""
+    def _confirm(self, parts: Sequence[Claimed], active_here: Collection[int] = ()) -> Claimed:
+        """Register the locks of the committed claims and release all others; return the claims."""
+        claimed = _merge(parts)
+        runs = tuple(run for run in claimed.runs if run.run_id not in active_here)
+        if len(runs) < len(claimed.runs):
+            # After a flush or a restore, a new run can get the id of one that is still executing.
+            # The outcome of the old job would be stored as that of the new run.
+            lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in active_here])
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(
             [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],
             since=self._database_time,
         )
         self._leases.release(grants.values())
+        return dataclasses.replace(claimed, runs=runs)
 
 
 def _waits_for_predecessor(row: DueSchedule, running_since: datetime, config: Config) -> bool:

@@ -110,6 +110,7 @@ def _run_now(row: DueSchedule, next_run_at: datetime | None, owner_token: str) -
     return new_decision(
         schedule_id=row.pk,
         version=row.cached.version,
+        digest=row.cached.digest,
         seen_next_run_at=row.next_run_at,
         next_run_at=next_run_at,
         owner_token=owner_token,
@@ -141,6 +142,7 @@ def _apply_policies(
     return new_decision(
         schedule_id=row.pk,
         version=row.cached.version,
+        digest=row.cached.digest,
         seen_next_run_at=row.next_run_at,
         # Excluded times become due too, so that they are recorded as skipped.
         next_run_at=plan.next if exclusions is None else _first_undecided(row, plan),
@@ -170,6 +172,7 @@ def _skip_excluded(row: DueSchedule, exclusions: Exclusions, owner_token: str) -
     return new_decision(
         schedule_id=row.pk,
         version=row.cached.version,
+        digest=row.cached.digest,
         seen_next_run_at=row.next_run_at,
         next_run_at=timetable.first_after(row.timetable, span.last, ends_at=row.rules.ends_at),
         owner_token=owner_token,

@@ -23,6 +23,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
+from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History
 from distcron_app.scheduler.time_slice import BATCH, TimeSlices
 
@@ -54,6 +55,7 @@ def plan_batch(
 ) -> tuple[str, ...]:
     """Compute the next run time of a batch of ``schedules``; return the invalid keys."""
     rows = list(plannable(schedules).prefetch_related("calendar").order_by("pk")[:BATCH])
+    forget_changed_calendars(row.calendar_id for row in rows)
     now, history, planned = database_now(), History(rows), []
     for schedule in slices.take(rows):
         start = schedule.planning_start(now, history)
@@ -130,6 +132,7 @@ class Reactivator:
             return ()
         invalid = Schedule.objects.filter(state=Schedule.State.INVALID)
         rows = _with_last_occurrence(invalid.filter(pk__in=[mark[0] for mark in due]))
+        forget_changed_calendars(row.calendar_id for row, _after in rows.values())
         planned = []
         for mark in slices.take(due):
             self._recheck_at[mark] = now + RECHECK_SECONDS

@@ -27,6 +27,7 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes, totals
 from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
+from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
 from distcron_app.scheduler import replanning
 from distcron_app.scheduler.clocks import ClockRepair
@@ -326,6 +327,7 @@ def _resume_expired_pauses(blocked: BlockedRows, slices: TimeSlices) -> tuple[st
 
 
 def _resume(expired: Collection[Schedule]) -> tuple[str, ...]:
+    forget_changed_calendars(row.calendar_id for row in expired)
     now = database_now()
     # Checked again under the row lock: another node may have resumed it, or a user paused it again.
     result = operations.resume(

@@ -1,11 +1,11 @@
-"""Cache the parts of schedules that change only with their version.
+"""Cache the parts of schedules that their runs do not change.
 
-Most due schedules have been due before, so a poll needs to read only seven small columns.
+Most due schedules have been due before, so a poll needs to read only seven small values. One is
+a digest of the cached columns, which shows any change, however it was written.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import json
 from collections.abc import Collection, Mapping
@@ -26,12 +26,10 @@ from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import InstantField, Microseconds
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
+from distcron_app.lifecycle.definitions import DEFINITION_DIGEST, POLICY_COLUMNS, RULE_COLUMNS
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.locks import schedule_lock_name, scope_lock_name
-from distcron_app.models import (
-    TIMETABLE_FIELDS,
-    Schedule,
-)
+from distcron_app.models import Schedule
 from distcron_app.scheduler.due.types import (
     CachedSchedule,
     SchedulingRules,
@@ -40,13 +38,9 @@ from distcron_app.scheduler.due.types import (
 
 # If more schedules than this are due all the time, each is read again on every poll.
 MAX_CACHED = 50_000
-# Entries expire because raw SQL may change a schedule without incrementing its version.
+# Entries expire to free the memory of schedules that are no longer due.
 CACHE_SECONDS = 300.0
 
-_POLICY_FIELDS = tuple(
-    field.name for field in dataclasses.fields(SchedulingRules) if field.name != "columns"
-)
-_RULE_COLUMNS = (*_POLICY_FIELDS, *TIMETABLE_FIELDS)
 # Arguments are read as text, so equal ones are parsed once.
 _SNAPSHOT_COLUMNS = tuple(
     Cast(name, TextField()) if name == "arguments" else name for name in SNAPSHOT_COLUMNS
@@ -54,7 +48,7 @@ _SNAPSHOT_COLUMNS = tuple(
 # The indexes of the datetime columns, which are read as microseconds.
 _DATETIME_INDEXES = tuple(
     index
-    for index, name in enumerate(_RULE_COLUMNS)
+    for index, name in enumerate(RULE_COLUMNS)
     if isinstance(Schedule._meta.get_field(name), InstantField)
 )
 
@@ -71,8 +65,8 @@ class _RulesKey(Func):
         return super().as_sql(compiler, connection, template="ROW(%(expressions)s)::text")
 
 
-_RULES_KEY = _RulesKey(*_RULE_COLUMNS)
-_CACHED_COLUMNS = (_RULES_KEY, "version", "concurrency_key", *_SNAPSHOT_COLUMNS)
+_RULES_KEY = _RulesKey(*RULE_COLUMNS)
+_CACHED_COLUMNS = (_RULES_KEY, DEFINITION_DIGEST, "version", "concurrency_key", *_SNAPSHOT_COLUMNS)
 
 
 class ScheduleCache:
@@ -82,14 +76,14 @@ class ScheduleCache:
         self._rules: dict[str, SchedulingRules] = {}
         self._expires_at = clock.monotonic() + CACHE_SECONDS
 
-    def load(self, versions: Mapping[int, int]) -> Mapping[int, CachedSchedule]:
-        """Read the schedules that are not cached at these versions; return the cache by id."""
+    def load(self, digests: Mapping[int, int | str]) -> Mapping[int, CachedSchedule]:
+        """Read the schedules that are not cached with these digests; return the cache by id."""
         cached = self._schedules
         if self._clock.monotonic() >= self._expires_at or len(cached) > MAX_CACHED:
             cached.clear()
             self._rules.clear()
             self._expires_at = self._clock.monotonic() + CACHE_SECONDS
-        stale = [pk for pk in versions if pk not in cached or cached[pk].version != versions[pk]]
+        stale = [pk for pk in digests if pk not in cached or cached[pk].digest != digests[pk]]
         if stale:
             self._refresh(stale)
         return cached
@@ -97,10 +91,11 @@ class ScheduleCache:
     def _refresh(self, ids: Collection[int]) -> None:
         rows = _read_schedules(ids)
         # One schedule id for each set of rules that is not cached yet.
-        if samples := {row[0]: row[3] for row in rows if row[0] not in self._rules}:
+        if samples := {row[0]: row[4] for row in rows if row[0] not in self._rules}:
             self._rules |= _read_rules(samples.values())
         parse = functools.cache(json.loads)
-        for rules_key, version, concurrency_key, pk, key, name, job, arguments, *others in rows:
+        for rules_key, digest, version, concurrency_key, *values in rows:
+            pk, key, name, job, arguments, *others = values
             rules = self._rules.get(rules_key)
             if rules is None:
                 continue  # edited between the two queries
@@ -109,7 +104,7 @@ class ScheduleCache:
             lock_name = ""
             if rules.is_exclusive:
                 lock_name = scope_lock_name(scope) if scope else schedule_lock_name(pk)
-            self._schedules[pk] = CachedSchedule(version, rules, snapshot, scope, lock_name)
+            self._schedules[pk] = CachedSchedule(digest, version, rules, snapshot, scope, lock_name)
 
 
 def _read_schedules(ids: Collection[int]) -> Collection[tuple[Any, ...]]:
@@ -131,13 +126,13 @@ def _read_rules(ids: Collection[int]) -> dict[str, SchedulingRules]:
     """Read the schedules' rules, indexed by their ``_RulesKey``."""
     columns = [
         Microseconds(name) if index in _DATETIME_INDEXES else name
-        for index, name in enumerate(_RULE_COLUMNS)
+        for index, name in enumerate(RULE_COLUMNS)
     ]
     found: dict[str, SchedulingRules] = {}
     for rules_key, *values in Schedule.objects.filter(pk_in(ids)).values_list(_RULES_KEY, *columns):
         for index in _DATETIME_INDEXES:
             if values[index] is not None:
                 values[index] = from_microseconds(values[index])
-        own = len(_POLICY_FIELDS)
+        own = len(POLICY_COLUMNS)
         found[rules_key] = SchedulingRules(*(*values[:own], tuple(values[own:])))
     return found

@@ -23,6 +23,7 @@ from distcron_app.conf import Environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.jobs import registry
+from distcron_app.lifecycle.definitions import DEFINITION_DIGEST
 from distcron_app.models import (
     Backfill,
     BackfillQuerySet,
@@ -79,7 +80,7 @@ class ScheduleFilter(NamedTuple):
 def poll_columns(schedules: ScheduleQuerySet) -> QuerySet[Any, Any]:
     return schedules.values_list(
         "pk",
-        "version",
+        DEFINITION_DIGEST,
         "fencing_token",
         "runs_planned",
         _calendar_revision(),

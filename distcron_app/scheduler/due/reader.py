@@ -17,6 +17,7 @@ from distcron_app.lifecycle.nodes import Shard
 from distcron_app.models import (
     Run,
 )
+from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.scheduler.due.cache import ScheduleCache
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.leftovers import Leftovers, first_elsewhere
@@ -293,12 +294,18 @@ class DueReader:
         now = from_microseconds(rows[0][-1]) if rows else EPOCH
         if rows:
             self._queried_time, self._queried_at = now, queried_at
-        return [
+        found = [
             DueSchedule(pk, cached, times[next_run_at], fencing, planned, revision, now)
-            for pk, version, fencing, planned, revision, next_run_at, _now in rows
+            for pk, digest, fencing, planned, revision, next_run_at, _now in rows
             # A schedule that was edited between the two queries is read again next time.
-            if (cached := known.get(pk)) is not None and cached.version == version
+            if (cached := known.get(pk)) is not None and cached.digest == digest
         ]
+        forget_changed_calendars(
+            row.rules.calendar_id
+            for row in found
+            if row.calendar_revision and row.next_run_at <= now
+        )
+        return found
 
 
 def _is_upcoming(rows: Sequence[DueSchedule]) -> bool:

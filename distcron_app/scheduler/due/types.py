@@ -29,6 +29,7 @@ _MICROSECOND = timedelta(microseconds=1)
 class SchedulingRules:
     """A schedule's timing and policies. Schedules with equal rules share one instance."""
 
+    # POLICY_COLUMNS, in their order.
     lock_level: str
     overlap: str
     max_active: int | None
@@ -76,8 +77,9 @@ class SchedulingRules:
 
 
 class CachedSchedule(NamedTuple):
-    """The parts of a schedule that change only with its version."""
+    """The parts of a schedule that its runs do not change."""
 
+    digest: int | str
     version: int
     rules: SchedulingRules
     snapshot: ScheduleSnapshot

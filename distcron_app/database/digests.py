@@ -1,0 +1,48 @@
+"""Short values, computed by the database, that change with the content of rows.
+
+They show whether a cached copy is current, also after writes that bypass the models.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.models import Aggregate, Field, Func
+from django.db.models.sql.compiler import SQLCompiler
+
+# MD5 is missing under FIPS and from recent MySQL. Django provides SHA256 on SQLite.
+_TEMPLATES = {
+    "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
+    "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",
+    "sqlite": "SHA256(JSON_ARRAY(%(expressions)s))",
+}
+
+
+class Digest(Func):
+    """A hash of the expressions: text on SQLite, and otherwise an integer. Cast JSON to text."""
+
+    output_field: Any = Field()
+
+    def as_sql(  # type: ignore[override]
+        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
+    ) -> Any:
+        return super().as_sql(compiler, connection, template=_TEMPLATES[connection.vendor])
+
+
+class CombinedDigest(Aggregate):
+    """One value for the digests of a group of rows."""
+
+    function = "SUM"
+    output_field: Any = Field()
+
+    def as_sqlite(
+        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
+    ) -> Any:
+        return super().as_sql(compiler, connection, function="GROUP_CONCAT")
+
+
+def digest_sql(vendor: str, expressions: Iterable[str]) -> str:
+    """Return the SQL of ``Digest``, for a hand-written statement."""
+    return _TEMPLATES[vendor] % {"expressions": ", ".join(expressions)}

@@ -1,0 +1,52 @@
+"""The columns of a schedule on which a node's decision rests, and their digest.
+
+The id and version do not identify them: ``flush``, ``loaddata`` and a restore reuse both.
+"""
+
+from __future__ import annotations
+
+from django.db.models import TextField
+from django.db.models.functions import Cast
+
+from distcron_app.database.digests import Digest, digest_sql
+from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
+from distcron_app.models import TIMETABLE_FIELDS
+
+# In the order of the fields of SchedulingRules.
+POLICY_COLUMNS = (
+    "lock_level",
+    "overlap",
+    "max_active",
+    "misfire",
+    "misfire_grace_seconds",
+    "catchup_window_seconds",
+    "catchup_max",
+    "catchup_per_minute",
+    "start_deadline_seconds",
+    "max_runs",
+    "ends_at",
+    "calendar_id",
+    "calendar_action",
+    "spread_by",
+    "spread_seconds",
+    "spread_key",
+)
+RULE_COLUMNS = (*POLICY_COLUMNS, *TIMETABLE_FIELDS)
+_COLUMNS = ("version", "concurrency_key", *RULE_COLUMNS, *SNAPSHOT_COLUMNS)
+# As Django writes the cast, which the two forms of the digest must share.
+_ARGUMENTS_SQL = {
+    "postgresql": "{}::text",
+    "mysql": "CAST({} AS char)",
+    "sqlite": "CAST({} AS text)",
+}
+
+DEFINITION_DIGEST = Digest(
+    *(Cast(name, TextField()) if name == "arguments" else name for name in _COLUMNS)
+)
+
+
+def definition_digest_sql(vendor: str, table: str) -> str:
+    """Return ``DEFINITION_DIGEST`` as SQL. ``table`` is the name or alias of the schedule table."""
+    columns = {name: f"{table}.{name}" for name in _COLUMNS}
+    columns["arguments"] = _ARGUMENTS_SQL[vendor].format(columns["arguments"])
+    return digest_sql(vendor, columns.values())

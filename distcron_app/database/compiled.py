@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from django.core.exceptions import EmptyResultSet
 from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.models import Expression, Field, QuerySet, Value
+from django.db.models import Expression, Field, Model, QuerySet, Value
 
 from distcron_app.database.instants import NOW_SQL, decode_now
+from distcron_app.database.rowlocks import skip_locked_sql
 
 # Argument combinations per decorated function.
 _CACHE_SIZE = 64
@@ -58,14 +59,21 @@ class Compiled(Generic[Q]):
         batch = _current_batch.get()
         return bool(self._any.rows(1)) if batch is None else batch.exists(self._any)
 
-    def rows(self, limit: int | None = None, **values: Any) -> list[tuple[Any, ...]]:
-        """Return the rows of an unsliced ``values_list`` queryset. ``values`` fill placeholders."""
+    def rows(
+        self, limit: int | None = None, *, unlocked: Sequence[type[Model]] = (), **values: Any
+    ) -> list[tuple[Any, ...]]:
+        """Return the rows of an unsliced ``values_list`` queryset. ``values`` fill placeholders.
+
+        Locked rows of the models in ``unlocked`` are left out. They must not be outer-joined.
+        """
         if self._statement is None or limit == 0:
             return []
         compiler, sql, params = self._statement
         connection = connections[self._queryset.db]
         if limit is not None:
             sql = f"{sql} {connection.ops.limit_offset_sql(0, limit)}"
+        if unlocked:
+            sql = f"{sql} {skip_locked_sql(*unlocked)}"
         if values:
             params = tuple(
                 value.output_field.get_db_prep_value(values[value.name], connection)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 from django.db import connection, transaction
 from django.db.models import Model, QuerySet
+
+from distcron_app.database.bulk import batches, inline_ids
 
 Rows = TypeVar("Rows", bound=QuerySet[Any, Any])
 
@@ -24,8 +27,42 @@ def locked_keys(rows: QuerySet[Any]) -> set[Any]:
     if not connection.features.has_select_for_update_skip_locked:
         return set()
     keys = rows.order_by().values_list("pk", flat=True)
+    if not (existing := set(keys.all())):
+        return set()
     with transaction.atomic():
-        return set(keys) - set(lock_available(keys))
+        return existing - set(lock_available(keys))
+
+
+def first_unlocked(rows: QuerySet[Any], limit: int) -> list[Any]:
+    """Return the primary keys of the first ``rows`` that no other transaction has locked.
+
+    Choose a batch with this, or locked rows would fill it again and again. No lock is kept.
+    """
+    keys = rows.values_list("pk", flat=True)
+    if not connection.features.has_select_for_update_skip_locked:
+        return list(keys[:limit])
+    with transaction.atomic():
+        return list(lock_available(keys)[:limit])
+
+
+def first_unlocked_of(model: type[Model], ids: Iterable[int], limit: int) -> list[int]:
+    """Like ``first_unlocked``, for any number of ids. The lowest go first."""
+    found: list[int] = []
+    for batch in batches(sorted(ids)):
+        rows = model._default_manager.filter(pk__in=inline_ids(batch)).order_by("pk")
+        found += first_unlocked(rows, limit - len(found))
+        if len(found) == limit:
+            break
+    return found
+
+
+def skip_locked_sql(*models: type[Model]) -> str:
+    """Return the clause that makes a SELECT leave out the locked rows of these models."""
+    features = connection.features
+    if not (models and features.has_select_for_update_skip_locked):
+        return ""
+    tables = [model._meta.db_table for model in models if features.has_select_for_update_of]
+    return connection.ops.for_update_sql(skip_locked=True, of=tables)
 
 
 def reserve_write(model: type[Model]) -> None:

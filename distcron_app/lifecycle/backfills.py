@@ -12,12 +12,13 @@ from django.db.models import Exists, OuterRef
 
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.rowlocks import first_unlocked
 from distcron_app.lifecycle.cancel import request_cancel
 from distcron_app.lifecycle.overlap import OpenRuns
 from distcron_app.lifecycle.pruning_sql import among
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
 
-_CHUNK = 500  # rows per INSERT
+_CHUNK = 500  # rows per statement
 # Minimum gap between due times. It keeps an unthrottled backfill in order and its lock names, which
 # include the millisecond, distinct.
 _TICK = timedelta(milliseconds=1)
@@ -125,7 +126,7 @@ def finish_backfills() -> int:
     if not _completed_backfills().exists():
         return 0
     completed = _completed_backfills().queryset
-    ids = list(completed.order_by("pk").values_list("pk", flat=True))
+    ids = first_unlocked(completed.order_by("pk"), _CHUNK)
     schedule = Schedule.objects.filter(pk=OuterRef("schedule")).order_by()
     state = models.Case(
         models.When(Exists(schedule), then=models.Value(Backfill.State.DONE)),

@@ -15,7 +15,7 @@ from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.database.rowlocks import lock_available
+from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.interruptions import report_interrupted
 from distcron_app.lifecycle.outcome import store_attempts
@@ -107,7 +107,7 @@ def recover(
     executing = still_executing(
         {pk: token for pk, token, *states in candidates if states == uncertain}
     )
-    ids = [pk for pk, *_ in candidates if pk not in executing][:_BATCH]
+    ids = [pk for pk, *_ in candidates if pk not in executing]
     return _recover_abandoned(orphaned.queryset, ids)
 
 
@@ -210,7 +210,7 @@ def cancel_without_schedule() -> int:
     orphaned = _without_schedule()
     if not orphaned.exists():
         return 0
-    ids = list(orphaned.queryset.order_by("pk").values_list("pk", flat=True)[:_BATCH])
+    ids = first_unlocked(orphaned.queryset.order_by("pk"), _BATCH)
 
     def cancel(rows: Sequence[Run]) -> int:
         now = database_now()
@@ -237,7 +237,10 @@ def expire() -> int:
     limited = _with_deadline(current_environment())
     if not limited.exists():
         return 0
-    rows = limited.queryset.select_related("schedule")[:_BATCH]
+    waiting = limited.queryset.select_related("schedule")
+    rows = list(waiting[:_BATCH])
+    if len(rows) == _BATCH:
+        rows = list(waiting.filter(pk__in=first_unlocked(limited.queryset, _BATCH)))
     now = database_now()
     late = [run.pk for run in rows if _is_too_late(run, now)]
 
@@ -288,7 +291,7 @@ def recover_untracked(node_id: UUID, known: Collection[int], older_than: timedel
     if not owned.exists():
         return Recovered()
     untracked = [pk for pk in owned.queryset.values_list("pk", flat=True) if pk not in known]
-    return _recover_abandoned(owned.queryset, untracked[:_BATCH])
+    return _recover_abandoned(owned.queryset, untracked)
 
 
 @compiled
@@ -302,7 +305,7 @@ def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:
     recover_part = functools.partial(
         _recover_runs, reason=Run.Reason.NODE_DIED, final_state=Run.State.LOST, detail=""
     )
-    return sum(change_each(runs, ids, recover_part), Recovered())
+    return sum(change_each(runs, first_unlocked_of(Run, ids, _BATCH), recover_part), Recovered())
 
 
 def _recover_runs(

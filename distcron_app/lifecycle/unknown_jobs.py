@@ -13,7 +13,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.database.rowlocks import lock_available
+from distcron_app.database.rowlocks import first_unlocked, lock_available
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.chains import queue_followers
@@ -80,7 +80,8 @@ def _abandoned(runs: RunQuerySet, job: str, queue: str, nodes: Collection[Node])
 
 def _end(runs: RunQuerySet, job: str) -> int:
     """Fail the runs, or cancel those of schedules that were removed from the code."""
-    removed_at = dict(runs.values_list("pk", "schedule__left_code_at")[:_BATCH])
+    batch = Run.objects.filter(pk__in=first_unlocked(runs, _BATCH))
+    removed_at = dict(batch.values_list("pk", "schedule__left_code_at"))
     if not removed_at:
         return 0
     reason = Run.Reason.JOB_NOT_FOUND

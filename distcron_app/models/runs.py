@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.conf.routes import page_url
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.backfills import Backfill
@@ -132,7 +133,9 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
             Q(backfill__most_active=None) | Q(beside__lt=models.F("backfill__most_active"))
         )
         return (
-            self.filter(pk__in=ids, due_at__lte=DatabaseNow(timedelta(seconds=within_seconds)))
+            self.filter(
+                pk__in=inline_ids(ids), due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))
+            )
             .annotate(beside=Coalesce(models.Subquery(backfill_count), 0))
             .filter(sequential | concurrent)
             .order_by("due_at", "id")

@@ -22,7 +22,6 @@ from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.rejected import fail_queued
 from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
-from distcron_app.scheduler.contention import BlockedRows, locked_runs
 from distcron_app.scheduler.due import (
     HEAD_START,
     READ_AHEAD,
@@ -37,7 +36,8 @@ from distcron_app.scheduler.lock_gate import BACKOFF_SECONDS, LockGate, backoff_
 from distcron_app.scheduler.planner import Planner
 from distcron_app.scheduler.replanning import REJECTED, mark_invalid
 
-# The wait after losing every lock race in a backlog, when other work is available right away.
+# The wait after meeting locked rows, or losing every lock race in a backlog. Other work is
+# available right away.
 BACKLOG_BACKOFF_SECONDS = 0.02
 # How long a late run waits for its predecessor before the overlap policy applies.
 OVERLAP_GRACE_SECONDS = 0.5
@@ -86,8 +86,8 @@ class Dispatcher:
         self.gate = gate or LockGate(config, clock, find_level)
         self._reader = DueReader(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
-        self._blocked_schedules = BlockedRows(clock)
-        self._blocked_runs = BlockedRows(clock)
+        self._locked_schedules = self._reader.locked_schedules
+        self._locked_runs = self._reader.locked_runs
         self._filled_capacity = False
         # The locks of claims whose COMMIT has not been confirmed, by owner token.
         self._unconfirmed: dict[str, Grant] = {}
@@ -137,11 +137,14 @@ class Dispatcher:
         rows = preloaded or self._read_due(capacity, reserved, shard)
         self.is_idle = capacity > 0 and not (rows or self.has_queued)
         if not rows:
-            return Tick(wait_seconds=self._config.poll_seconds)
+            return Tick(
+                wait_seconds=min(self._config.poll_seconds, self._locked_schedules.wait_seconds)
+            )
         now = self._database_time = rows[0].now
         due = [row for row in rows if row.next_run_at <= now]
         upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
         wait = self._reader.seconds_until(min(upcoming)) if upcoming else self._config.poll_seconds
+        wait = min(wait, self._locked_schedules.wait_seconds)
         finishing = self._finishing(due)
         if finishing:
             due, wait = [row for row in due if row.lock_name not in finishing], 0.0
@@ -165,6 +168,7 @@ class Dispatcher:
         ``capacity`` and ``reserved`` are as in ``tick``.
         """
         blocked_levels = self.gate.blocked_levels()
+        self._locked_runs.refresh()
         rows = self._reader.queued(capacity, reserved, without=blocked_levels)
         backfill_rows = self._reader.backfill_runs(capacity, reserved, without=blocked_levels)
         # Last, so that the regular runs of the same schedule go first.
@@ -173,7 +177,9 @@ class Dispatcher:
         if rows:
             self._database_time = rows[0].now
         waits = [(row.due_at - row.now).total_seconds() for row in rows if row.due_at > row.now]
-        self.queued_wait_seconds = min([self._config.poll_seconds, *waits])
+        self.queued_wait_seconds = min(
+            self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
+        )
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
         selected = self._select_queued(due, capacity, reserved)
         if not selected:
@@ -195,6 +201,7 @@ class Dispatcher:
 
     def _read_due(self, capacity: int, reserved: int, shard: Shard) -> list[DueSchedule]:
         blocked_levels = self.gate.blocked_levels()
+        self._locked_schedules.refresh()
         if capacity > 0:
             return self._reader.schedules(
                 capacity,
@@ -217,7 +224,7 @@ class Dispatcher:
     def _select_due(
         self, due: Sequence[DueSchedule], capacity: int, reserved: int, shard: Shard
     ) -> list[DueSchedule]:
-        held, blocked = self._leases.names(), self._blocked_schedules.waiting()
+        held, blocked = self._leases.names(), self._locked_schedules.writes.waiting()
         free: list[DueSchedule] = []
         overlapping: list[DueSchedule] = []
         for row in due:
@@ -252,8 +259,7 @@ class Dispatcher:
     def _select_queued(
         self, due: Sequence[QueuedRun], capacity: int, reserved: int
     ) -> list[QueuedRun]:
-        held, blocked = self._leases.names(), self._blocked_runs.waiting()
-        due = [row for row in due if row.pk not in blocked]
+        held = self._leases.names()
         # Only the first run of each scope. One that waits for a retry still occupies its scope,
         # so it goes before the others.
         first = {row.scope: row for row in sorted(reversed(due), key=lambda row: row.attempt > 0)}
@@ -281,10 +287,14 @@ class Dispatcher:
         rows = {row.pk: row for row in selected if row.pk not in foreign}
         decisions, errors = self._planner.decide(list(rows.values()))
         invalid = self._mark_invalid(rows, errors)
-        claimed, lost_races, rejected = self._claim_schedules(decisions, rows, node_id, active_here)
+        claimed, lost_races, rejected, met_locks = self._claim_schedules(
+            decisions, rows, node_id, active_here
+        )
         may_have_more = due_count > len(rows) or any(decision.run_at for decision in decisions)
         if may_have_more and (claimed.runs or claimed.skipped):
             wait = 0.0
+        elif met_locks:
+            wait = min(wait, BACKLOG_BACKOFF_SECONDS)
         elif lost_races and not claimed.runs:
             # By then the winners have advanced these schedules.
             wait = min(
@@ -309,7 +319,7 @@ class Dispatcher:
                 pk=row.pk, version=row.cached.version, next_run_at=row.next_run_at
             )
             write = functools.partial(mark_invalid, unchanged, reasons[row.pk])
-            return self._blocked_schedules.call(row.pk, write, False)
+            return self._locked_schedules.writes.call(row.pk, write, False)
 
         return tuple(rows[pk].key for pk in reasons if mark(rows[pk]))
 
@@ -319,8 +329,11 @@ class Dispatcher:
         rows: Mapping[int, DueSchedule],
         node_id: UUID,
         active_here: Collection[int],
-    ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...]]:
-        """Return the claims, the keys whose lock race was lost, and those that became invalid."""
+    ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...], bool]:
+        """Return the claims, the keys whose lock race was lost, and those that became invalid.
+
+        The last value is True if locked rows were left out.
+        """
         gate, held = self.gate, self._leases.names()
         requests = [
             gate.request_for_schedule(rows[decision.schedule_id], decision.owner_token)
@@ -342,7 +355,7 @@ class Dispatcher:
             self._unconfirmed[request.owner_token] = grant or request
         parts: list[Claimed] = []
         rejected: dict[int, str] = {}
-        self._blocked_schedules.write(
+        self._locked_schedules.writes.write(
             admitted,
             lambda batch: parts.append(lifecycle.claim(batch, node_id, may_start=self._may_start)),
             key=operator.attrgetter("schedule_id"),
@@ -352,8 +365,11 @@ class Dispatcher:
         )
         # Before the confirmation, so that the claims are reconciled if this fails.
         invalid = self._mark_invalid(rows, rejected)
+        met_locks = self._locked_schedules.examine(_unclaimed(admitted, rows, parts))
+        if met_locks:
+            self._reader.keep_preloaded([])
         claimed = self._confirm(parts, active_here)
-        return claimed, tuple(lost_races), invalid
+        return claimed, tuple(lost_races), invalid, met_locks
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
@@ -368,17 +384,18 @@ class Dispatcher:
             # The holders of the locks are about to release them or to start these runs.
             self.queued_wait_seconds = min(self.queued_wait_seconds, backoff_seconds())
         parts: list[Claimed] = []
-        self._blocked_runs.write(
+        self._locked_runs.writes.write(
             list(tokens.items()),
             lambda batch: parts.append(lifecycle.claim_queued(dict(batch), node_id)),
             key=operator.itemgetter(0),
             settle=lambda item, cause: fail_queued(item[0], cause),
         )
-        claimed = self._confirm(parts)
-        if tokens and not claimed.runs:
-            # Locked rows at the head of the queue must not use up the capacity each time.
-            self._blocked_runs.defer(locked_runs(tokens), 2 * self._config.poll_seconds)
-        return claimed
+        left = tokens.keys() - {run.run_id for part in parts for run in part.runs}
+        if self._locked_runs.examine(
+            {row.pk: row.concurrency_key for row in rows if row.pk in left}
+        ):
+            self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
+        return self._confirm(parts)
 
     def _confirm(self, parts: Sequence[Claimed], active_here: Collection[int] = ()) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""
@@ -411,6 +428,21 @@ def _waits_for_predecessor(row: DueSchedule, running_since: datetime, config: Co
 
 def _highest_priority(rows: Iterable[DueSchedule], count: int) -> list[DueSchedule]:
     return sorted(rows, key=lambda row: -row.priority)[: max(0, count)]
+
+
+def _unclaimed(
+    decisions: Sequence[Decision], rows: Mapping[int, DueSchedule], parts: Sequence[Claimed]
+) -> dict[int, str]:
+    """Return the concurrency key by schedule id for the decisions without a reported result."""
+    if sum(len(part.runs) for part in parts) == len(decisions):
+        return {}
+    claimed = {run.schedule.schedule_id for part in parts for run in part.runs}
+    skipped = {run.schedule_key for part in parts for run in part.skipped}
+    return {
+        each.schedule_id: each.concurrency_key
+        for each in decisions
+        if each.schedule_id not in claimed and rows[each.schedule_id].key not in skipped
+    }
 
 
 def _merge(parts: Sequence[Claimed]) -> Claimed:

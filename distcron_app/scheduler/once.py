@@ -18,6 +18,7 @@ from typing import Any
 
 from django.db import DatabaseError, InterfaceError
 
+from distcron_app.database.rowlocks import first_unlocked
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Node, Run
 from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
@@ -51,6 +52,7 @@ class OneShotScheduler(Scheduler):
         self._clock, self._config = self._session.clock, self._session.config
         self._time_limit_seconds = time_limit_seconds or math.inf
         self._recover_until = math.inf
+        self._recoverable_at = self._clock.monotonic()
         # None until the node begins to claim.
         self._deadline: float | None = None
         self._is_finished = False
@@ -79,10 +81,21 @@ class OneShotScheduler(Scheduler):
     def _is_ready(self) -> bool:
         if self._deadline is None:
             now = self._clock.monotonic()
-            if now < self._recover_until and (self._tasks.is_catching_up or _awaits_recovery()):
+            if now < self._recover_until and (
+                self._tasks.is_catching_up or self._awaits_recovery()
+            ):
                 return False
             self._deadline = now + self._time_limit_seconds
         return True
+
+    def _awaits_recovery(self) -> bool:
+        """Locked rows count only briefly, since another node may be recovering them."""
+        pending = [
+            rows for rows in (Node.objects.expired(), Run.objects.orphaned()) if rows.exists()
+        ]
+        if any(first_unlocked(rows, 1) for rows in pending):
+            self._recoverable_at = self._clock.monotonic()
+        return bool(pending) and self._clock.monotonic() < self._recoverable_at + _PATIENCE_SECONDS
 
     def _run_once(self) -> float:
         timeout = super()._run_once()
@@ -166,7 +179,3 @@ class OneShotScheduler(Scheduler):
         wait(lambda: self._sweeper.is_busy or pruner.is_busy, now + seconds)
         pruner.stop()
         pruner.join()
-
-
-def _awaits_recovery() -> bool:
-    return Node.objects.expired().exists() or Run.objects.orphaned().exists()

@@ -17,7 +17,7 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped, rejection, write_apart
-from distcron_app.database.rowlocks import lock_available, reserve_write
+from distcron_app.database.rowlocks import first_unlocked, lock_available, reserve_write
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import nodes
@@ -54,7 +54,8 @@ def plan_batch(
     schedules: ScheduleQuerySet, slices: TimeSlices, *, from_now: bool
 ) -> tuple[str, ...]:
     """Compute the next run time of a batch of ``schedules``; return the invalid keys."""
-    rows = list(plannable(schedules).prefetch_related("calendar").order_by("pk")[:BATCH])
+    ids = first_unlocked(plannable(schedules).order_by("pk"), BATCH)
+    rows = list(schedules.filter(pk__in=ids).prefetch_related("calendar").order_by("pk"))
     forget_changed_calendars(row.calendar_id for row in rows)
     now, history, planned = database_now(), History(rows), []
     for schedule in slices.take(rows):

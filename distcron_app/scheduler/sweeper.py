@@ -23,6 +23,7 @@ from distcron_app.conf import Config, Environment, current_environment, get_conf
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
+from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
 from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes, totals
 from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
@@ -245,7 +246,7 @@ class Sweeper:
         found = _failing(current_environment())
         failing = dict(found.queryset.values_list("pk", "outcome_id")) if found.exists() else {}
         checked = self._checked_failures = dict(failing.items() & self._checked_failures.items())
-        unchecked = sorted(failing.keys() - checked.keys())[:BATCH]
+        unchecked = first_unlocked_of(Schedule, failing.keys() - checked.keys(), BATCH)
         rows = list(Schedule.objects.filter(pk__in=unchecked).order_by("pk"))
         paused: list[str] = []
         for schedule in slices.take(rows):
@@ -318,7 +319,7 @@ def _resume_expired_pauses(blocked: BlockedRows, slices: TimeSlices) -> tuple[st
     expired = replanning.plannable(found.queryset).order_by("paused_until")
     resumed: list[str] = []
     blocked.write(
-        list(expired[:_RESUME_BATCH]),
+        list(expired.filter(pk__in=first_unlocked(expired, _RESUME_BATCH))),
         lambda part: resumed.extend(_resume(part)),
         key=lambda row: f"resume {row.key}",
     )

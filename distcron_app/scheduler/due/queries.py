@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, NamedTuple
 
@@ -142,7 +142,8 @@ class RunFilter(NamedTuple):
     environment: Environment = Environment()
 
     def runs(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
-        queued = queued.here(self.environment)
+        # An inner join, so that a poll can skip locked schedules.
+        queued = queued.here(self.environment).filter(schedule__state__isnull=False)
         if self.queues:
             queued = queued.filter(queue__in=self.queues)
         queued = queued.exclude(queue__in=self.celery_queues)
@@ -161,14 +162,14 @@ def queued_runs(startable: RunFilter) -> QuerySet[Any, Any]:
 
 
 def read_registered(
-    wanted: RunFilter, read: Callable[[RunFilter], Iterable[tuple[Any, ...]]]
+    wanted: RunFilter, read: Callable[[RunFilter], list[QueuedRun]]
 ) -> list[QueuedRun]:
     """Read queued runs of registered jobs. The job filter is added only if it is needed."""
-    rows = [QueuedRun(*row) for row in read(wanted)]
+    rows = read(wanted)
     names = tuple(registry.names()) if rows else ()
     known = set(names)
     if any(row.job not in known for row in rows):
-        rows = [QueuedRun(*row) for row in read(wanted._replace(jobs=names))]
+        rows = read(wanted._replace(jobs=names))
     # Compared here as well, because a collation may ignore case.
     return [row for row in rows if row.job in known]
 

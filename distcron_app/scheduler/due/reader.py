@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import math
+import operator
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -14,13 +16,12 @@ from distcron_app.conf import Config, current_environment
 from distcron_app.database.compiled import Compiled, have_rows
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import Shard
-from distcron_app.models import (
-    Run,
-)
+from distcron_app.models import Run, Schedule
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.scheduler.due.cache import ScheduleCache
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.leftovers import Leftovers, first_elsewhere
+from distcron_app.scheduler.due.locked import LockedWork, locked_queued_runs, locked_schedules
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     ScheduleFilter,
@@ -75,6 +76,8 @@ class DueReader:
         self._clock = clock
         self._cache = ScheduleCache(clock)
         self._leftovers = Leftovers(clock)
+        self.locked_schedules = LockedWork(clock, locked_schedules)
+        self.locked_runs = LockedWork(clock, locked_queued_runs)
         # Whether the last poll found more due schedules than one query returns.
         self.has_backlog = False
         # The rows of the last poll, if none of them was due yet.
@@ -232,7 +235,8 @@ class DueReader:
             return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            self._run_filter(capacity, without), lambda wanted: queued_runs(wanted).rows(limit)
+            self._run_filter(capacity, without),
+            lambda wanted: self._read_runs(queued_runs(wanted), limit),
         )
 
     def backfill_runs(
@@ -244,7 +248,16 @@ class DueReader:
         wanted = self._run_filter(capacity, without)
         next_runs = Run.objects.next_of_backfills(wanted.within_seconds)
         limit = max(MIN_READ_ROWS, capacity + reserved)
-        return read_registered(wanted, lambda narrowed: narrowed.runs(next_runs)[:limit])
+        return read_registered(
+            wanted, lambda narrowed: self._read_runs(Compiled(narrowed.runs(next_runs)), limit)
+        )
+
+    def _read_runs(self, runs: Compiled[Any], limit: int) -> list[QueuedRun]:
+        def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
+            rows = runs.rows(size, unlocked=(Run, Schedule) if skip_locked else ())
+            return [QueuedRun(*row) for row in rows]
+
+        return self.locked_runs.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
 
     def _run_filter(self, capacity: int, without: Sequence[str]) -> RunFilter:
         lowest = None if capacity > 0 else self._config.reserved_priority
@@ -283,9 +296,13 @@ class DueReader:
         return self._leftovers.skip(served)
 
     def _read(self, schedules: Compiled[Any], limit: int) -> list[DueSchedule]:
+        fetch = functools.partial(self._fetch, schedules)
+        return self.locked_schedules.read(fetch, limit, operator.attrgetter("pk", "cached.scope"))
+
+    def _fetch(self, schedules: Compiled[Any], limit: int, skip_locked: bool) -> list[DueSchedule]:
         queried_at = self._clock.monotonic()
-        rows = schedules.rows(limit)
-        if len(rows) < _FEW_ROWS:
+        rows = schedules.rows(limit, unlocked=(Schedule,) if skip_locked else ())
+        if len(rows) < _FEW_ROWS and not skip_locked:
             # So few rows transfer instantly, so the time was spent waiting for the database.
             sent_at, queried_at = queried_at, self._clock.monotonic()
             self._round_trip = timedelta(seconds=queried_at - sent_at)

@@ -1,0 +1,105 @@
+"""Keep the work that another transaction has locked out of a node's polls.
+
+A claim skips locked rows, so they stay at the start of the index, where they would fill every
+batch. Once a claim has met one, polls read with SKIP LOCKED until it is released. That works for
+any number of rows, but briefly locks the rows that it reads, so other polls do without.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from typing import TypeVar
+
+from distcron_app.clock import Clock
+from distcron_app.database.rowlocks import locked_keys
+from distcron_app.lifecycle import pk_in
+from distcron_app.models import Run, Schedule, ScopeLock, scope_bucket
+from distcron_app.scheduler.contention import BlockedRows
+
+T = TypeVar("T")
+
+# The longest wait between polls while locks are held, and thus after their release.
+RECHECK_SECONDS = 0.25
+# This many locked rows are watched to tell when the transactions have ended.
+_WATCHED_ROWS = 16
+
+
+class LockedWork:
+    """What keeps either due schedules or queued runs from being claimed. For one thread.
+
+    ``find_locked`` names the ids with a locked row, without waiting. ``writes`` defers those whose
+    claim timed out on a related row.
+    """
+
+    def __init__(self, clock: Clock, find_locked: Callable[[Collection[int]], set[int]]) -> None:
+        self.writes = BlockedRows(clock)
+        self._find_locked = find_locked
+        self._watched: set[int] = set()
+        # The locked buckets of concurrency keys.
+        self._buckets: set[int] = set()
+
+    @property
+    def wait_seconds(self) -> float:
+        """Return the longest time until the next poll."""
+        is_waiting = self._watched or self._buckets or self.writes.waiting()
+        return RECHECK_SECONDS if is_waiting else math.inf
+
+    def examine(self, unclaimed: Mapping[int, str]) -> bool:
+        """Return whether a lock kept any of these ids, with their concurrency keys, unclaimed."""
+        if not unclaimed:
+            return False
+        rows = self._find_locked(unclaimed)
+        buckets = _locked_buckets({scope_bucket(key) for key in unclaimed.values() if key})
+        self._watched = set([*self._watched, *rows][:_WATCHED_ROWS])
+        self._buckets |= buckets
+        return bool(rows or buckets)
+
+    def refresh(self) -> None:
+        """Forget the locks that were released. Takes no query unless some are known."""
+        self._watched = self._watched and self._find_locked(self._watched)
+        self._buckets = _locked_buckets(self._buckets)
+
+    def read(
+        self,
+        fetch: Callable[[int, bool], list[T]],
+        limit: int,
+        identify: Callable[[T], tuple[int, str]],
+    ) -> list[T]:
+        """Return up to ``limit`` rows that could be claimed.
+
+        ``fetch`` takes a limit and whether to skip locked rows. ``identify`` returns the id and the
+        concurrency key of a row. Rows that wait for another table are dropped here, and more read.
+        """
+        deferred, buckets, size = self.writes.waiting(), self._buckets, limit
+
+        def waits(pk: int, key: str) -> bool:
+            return pk in deferred or bool(key and scope_bucket(key) in buckets)
+
+        while True:
+            rows = fetch(size, bool(self._watched))
+            free = (
+                [row for row in rows if not waits(*identify(row))] if deferred or buckets else rows
+            )
+            if len(free) >= limit or len(rows) < size:
+                return free[:limit]
+            size *= 4
+
+
+def locked_schedules(ids: Collection[int]) -> set[int]:
+    """Return those of the schedules that are still due, and locked."""
+    return locked_keys(Schedule.objects.due().filter(pk_in(ids)))
+
+
+def locked_queued_runs(ids: Collection[int]) -> set[int]:
+    """Return those of the runs that are still queued, and locked or of a locked schedule."""
+    queued = Run.objects.filter(pk_in(ids), state=Run.State.QUEUED).order_by()
+    schedule_ids = dict(queued.exclude(schedule=None).values_list("pk", "schedule_id"))
+    if not schedule_ids:
+        return set()
+    schedules = locked_keys(Schedule.objects.filter(pk_in(set(schedule_ids.values()))))
+    return locked_keys(queued) | {pk for pk, each in schedule_ids.items() if each in schedules}
+
+
+def _locked_buckets(buckets: set[int]) -> set[int]:
+    return locked_keys(ScopeLock.objects.filter(pk__in=buckets)) if buckets else set()

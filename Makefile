@@ -96,7 +96,7 @@ test-browser: $(VENV)/.browser ## the dashboard and the admin in Chromium
 test-storm: $(VENV)/.installed mysql ## 500 random faults under load
 	$(PYTEST) -n 2 -rA --tier storm
 
-test-scale: $(VENV)/.installed ## a million runs, the full protocol model, API fuzzing and the benchmark scripts
+test-scale: $(VENV)/.installed ## a million runs, the full protocol model, scenarios, API fuzzing and the benchmark scripts
 	DISTCRON_SCALE=1 $(PYTEST) -s --tier scale
 
 test-all: ## every tier; required before a release

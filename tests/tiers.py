@@ -39,7 +39,7 @@ TIERS = {
     "browser": Tier("the dashboard and the admin in Chromium", ("browser",)),
     "storm": Tier("500 random faults under load", ("storm",)),
     "scale": Tier(
-        "a million runs, the full protocol model, API fuzzing and the benchmark scripts",
+        "a million runs, the full protocol model, scenarios, API fuzzing and the benchmark scripts",
         marked_in=("model", "integration", "system"),
     ),
 }

@@ -1,0 +1,183 @@
+"""The manual's rules for alerts: what each recipient must hear, and what it must not."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from tests.integration.scenarios.values import Message, Run, Schedule, expect, show
+
+REMINDER = timedelta(hours=12)
+GATHER = timedelta(seconds=60)
+# An email about a known outage is held for up to an hour.
+LONGEST_DELAY = timedelta(hours=1) + 2 * GATHER
+_BURSTS = ("catch-up", "backfill")
+
+
+@dataclass(eq=False)
+class Outcome:
+    """Something that a message can be about."""
+
+    run: Run
+    event: str
+    at: datetime
+    error: str = ""
+    # The recipients that must hear of it.
+    owed: set[str] = field(default_factory=set)
+    is_silenced: bool = False
+    # When a node first looked for alerts afterwards.
+    noticed_at: datetime | None = None
+    heard_at: dict[str, datetime] = field(default_factory=dict)
+
+    def __str__(self) -> str:
+        return f"'{self.event}' of {self.run} (at {show(self.at)})"
+
+
+@dataclass(frozen=True)
+class _Silence:
+    # A job's name or a schedule.
+    subject: str | Schedule
+    error: str
+
+    def covers(self, outcome: Outcome) -> bool:
+        run = outcome.run
+        return outcome.error == self.error and self.subject in (run.job, run.schedule)
+
+
+class Alerts:
+    def __init__(self, cover: Callable[[str, Iterable[Run]], None]) -> None:
+        self._cover = cover
+        self._outcomes: list[Outcome] = []
+        self._silences: dict[_Silence, datetime] = {}
+
+    def ended(self, run: Run, reason: str, now: datetime) -> None:
+        if run.state == "succeeded":
+            self._outcomes.append(Outcome(run, "recovered", now))
+        elif run.state in ("failed", "lost"):
+            stands_for_one_off = run.origin == "backfill" and run.schedule.is_one_off
+            if run.is_automatic or stands_for_one_off:
+                self._owe(Outcome(run, run.state, now, run.error))
+        elif run.origin == "one-off" and reason in ("misfire", "expired", "paused"):
+            self._owe(Outcome(run, "failed", now))
+
+    def overlapped(self, run: Run, blocking: list[Run], now: datetime) -> None:
+        """A chained run alerts if it is skipped only because of a catch-up or a backfill."""
+        origins = [each.first_in_chain.origin in _BURSTS for each in (run, *blocking)]
+        if run.origin == "chain" and any(origins):
+            outcome = Outcome(run, "late", now)
+            if all(origins) and not any(each.attempt for each in blocking):
+                self._owe(outcome)
+            else:
+                self._outcomes.append(outcome)
+
+    def retried(self, run: Run) -> None:
+        """A failure that a user retries before any node has seen it is no longer final."""
+        for each in self._outcomes:
+            if each.run is run and each.noticed_at is None:
+                each.owed.clear()
+
+    def edited(self, schedule: Schedule) -> None:
+        for each in self._of(schedule):
+            each.owed &= schedule.recipients if schedule.runs_here else set()
+
+    def silence(self, run: Run, by_job: bool, until: datetime) -> None:
+        silence = _Silence(run.job if by_job else run.schedule, run.error)
+        self._silences[silence] = until
+        for each in filter(silence.covers, self._outcomes):
+            # It drops unsent emails. A webhook still gets what a node has already seen.
+            each.owed &= {"hook"} if each.noticed_at else set()
+
+    def unreported_runs(self) -> list[Run]:
+        return [each.run for each in self._outcomes if each.owed and not each.heard_at]
+
+    def has_work(self) -> bool:
+        """Return whether a node has yet to look for alerts, or to send one."""
+        return any(
+            each.noticed_at is None or not all(self._knows(name, each) for name in each.owed)
+            for each in self._outcomes
+        )
+
+    def delivered(self, messages: Iterable[Message], now: datetime) -> None:
+        """Check the messages that a node has just sent, and that none is overdue."""
+        for each in self._outcomes:
+            each.noticed_at = each.noticed_at or now
+        for message in messages:
+            self._receive(message, now)
+        for each in self._outcomes:
+            for recipient in sorted(each.owed):
+                if now - each.noticed_at > (GATHER if recipient == "hook" else LONGEST_DELAY):
+                    expect(self._knows(recipient, each), f"{recipient} never heard {each}.")
+                    each.owed.remove(recipient)
+
+    def _owe(self, outcome: Outcome) -> None:
+        self._outcomes.append(outcome)
+        silences = self._silences.items()
+        if any(each.covers(outcome) and outcome.at < end for each, end in silences):
+            outcome.is_silenced = True
+            self._cover("silence", [outcome.run])
+        elif outcome.run.schedule.runs_here:
+            outcome.owed = outcome.run.schedule.recipients
+
+    def _of(self, schedule: Schedule) -> list[Outcome]:
+        return [each for each in self._outcomes if each.run.schedule is schedule]
+
+    def _receive(self, message: Message, now: datetime) -> None:
+        recipient = message.recipient
+        unheard = [
+            each
+            for each in self._outcomes
+            if (each.run.schedule.key, each.event) == (message.key, message.event)
+            and each.run.id in (None, message.run_id)
+            and message.scheduled_at in (None, each.run.scheduled_at)
+            and recipient not in each.heard_at
+        ]
+        expect(unheard, f"{recipient} got a false or repeated alert: {message.text}")
+        outcome = self._most_likely(unheard, recipient)
+        schedule = outcome.run.schedule
+        expect(schedule.runs_here, f"{recipient} heard {outcome} in the wrong environment.")
+        expect(not outcome.is_silenced, f"{recipient} heard {outcome}, which was silenced.")
+        if outcome.event == "late":
+            expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
+        if outcome.event != "recovered":
+            self._check_frequency(recipient, outcome, now)
+        outcome.heard_at[recipient] = now
+
+    def _most_likely(self, candidates: list[Outcome], recipient: str) -> Outcome:
+        """Choose among the failures of one run, or among runs that no job has seen."""
+        candidates = [each for each in candidates if not each.is_silenced] or candidates
+        owed = (each for each in candidates if recipient in each.owed)
+        return next((each for each in owed if not self._knows(recipient, each)), candidates[-1])
+
+    def _check_frequency(self, recipient: str, outcome: Outcome, now: datetime) -> None:
+        history = self._of(outcome.run.schedule)
+        for earlier in history[: history.index(outcome)]:
+            if earlier.event == outcome.event and recipient in earlier.heard_at:
+                is_resolved = outcome.event != "late" and any(
+                    each.event == "recovered" for each in history[history.index(earlier) :]
+                )
+                expect(
+                    is_resolved or now - earlier.at >= REMINDER,
+                    f"{recipient} heard {outcome} too soon after {earlier}.",
+                )
+
+    def _knows(self, recipient: str, outcome: Outcome) -> bool:
+        """Return whether it heard of this or a later one, or has a recent alert that is open."""
+        history = self._of(outcome.run.schedule)
+        position = history.index(outcome)
+        later = {each.event for each in history[position:] if recipient in each.heard_at}
+        if outcome.event in later:
+            return True
+        for each in reversed(history[:position]):
+            if recipient not in each.heard_at:
+                continue
+            if each.event == outcome.event and outcome.at - each.heard_at[recipient] < REMINDER:
+                return True
+            if outcome.event == "late" or each.event == "late":
+                continue
+            if each.event == "recovered":
+                return False
+            if "recovered" in later:
+                # It was part of an alert whose end is all that is left to report.
+                return True
+        return False

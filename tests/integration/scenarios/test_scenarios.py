@@ -1,0 +1,87 @@
+"""Jobs see, and recipients hear, what the manual says, in every combination of features."""
+
+import ast
+import functools
+import itertools
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.integration.scenarios.driver import new_project
+from tests.integration.scenarios.scenario import Scenario
+from tests.integration.scenarios.values import EVENTS, ORIGINS
+from tests.receivers import webhook_server
+
+PAIRS = set(itertools.product(ORIGINS, EVENTS))
+COUNT = int(os.environ.get("DISTCRON_SCENARIOS", "300"))
+FIRST = int(os.environ.get("DISTCRON_SCENARIOS_FROM", "0"))
+REPLAY = os.environ.get("DISTCRON_SCENARIO_SEED")
+QUICK_COUNT = 4
+# The long run is split, so that pytest-xdist can share it out.
+BATCH = 50
+REHEARSED = range(300)
+
+
+@pytest.fixture(scope="module")
+def webhook():
+    with webhook_server() as server:
+        yield server
+
+
+@functools.cache
+def rehearse(seed):
+    """Return the pairs that occur in a scenario if the product follows the model."""
+    scenario = Scenario(seed)
+    scenario.play()
+    return scenario.model.covered
+
+
+@functools.cache
+def quick_seeds():
+    """Return a few seeds that cover as many pairs as possible."""
+    seeds, missing = [], set(PAIRS)
+    for _ in range(QUICK_COUNT):
+        seeds.append(max(REHEARSED, key=lambda seed: len(missing & rehearse(seed))))
+        missing -= rehearse(seeds[-1])
+    return seeds
+
+
+def play(seeds, webhook):
+    """Play every seed, then fail with the steps of each one that went wrong."""
+    reports = []
+    for seed in seeds:
+        with new_project(webhook) as driver:
+            scenario = Scenario(seed, driver)
+            try:
+                scenario.play()
+            except Exception as error:
+                error.add_note("\n".join([f"DISTCRON_SCENARIO_SEED={seed}", *scenario.log]))
+                reports.append(error)
+    if reports:
+        raise reports[0] if len(reports) == 1 else ExceptionGroup("Scenarios failed", reports)
+
+
+@pytest.mark.every_database
+def test_a_few_scenarios(db, webhook):
+    play([int(REPLAY)] if REPLAY else quick_seeds(), webhook)
+
+
+@pytest.mark.tier("scale")
+@pytest.mark.parametrize("first", [] if REPLAY else range(FIRST, FIRST + COUNT, BATCH))
+def test_many_scenarios(db, webhook, first):
+    play(range(first, min(first + BATCH, FIRST + COUNT)), webhook)
+
+
+def test_the_generator_combines_each_origin_with_each_event():
+    assert set().union(*map(rehearse, REHEARSED)) == PAIRS
+
+
+def test_only_the_driver_imports_the_product():
+    def imports_product(path):
+        nodes = ast.walk(ast.parse(path.read_text()))
+        imports = (ast.unparse(n) for n in nodes if isinstance(n, ast.Import | ast.ImportFrom))
+        return any("distcron_app" in line for line in imports)
+
+    paths = filter(imports_product, Path(__file__).parent.glob("*.py"))
+    assert [path.name for path in paths] == ["driver.py"]

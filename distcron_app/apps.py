@@ -9,6 +9,7 @@ from django.apps import AppConfig
 from django.core.checks import CheckMessage, register
 from django.db.models.signals import post_migrate
 
+from distcron_app.database.long_lists import allow_long_lists
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.lazy import deferred
 
@@ -44,6 +45,7 @@ class DistcronConfig(AppConfig):
         from distcron_app.jobs import history, registry
         from distcron_app.models.replanning import occurrences_dropped
 
+        allow_long_lists(self.get_models())
         history.use_query(lambda context: last_success.last_success_at(context))
         registry.autodiscover()
         registry.register_django_tasks()

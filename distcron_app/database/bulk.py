@@ -22,6 +22,8 @@ Row = Sequence[Any]
 # From 1,000 values, MariaDB turns IN into a join, which may scan and lock other rows. Old versions
 # of SQLite allow 999 variables.
 MAX_ROWS = 500
+# Below the limits of PostgreSQL (65,535) and SQLite (32,766).
+MAX_PARAMETERS = 30_000
 # At most 4 MB once encoded and escaped. MariaDB's default max_allowed_packet is 16 MB.
 MAX_CHARACTERS = 1_000_000
 

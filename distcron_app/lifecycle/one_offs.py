@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterator
 from datetime import timedelta
 
 from django.db import models, transaction
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, Min, OuterRef, Q
 
 from distcron_app.conf import get_config
-from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import lock_available, reserve_write
 from distcron_app.lifecycle.retention import Retention, one_off_retention
 from distcron_app.models import (
@@ -21,6 +21,9 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
+
+# Each is one condition, and SQLite limits the depth of an expression. Others wait for a later pass.
+_MAX_RETENTIONS = 200
 
 
 def finished_one_offs() -> ScheduleQuerySet:
@@ -38,8 +41,14 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
     if schedule_id is not None:
         finished = finished.filter(pk=schedule_id)
     is_expired = Q(pk__in=())
-    for days in finished.values_list("keep_days", flat=True).distinct():
-        is_expired |= Q(keep_days=days) & _is_older(one_off_retention(days))
+    now, oldest = database_now(), finished.values_list("keep_days").annotate(Min("updated_at"))
+    retentions = [
+        (days, retention)
+        for days, updated_at in oldest.order_by("keep_days")
+        if 0 < (retention := one_off_retention(days)).days <= (now - updated_at).days
+    ]
+    for days, retention in retentions[:_MAX_RETENTIONS]:
+        is_expired |= Q(keep_days=days) & _is_older(retention)
     if since := NotificationLook.objects.unscanned_since():
         # These runs may still raise an alert.
         is_expired &= ~Exists(Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since))
@@ -63,8 +72,6 @@ def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str
 
 def _is_older(retention: Retention) -> Q:
     """Return the condition that the one-off's time, last edit and runs are all beyond the limit."""
-    if not retention.days:
-        return Q(pk__in=())
     is_kept = Q(state__in=Run.OPEN_STATES)
     for states, days, _count in retention.by_states:
         is_recent = Q(finished_at__gte=DatabaseNow(-timedelta(days=days))) if days else Q()

@@ -7,12 +7,14 @@ is still respected.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, ClassVar, TypeVar
 
 from django.conf import settings
 from django.core.checks import CheckMessage
 from django.db import models, router
+
+from distcron_app.database.bulk import MAX_PARAMETERS
 
 M = TypeVar("M", bound=models.Model)
 
@@ -27,7 +29,7 @@ class Choices(models.TextChoices):
 
 
 class PrimaryQuerySet(models.QuerySet[M]):
-    """A queryset that reads from the database it would write to."""
+    """A queryset that reads from the database it would write to, and writes in batches."""
 
     _db: str | None
     _hints: dict[str, Any]
@@ -35,6 +37,25 @@ class PrimaryQuerySet(models.QuerySet[M]):
     @property
     def db(self) -> str:
         return self._db or router.db_for_write(self.model, **self._hints)
+
+    def bulk_create(
+        self, objs: Iterable[M], batch_size: int | None = None, *args: Any, **options: Any
+    ) -> list[M]:
+        """Insert rows. By default, Django would send PostgreSQL all values in one statement."""
+        size = _batch_size(batch_size, len(self.model._meta.concrete_fields))
+        return super().bulk_create(objs, size, *args, **options)
+
+    def bulk_update(
+        self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None
+    ) -> int:
+        """Update rows, in statements of a limited size."""
+        names = list(fields)
+        return super().bulk_update(objs, names, _batch_size(batch_size, 2 * len(names) + 1))
+
+
+def _batch_size(requested: int | None, parameters_per_row: int) -> int:
+    limit = MAX_PARAMETERS // parameters_per_row
+    return limit if requested is None else min(requested, limit)
 
 
 class PrimaryModel(models.Model):

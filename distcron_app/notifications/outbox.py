@@ -14,7 +14,7 @@ from datetime import timedelta
 from django.db.models import F, Max, Q, QuerySet
 
 from distcron_app.conf import Config
-from distcron_app.database.bulk import inline_ids
+from distcron_app.database.bulk import MAX_ROWS, inline_ids
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rejections import rejection
 from distcron_app.models import Notification, Schedule
@@ -43,14 +43,17 @@ def deliver(config: Config) -> None:
 
 
 def _deliver_to(recipient: str, config: Config) -> None:
-    rows = _reserve(recipient, config)
-    if recipient in config.resolving_channels:
-        _send_separately(recipient, rows, config)
-    else:
-        _send_together(recipient, rows, config)
+    if recipient not in config.resolving_channels:
+        _send_together(recipient, _reserve(recipient, config), config)
+        return
+    # In parts, because each renewal of the reservation writes all of its rows.
+    while True:
+        rows = _reserve(recipient, config, limit=MAX_ROWS)
+        if not _send_separately(recipient, rows, config) or len(rows) < MAX_ROWS:
+            return
 
 
-def _reserve(recipient: str, config: Config) -> list[Notification]:
+def _reserve(recipient: str, config: Config, *, limit: int | None = None) -> list[Notification]:
     """Reserve the rows that may be sent to ``recipient`` now, and return them oldest first."""
     waiting = Notification.objects.here().waiting().filter(recipient=recipient)
     due = waiting.due()
@@ -69,6 +72,8 @@ def _reserve(recipient: str, config: Config) -> list[Notification]:
         # A resolution that overtook its alert would leave the alert open.
         retrying = waiting.filter(tries__gt=0, due_at__gt=DatabaseNow())
         due = due.exclude(schedule__in=set(retrying.values_list("schedule", flat=True)))
+    if limit is not None:
+        due = due.filter(pk__in=list(due.order_by("at", "pk").values_list("pk", flat=True)[:limit]))
     token = uuid.uuid4().hex
     if not due.update(token=token, due_at=DatabaseNow(_RESERVATION), tries=F("tries") + 1):
         return []
@@ -100,8 +105,8 @@ def _send_together(recipient: str, rows: list[Notification], config: Config) -> 
             _schedule_retry(recipient, group, error)
 
 
-def _send_separately(recipient: str, rows: list[Notification], config: Config) -> None:
-    """Send one request for each row, in order, and stop at the first failure."""
+def _send_separately(recipient: str, rows: list[Notification], config: Config) -> bool:
+    """Send one request for each row, in order. Stop at the first failure and return False."""
     for position, row in enumerate(rows):
         if position % _RENEW_EVERY == 0:
             _reserved(rows).update(due_at=DatabaseNow(_RESERVATION))
@@ -113,7 +118,8 @@ def _send_separately(recipient: str, rows: list[Notification], config: Config) -
                 for each in rest:
                     each.tries = 1
             _schedule_retry(recipient, rest, error)
-            return
+            return False
+    return True
 
 
 def _send(recipient: str, rows: list[Notification], config: Config) -> NotSent | None:

@@ -119,7 +119,7 @@ def test_dropped_one_off_alerts_by_default(alerts, frozen_clock, options, hours,
     ("kind", "reason", "expected"),
     [
         ("once", "overlap", [("failed", "overlap")]),  # by a node of an earlier release
-        ("once", "paused", []),
+        ("once", "paused", [("failed", "paused")]),
         ("once", "edited", []),
         ("once", "calendar", []),
         ("cron", "misfire", []),

@@ -155,13 +155,40 @@ def _import_tasks(app: Any) -> None:
     app.finalize()
 
 
-def broker_connection(app: Any, timeout_seconds: float, *, confirm: bool = False) -> Any:
-    """Return an unopened connection. Timeouts in the app's settings take precedence."""
+def broker_connection(app: Any, timeout_seconds: float, *, confirm: bool) -> Any:
+    """Return an unopened connection. Timeouts in the app's settings take precedence.
+
+    A publish raises unless the broker acknowledges it. On RabbitMQ, that requires ``confirm``.
+    """
     driver = app.connection_for_write().transport.driver_type
     configured = app.conf.broker_transport_options
     options = {
         name: configured.get(name) or timeout_seconds for name in _TIMEOUT_OPTIONS.get(driver, ())
     }
-    if confirm and driver == "amqp":
-        options["confirm_publish"] = True
+    if driver == "amqp":
+        options["confirm_publish"] = confirm
+    if driver == "kafka":
+        options["kafka_producer_config"] = _kafka_producer_config(configured, timeout_seconds)
     return app.connection_for_write(transport_options=options)
+
+
+def _kafka_producer_config(options: Any, timeout_seconds: float) -> dict[str, Any]:
+    """kombu waits until each message is delivered or has timed out, but does not ask which."""
+    from confluent_kafka import KafkaException
+
+    config = {
+        **(options.get("kafka_common_config") or {}),
+        **(options.get("kafka_producer_config") or {}),
+    }
+    own_callback = config.get("on_delivery")
+
+    def on_delivery(error: Any, message: Any) -> None:
+        if own_callback is not None:
+            own_callback(error, message)
+        if error is not None:
+            raise KafkaException(error)
+
+    # Two names for one setting, which is five minutes by default.
+    if not config.keys() & {"message.timeout.ms", "delivery.timeout.ms"}:
+        config["message.timeout.ms"] = round(timeout_seconds * 1000)
+    return config | {"on_delivery": on_delivery}

@@ -17,6 +17,7 @@ from django.db.models import BigIntegerField, CharField, QuerySet
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.rowlocks import lock_available
 from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.outcome import lock_owned, start
 from distcron_app.lifecycle.types import ClaimedRun
@@ -86,9 +87,8 @@ def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:
     unanswered = Run.objects.here().filter(
         state=Run.State.CLAIMED, node=None, claimed_at__lt=DatabaseNow(-older_than)
     )
-    skip = connection.features.has_select_for_update_skip_locked
     with transaction.atomic():
-        rows = unanswered.select_for_update(skip_locked=skip).order_by("pk")
+        rows = lock_available(unanswered).order_by("pk")
         messages = [
             CeleryMessage(*row) for row in rows.values_list("pk", "owner_token", "queue")[:_BATCH]
         ]
@@ -96,6 +96,17 @@ def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:
             claimed_at=DatabaseNow()
         )
     return messages
+
+
+def mark_not_resent(messages: Sequence[CeleryMessage], older_than: timedelta) -> None:
+    """Undo ``messages_to_resend`` for these messages, so that any node's next call returns them."""
+    tokens = {message.run_id: message.owner_token for message in messages}
+    waiting = Run.objects.filter(pk__in=tokens, state=Run.State.CLAIMED, node=None).order_by("pk")
+    with transaction.atomic():
+        rows = lock_available(waiting).values_list("pk", "owner_token")
+        Run.objects.filter(pk__in=[pk for pk, token in rows if token == tokens[pk]]).update(
+            claimed_at=DatabaseNow(-older_than - timedelta(seconds=1))
+        )
 
 
 @compiled

@@ -190,6 +190,10 @@ class Dispatcher:
             self.queued_wait_seconds = 0.0
         return claimed
 
+    def defer_runs(self, run_ids: Iterable[int], seconds: float) -> None:
+        """Do not claim these queued runs for ``seconds``."""
+        self._locked_runs.writes.defer(run_ids, seconds)
+
     def reconcile_claims(
         self, node_id: UUID, *, active_here: Collection[int] = ()
     ) -> list[ClaimedRun]:

@@ -6,18 +6,26 @@ checks there that the run is still waiting.
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app.errors import BrokerAway
 from distcron_app.jobs.celery_app import broker_address, broker_connection, selected_app
+from distcron_app.scheduler.celery.confirms import ConfirmingProducer
 
 TASK_NAME = "distcron.execute"
 
 _TIMEOUT_SECONDS = 3
 # Enough to replace a connection that the broker has closed. The caller retries with a backoff.
 _RETRY_POLICY = {"max_retries": 1, "interval_start": 0, "interval_step": 0, "interval_max": 0}
+
+
+class MessagesRefused(BrokerAway):
+    """The broker works, but did not take some messages."""
 
 
 class Broker:
@@ -27,50 +35,75 @@ class Broker:
         importlib.import_module("celery")  # optional, and the project may not have imported it
         self._app = selected_app()
         self._connection: Any = None
+        # Only on RabbitMQ. With other brokers, a publish returns once it is acknowledged.
+        self._confirming: ConfirmingProducer | None = None
 
     def __str__(self) -> str:
         return broker_address(self._app) or "amqp://localhost"
 
     def send(self, messages: Iterable[tuple[int, str, str]]) -> Iterator[int]:
-        """Send (run id, owner token, queue) messages in order, and yield each run id once sent.
+        """Send (run id, owner token, queue) messages in order; yield the ids that the broker took.
 
-        Raise BrokerAway at the first failure.
+        Then raise BrokerAway if sending broke off, or MessagesRefused if only some were not taken.
         """
-        from kombu.exceptions import KombuError
-
+        published: dict[str, int] = {}
+        failure = ""
         try:
-            connection = self._connection = self._connection or self._new_connection()
-        except (ImportError, KeyError) as error:  # the transport is not installed, or unknown
-            raise BrokerAway(f"{type(error).__name__}: {error}") from error
-        connection_errors = (
-            KombuError,
-            OSError,
-            *connection.connection_errors,
-            *connection.channel_errors,
-        )
-        try:
-            # One try for each failover URL.
-            connection.ensure_connection(**_RETRY_POLICY | {"max_retries": len(connection.alt)})
-            if connection.transport.driver_type == "amqp":
-                # Publishing gets no reply, so only a request shows that the broker is there.
-                connection.default_channel.basic_qos(0, 0, False)
-            producer = self._app.amqp.Producer(connection, auto_declare=False)
+            producer = self._connect()
             for run_id, owner_token, queue in messages:
+                # Identifies the run in Celery's monitoring tools.
+                task_id = f"distcron-{run_id}-{owner_token[:8]}"
                 self._app.send_task(
                     TASK_NAME,
                     args=[run_id, owner_token],
                     queue=queue,
-                    # Identifies the run in Celery's monitoring tools.
-                    task_id=f"distcron-{run_id}-{owner_token[:8]}",
+                    task_id=task_id,
                     ignore_result=True,
                     producer=producer,
                     retry_policy=_RETRY_POLICY,
                 )
-                yield run_id
-        except connection_errors as error:
-            self._connection = None
-            connection.collect()
-            raise BrokerAway(f"{type(error).__name__}: {error}".rstrip(": .")) from error
+                published[task_id] = run_id
+            if self._confirming:
+                self._confirming.wait()
+        except Exception as error:  # noqa: BLE001 - transports list only some of their errors
+            failure = f"{type(error).__name__}: {error}".rstrip(": .")
+        accepted = self._confirming.take_accepted() if self._confirming else published.keys()
+        is_complete = not failure and all(task_id in accepted for task_id in published)
+        if not is_complete:
+            # The next connection also declares the queues again.
+            self.close()
+        yield from (run_id for task_id, run_id in published.items() if task_id in accepted)
+        if failure:
+            raise BrokerAway(failure)
+        if not is_complete:
+            raise MessagesRefused(_("it refused messages for a queue that is full or missing"))
 
-    def _new_connection(self) -> Any:
-        return broker_connection(self._app, _TIMEOUT_SECONDS)
+    def _connect(self) -> Any:
+        """Connect if necessary, check that the broker answers, and return a producer."""
+        if self._connection is None:
+            # Waiting for each confirmation would be slow.
+            self._connection = broker_connection(self._app, _TIMEOUT_SECONDS, confirm=False)
+        connection = self._connection
+        # One try for each failover URL.
+        connection.ensure_connection(**_RETRY_POLICY | {"max_retries": len(connection.alt)})
+        if connection.transport.driver_type == "kafka":
+            # kombu asks the same before the first message to a queue, but without a timeout.
+            connection.default_channel.client.list_topics(timeout=_TIMEOUT_SECONDS)
+        producer = self._app.amqp.Producer(connection, auto_declare=False)
+        if connection.transport.driver_type != "amqp":
+            return producer
+        channel = connection.default_channel
+        # A silent broker is found before it is given messages that it might deliver later.
+        channel.basic_qos(0, 0, False)
+        if self._confirming is None or self._confirming.channel is not channel:
+            self._confirming = ConfirmingProducer(producer)
+        return self._confirming
+
+    def close(self) -> None:
+        """Drop the connection without waiting for the broker."""
+        connection = self._connection
+        self._connection = self._confirming = None
+        if connection is not None:
+            # This fails again if the transport is not installed.
+            with contextlib.suppress(Exception):
+                connection.collect()

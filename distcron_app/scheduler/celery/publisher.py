@@ -23,7 +23,8 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
-from distcron_app.scheduler.celery.broker import Broker
+from distcron_app.lifecycle.celery_dispatch import mark_not_resent
+from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
 from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.dispatch import Dispatcher
 from distcron_app.scheduler.event_fields import skip_fields
@@ -36,6 +37,8 @@ logger = logging.getLogger("distcron.courier")
 _RETRY_SECONDS = (1.0, 30.0)
 # The interval between checks for runs that Celery has not started.
 _RESEND_CHECK_SECONDS = 10.0
+# A run whose message was refused waits this long, so that the runs of other queues get past it.
+_REFUSED_SECONDS = 5.0
 
 
 class CeleryPublisher:
@@ -78,6 +81,8 @@ class CeleryPublisher:
         self._thread: threading.Thread | None = None
         self._failures = 0
         self._resend_at = 0.0
+        # The alert about refused messages stays until they must have been tried again.
+        self._refused_until = 0.0
         self._lock = threading.Lock()
         self._skipped_count = 0
         self._is_paused = False
@@ -136,6 +141,8 @@ class CeleryPublisher:
                 wait = self._config.poll_seconds
             self._has_polled = True
         connection.close()
+        if self._broker is not None:
+            self._broker.close()
 
     def _run_once(self) -> float:
         """Claim and publish due runs. Return the next poll timeout in seconds."""
@@ -144,9 +151,10 @@ class CeleryPublisher:
         if self._is_paused or not self._heartbeat.may_claim:
             return self._config.poll_seconds
         may_resend = self._clock.monotonic() >= self._resend_at
-        if self._dispatcher.is_idle and not (may_resend or self._dispatcher.may_have_work()):
+        is_idle = self._dispatcher.is_idle and not (may_resend or self.error)
+        if is_idle and not self._dispatcher.may_have_work():
             return self._config.poll_seconds
-        if self.error:
+        if self._failures:
             # One run probes the broker, and the others stay due.
             capacity = 1
         queued = self._dispatcher.claim_queued(node_id, capacity)
@@ -159,12 +167,17 @@ class CeleryPublisher:
             self._log("invalid", schedule=key)
         if not self._publish(tick.claimed.runs):
             return self._backoff_seconds()
-        if may_resend:
-            self._resend()
+        if may_resend and not self._resend():
+            return self._backoff_seconds()
+        # With nothing left to send, only a check can end the alert.
+        if self.error and self._clock.monotonic() >= self._refused_until:
+            self._send([])
+        if self._failures:
+            return self._backoff_seconds()
         return min(tick.wait_seconds, self._dispatcher.queued_wait_seconds)
 
     def _publish(self, runs: Sequence[ClaimedRun]) -> bool:
-        """Return False if the broker did not accept all runs."""
+        """Return False if the broker is unavailable."""
         if not runs:
             return True
         self.in_flight = frozenset(run.run_id for run in runs)
@@ -174,13 +187,16 @@ class CeleryPublisher:
                 [CeleryMessage(run.run_id, run.owner_token, run.schedule.queue) for run in runs]
             )
             lifecycle.mark_dispatched([run for run in runs if run.run_id in sent])
-            lifecycle.requeue_unstarted([run for run in runs if run.run_id not in sent])
+            unsent = [run for run in runs if run.run_id not in sent]
+            lifecycle.requeue_unstarted(unsent)
+            if unsent and not self._failures:
+                self._dispatcher.defer_runs((run.run_id for run in unsent), _REFUSED_SECONDS)
         finally:
             # After a database error, the sweep recovers the claims that are no longer in flight.
             self.in_flight = frozenset()
         if sent:
             self._log("handed_over", count=len(sent))
-        return len(sent) == len(runs)
+        return not self._failures
 
     def _send(self, messages: Sequence[CeleryMessage]) -> set[int]:
         """Return the ids of the runs that the broker accepted."""
@@ -190,15 +206,19 @@ class CeleryPublisher:
             for run_id in self._broker.send(messages):
                 sent.add(run_id)
         except BrokerAway as error:
-            self._failures += 1
+            if isinstance(error, MessagesRefused):
+                self._failures = 0
+                self._refused_until = self._clock.monotonic() + 2 * _RESEND_CHECK_SECONDS
+            else:
+                self._failures, self._refused_until = self._failures + 1, 0.0
             if not self.error:
                 self._log("broker_away", cause=error.cause)
             self.error = describe_broker_outage(error.cause)
         else:
             self._failures = 0
-            if self.error:
+            if self.error and self._clock.monotonic() >= self._refused_until:
                 self._log("broker_back")
-            self.error = ""
+                self.error = ""
         return sent
 
     def _backoff_seconds(self) -> float:
@@ -206,14 +226,19 @@ class CeleryPublisher:
         delay: float = min(maximum, initial * 2 ** min(self._failures - 1, 8))
         return delay
 
-    def _resend(self) -> None:
+    def _resend(self) -> bool:
+        """Return False if the broker is unavailable. The next poll then tries again."""
+        period = timedelta(seconds=self._config.celery_resend_seconds)
+        if messages := lifecycle.messages_to_resend(period):
+            sent = self._send(messages)
+            if sent:
+                self._log("sent_again", runs=sorted(sent))
+            if unsent := [message for message in messages if message.run_id not in sent]:
+                mark_not_resent(unsent, period)
+            if self._failures:
+                return False
         self._resend_at = self._clock.monotonic() + _RESEND_CHECK_SECONDS
-        messages = lifecycle.messages_to_resend(
-            timedelta(seconds=self._config.celery_resend_seconds)
-        )
-        if messages:
-            self._send(messages)
-            self._log("sent_again", runs=[message.run_id for message in messages])
+        return True
 
     def _record_skipped(self, claimed: Claimed) -> None:
         with self._lock:

@@ -31,7 +31,7 @@ from distcron_app.scheduler.celery.consumer import Consumer
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule
-from tests.services import wait_for
+from tests.services import valkey_server, wait_for
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -334,6 +334,27 @@ def test_a_run_that_is_not_started_in_time_is_resent_with_its_token(
     Run.objects.filter(pk=run.pk).update(claimed_at=database_now() - timedelta(hours=1))
     publisher.start()
     assert message(app) == [run.pk, run.owner_token]
+    assert lifecycle.messages_to_resend(timedelta(minutes=15)) == []
+
+
+@pytest.mark.slow
+def test_a_failed_resend_is_repeated_once_the_broker_is_back(
+    publisher: CeleryPublisher, app: Celery
+) -> None:
+    run = dispatched()
+    Run.objects.filter(pk=run.pk).update(claimed_at=database_now() - timedelta(hours=1))
+    with valkey_server() as server:
+        app.conf.broker_write_url = server.url
+        server.kill9()
+        publisher._run_once()
+        assert publisher._log.events == ["broker_away"]
+        server.start()
+        publisher._run_once()
+        with server.client() as redis:
+            assert redis.llen(QUEUE) == 1
+    publisher._broker.close()
+    app.conf.broker_write_url = None
+    assert publisher._log.events == ["broker_away", "broker_back", "sent_again"]
     assert lifecycle.messages_to_resend(timedelta(minutes=15)) == []
 
 

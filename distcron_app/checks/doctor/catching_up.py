@@ -26,11 +26,16 @@ _WITHOUT_PERIODS = (Schedule.Kind.ONCE, Schedule.Kind.MANUAL)
 def check_catching_up(config: Config) -> list[Finding]:
     """Warn if runs are expected back to back, and note the chains that only a backfill affects."""
     live = Schedule.objects.here().exclude(state=Schedule.State.EXHAUSTED)
-    parents = live.filter(pk__in=ChainLink.objects.values("schedule"))
+    parents = live.filter(pk__in=ChainLink.objects.values("schedule")).exclude(
+        kind__in=_WITHOUT_PERIODS
+    )
+    all_parent_ids = _ids(parents)
     tasks = live.filter(Q(job__in=task_jobs()) | Q(queue__in=config.celery_queues))
     backfilled = Backfill.objects.active().values("schedule")
     bursting = parents.filter(Q(misfire=Schedule.Misfire.RUN_ALL) | Q(pk__in=backfilled))
-    parent_ids = {*_ids(bursting), *more_frequent_than_trigger(parents, config)}
+    parent_ids = (
+        {*_ids(bursting), *more_frequent_than_trigger(parents, config)} if all_parent_ids else ()
+    )
     frequent = more_frequent_than_trigger(tasks, config)
     own = [
         each.key
@@ -49,7 +54,7 @@ def check_catching_up(config: Config) -> list[Finding]:
                 fix=_('To run every one, give these schedules overlap="queue_all".'),
             )
         ]
-    keys = followers_that_may_skip(_ids(parents.exclude(kind__in=_WITHOUT_PERIODS)), _BURST)
+    keys = followers_that_may_skip(all_parent_ids, _BURST)
     text = _('before a backfill, give these chained schedules overlap="queue_all": %s')
     return [Finding(code=_CODE, level=OK, text=text % list_keys(keys))] if keys else []
 

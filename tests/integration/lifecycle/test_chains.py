@@ -639,7 +639,8 @@ class TestCost:
         make_run(schedule=schedules[0], state="running", attempt=1)
         decisions = [decide(schedule) for schedule in schedules]
         found = self.statements(lambda: lifecycle.claim(decisions, node.pk))
-        assert len(found) == (4 if connection.vendor == "postgresql" else 12)
+        # One of them checks whether the skipped run was catching up.
+        assert len(found) == (5 if connection.vendor == "postgresql" else 13)
 
     def test_a_batch_with_links_costs_the_same_whatever_its_size(self) -> None:
         node, counts = make_node(), []

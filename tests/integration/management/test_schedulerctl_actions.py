@@ -149,6 +149,7 @@ class TestRun:
 
         facts = ctl("run", "invoice-close", "--arg", "batch=7", "--json").data["run"]
 
+        assert facts.pop("scheduled_time") == facts["due_at"]
         assert facts.pop("due_at").endswith("Z")
         assert facts == {
             "id": Run.objects.get().pk,

@@ -82,6 +82,7 @@ def test_its_json_has_the_plan_and_the_backfill() -> None:
         "upcoming": 0,
         "outside": 0,
         "paced_seconds": 0.0,
+        "may_skip": [],
     }
     done = backfill("--yes", "--json", "--arguments", '{"batch": 7}').data
     assert done["plan"]["runs"] == 3

@@ -297,7 +297,7 @@ FIRST = {
     "/cron/calendar/": 5,
     "/cron/queue/": 7,
     "/cron/failures/": 9,
-    "/cron/health/": 49,
+    "/cron/health/": 50,
     "/cron/": 18,
     "/cron/schedules/{schedule.pk}/": 15,
     "/cron/schedules/{schedule.pk}/?fragment=live": 10,

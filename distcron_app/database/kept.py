@@ -60,7 +60,7 @@ class KeptConnection:
         try:
             # Not is_usable(): PyMySQL would reconnect without the session's settings.
             with self._connection.cursor() as cursor:
-                cursor.execute("SELECT 1")
+                cursor.execute("SELECT 1 AS keepalive")
         except Error:
             self._close()
 

@@ -52,7 +52,7 @@ def kept_session(cluster, role, other_than=None):
 
     def is_found():
         kept = sessions(cluster, role).items()
-        found[:] = [pid for pid, query in kept if query == "SELECT 1" and pid != other_than]
+        found[:] = [pid for pid, query in kept if "keepalive" in query and pid != other_than]
         return found
 
     wait(is_found, "the kept connection")

@@ -17,7 +17,7 @@ from django.db.models.lookups import In
 from distcron_app.database.bulk import MAX_ROWS, id_list
 
 
-class LongIn(In):  # type: ignore[type-arg]
+class LongIn(In):
     """Sends more than ``MAX_ROWS`` values as literal integers, or as one parameter."""
 
     def process_rhs(self, compiler: Any, connection: Any) -> Any:

@@ -51,7 +51,8 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
         is_expired |= Q(keep_days=days) & _is_older(retention)
     if since := NotificationLook.objects.unscanned_since():
         # These runs may still raise an alert.
-        is_expired &= ~Exists(Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since))
+        unscanned = Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since)
+        finished = finished.filter(~Exists(unscanned))
     return finished.filter(is_expired, *(~Exists(rows) for rows in _dependents()))
 
 

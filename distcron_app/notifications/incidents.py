@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime, timedelta
@@ -83,6 +84,7 @@ def _compare(members: Membership, config: Config) -> _Changes:
     stalls = find_stalls(members, config)
     incidents = Incident.objects.filter(schedule_runs_here(Incident)).in_bulk()
     due: dict[int, Incident] = {}
+    alerted: dict[int, Incident] = {}
     for pk, stall in stalls.items():
         incident = incidents.pop(pk, None)
         if incident is None:
@@ -94,9 +96,14 @@ def _compare(members: Membership, config: Config) -> _Changes:
             changes.saved[pk] = incident
         if _is_alert_due(incident, stall, config, now):
             due[pk] = incident
-    for pk, schedule in with_targets().in_bulk(_with_recipients(due, config)).items():
-        changes.notifications += _raise(due[pk], stalls[pk], schedule, config, now)
-        changes.saved[pk] = due[pk]
+        elif incident.alerted_at is not None:
+            alerted[pk] = incident
+    names = _names_to_alert(due, alerted, config)
+    for pk, schedule in with_targets().in_bulk(list(names)).items():
+        incident = changes.saved[pk] = due.get(pk) or alerted[pk]
+        if pk in due:
+            incident.alerted_at = now
+        changes.notifications += _raise(incident, stalls[pk], schedule, names[pk], config, now)
     # Maintenance hides overdue schedules; it does not fix them.
     if incidents and members.maintenance is None:
         _resolve(incidents, changes, config, now)
@@ -112,21 +119,34 @@ def _is_alert_due(incident: Incident, stall: Stall, config: Config, now: datetim
     return True
 
 
-def _with_recipients(due: Mapping[int, Incident], config: Config) -> list[int]:
-    schedules = Schedule.objects.only("notify", "notify_on").in_bulk(list(due))
-    return [
-        pk
-        for pk, schedule in schedules.items()
-        if resolve_recipients(schedule.notify, config)
-        and resolve_events(schedule.notify_on, config)
-    ][:_MAX_ALERTS]
+def _names_to_alert(
+    due: Mapping[int, Incident], alerted: Mapping[int, Incident], config: Config
+) -> dict[int, list[str]]:
+    """Return, by schedule, all recipients of a due alert, and those added since an earlier one."""
+    rows = Schedule.objects.filter(pk__in=[*due, *alerted]).order_by("pk")
+    found = {}
+    for pk, notify, notify_on in rows.values_list("pk", "notify", "notify_on"):
+        told = alerted[pk].recipients if pk in alerted else ()
+        # A non-ASCII address waits for the reminder, because storing may have dropped it.
+        names = [
+            name
+            for name in resolve_recipients(notify, config)
+            if name not in told and (pk in due or name.isascii())
+        ]
+        if names and resolve_events(notify_on, config):
+            found[pk] = names
+    return dict(itertools.islice(found.items(), _MAX_ALERTS))
 
 
 def _raise(
-    incident: Incident, stall: Stall, schedule: Schedule, config: Config, now: datetime
+    incident: Incident,
+    stall: Stall,
+    schedule: Schedule,
+    names: list[str],
+    config: Config,
+    now: datetime,
 ) -> list[Notification]:
-    names = list(resolve_recipients(schedule.notify, config))
-    incident.problem, incident.alerted_at = stall.problem, now
+    incident.problem = stall.problem
     incident.recipients = list(dict.fromkeys([*incident.recipients, *names]))
     incident.facts = schedule_details(schedule) | {
         "alert": alert_key(schedule, "stalled", config),

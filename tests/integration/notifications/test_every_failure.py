@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import importlib
 import uuid
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from django.apps import apps
 from django.core import mail
+from django.db import connection
 
 from distcron_app import lifecycle, notifications, operations
 from distcron_app.clock import Clock
@@ -15,6 +19,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import (
     DeletedSchedule,
     FailureKey,
+    Incident,
     Notification,
     NotificationLook,
     Run,
@@ -27,6 +32,7 @@ from distcron_app.operations import edits, failures
 from distcron_app.operations.pruning import prune_one_offs
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
+from tests.integration.notifications import incidents
 from tests.integration.notifications.scans import SECOND, ended
 from tests.receivers import webhook_server
 
@@ -107,6 +113,16 @@ class TestRecipients:
         assert mails() == [(OPS, "Close recovered"), (SITI, "Close failed; Close recovered")]
         assert not Notification.objects.filter(ended_at=None).exists()
 
+    def test_one_added_during_a_stall_hears_of_it(self, configure):
+        incidents.invalid(make_schedule())
+        assert incidents.check() == ["invalid"]
+        alerted_at = Incident.objects.get().alerted_at
+        configure(NOTIFY=[OPS, SITI])
+        incidents.check_once()
+        assert incidents.check() == ["invalid"] * 2
+        assert [each.to for each in mail.outbox] == [[OPS], [SITI]]
+        assert Incident.objects.get().alerted_at == alerted_at
+
     def test_a_failure_during_a_silence_is_not_reported_after_it(self, mails, wait):
         schedule = make_schedule()
         mails()
@@ -165,6 +181,17 @@ class TestLongBreak:
         assert mails() == []
         ended(make_schedule("close"))
         assert mails() == [(OPS, "Close failed")]
+
+    @pytest.mark.parametrize("kept_running", [False, True])
+    def test_the_upgrade_tells_a_break_from_alerts_that_were_off(self, mails, wait, kept_running):
+        mails()
+        ended(make_schedule("close"))
+        wait(3 * DAY)
+        if kept_running:
+            ended(make_schedule(), "succeeded")
+        migration = importlib.import_module("distcron_app.migrations.0025_deleted_schedules")
+        migration.stop_abandoned_cursors(apps, SimpleNamespace(connection=connection))
+        assert mails() == ([] if kept_running else [(OPS, "Close failed")])
 
     def test_a_ping_does_not_turn_alerts_on(self, configure, mails, wait):
         with webhook_server() as server:

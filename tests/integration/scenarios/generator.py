@@ -60,12 +60,19 @@ class Generator:
         self._crash_rate = rng.choice((0, 0.05, 0.25))
         self._disturbance_rate = rng.choice((0, 0.05, 0.2))
         self._has_retries = rng.random() < 0.6
+        self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
+        # Alerts are combined, held back and silenced only if schedules keep failing alike.
+        self._is_outage = rng.random() < 0.12
+        if self._is_outage:
+            self._failure_rate, self._errors, self._crash_rate = 0.9, ["OSError"], 0
+            self._has_retries, self._turns = False, max(_NODE_TURNS)
 
     def steps(self) -> Iterator[Step]:
         yield from self._set_up()
-        for _ in range(self._random.choice(_NODE_TURNS)):
-            for _ in range(self._random.choice((0, 1, 2, 2, 3))):
+        for _ in range(self._turns):
+            counts = (0, 0, 1) if self._is_outage else (0, 1, 2, 2, 3)
+            for _ in range(self._random.choice(counts)):
                 (name,) = self._random.choices(_ACTIONS, self._weights)
                 yield from getattr(self, f"_{name}")()
             yield from self._follow_up()
@@ -92,7 +99,7 @@ class Generator:
 
     def _set_up(self) -> Iterator[Step]:
         rng, schedules = self._random, []
-        for key in ("a", "b", "c")[: rng.choice((1, 2, 2, 3))]:
+        for key in ("a", "b", "c")[: 3 if self._is_outage else rng.choice((1, 2, 2, 3))]:
             when = self._soon() if self._chance(0.3) else rng.choice(_PERIODS)
             schedules.append(Schedule(key, when, self._options(ROOT_JOBS[0], when)))
             yield Step("create", schedules[-1])
@@ -157,6 +164,8 @@ class Generator:
 
     def _follow_up(self) -> Iterator[Step]:
         """Take the steps that only make sense in a state that does not last."""
+        if self._is_outage and self._chance(0.4):
+            yield from self._silence()
         for each in self._existing():
             is_retrying = any(run.is_active for run in self._model.open_runs(each))
             is_past = each.is_one_off and each.when < self._model.now

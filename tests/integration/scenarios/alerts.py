@@ -12,7 +12,7 @@ REMINDER = timedelta(hours=12)
 GATHER = timedelta(seconds=60)
 # An email about a known outage is held for up to an hour.
 LONGEST_DELAY = timedelta(hours=1) + 2 * GATHER
-_BURSTS = ("catch-up", "backfill")
+_BURSTS = {"catch-up", "backfill", "run --at"}
 
 
 @dataclass(eq=False)
@@ -63,10 +63,10 @@ class Alerts:
 
     def overlapped(self, run: Run, blocking: list[Run], now: datetime) -> None:
         """A chained run alerts if it is skipped only because of a catch-up or a backfill."""
-        origins = [each.first_in_chain.origin in _BURSTS for each in (run, *blocking)]
-        if run.origin == "chain" and any(origins):
+        origins = {each.first_in_chain.origin for each in (run, *blocking)}
+        if run.origin == "chain" and origins & _BURSTS:
             outcome = Outcome(run, "late", now)
-            if all(origins) and not any(each.attempt for each in blocking):
+            if origins <= _BURSTS and not any(each.attempt for each in blocking):
                 self._owe(outcome)
             else:
                 self._outcomes.append(outcome)

@@ -156,6 +156,8 @@ def _from_row(row: tuple[Any, ...]) -> ClaimedRun | SkippedRun:
 NEXT_RUN_GUARD = "AND s.next_run_at IS NOT DISTINCT FROM p.seen"
 FENCING_GUARD = "AND s.fencing_token = p.fencing_token"
 UNIQUE_RUN_GUARD = "ON CONFLICT (schedule_id, scheduled_at) DO NOTHING"
+# With "=", stale statistics make the planner scan the index of active schedules once for each id.
+_ACTIVE_GUARD = "AND s.state IS NOT DISTINCT FROM 'active'"
 _DEFINITION_GUARD = f"""AND s.version = p.version
     AND (p.digest IS NULL OR p.digest = {definition_digest_sql("postgresql", "s")})"""
 
@@ -176,7 +178,7 @@ WITH locked AS MATERIALIZED (
     FROM distcron_schedule s
     WHERE s.id = p.id {NEXT_RUN_GUARD}
       {FENCING_GUARD} {_DEFINITION_GUARD}
-      AND s.state = 'active' AND s.max_runs IS NULL AND s.overlap IN ('skip', 'allow')
+      {_ACTIVE_GUARD} AND s.max_runs IS NULL AND s.overlap IN ('skip', 'allow')
       AND (SELECT r.id FROM distcron_run r
            WHERE r.schedule_id = s.id AND r.state IN ('queued', 'claimed', 'running')
            LIMIT 1) IS NULL
@@ -223,7 +225,7 @@ CROSS JOIN LATERAL (
   SELECT s.id
   FROM distcron_schedule s
   WHERE s.id = p.id {NEXT_RUN_GUARD} {_DEFINITION_GUARD}
-    AND s.state = 'active'
+    {_ACTIVE_GUARD}
   FOR UPDATE OF s SKIP LOCKED
 ) s
 WHERE p.seen <= statement_timestamp()

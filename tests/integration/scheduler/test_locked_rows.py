@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 from django.db import connection, models
+from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
@@ -131,6 +132,20 @@ def test_locked_schedules_delay_only_themselves(holder, frozen_clock, locked):
     assert max(each.wait_seconds for each in ticks) <= RECHECK_SECONDS
     holder.rollback()
     assert member.tick(capacity=1).claimed.runs
+
+
+@pytest.mark.databases("postgresql")
+def test_a_claim_finds_schedules_by_key_before_the_table_is_analyzed(holder):
+    multiply(due_schedule())
+    hold(holder, Schedule, newest(Schedule))
+    with CaptureQueriesContext(connection) as queries:
+        Member(MemoryLockBackend()).tick()
+    claims = [each["sql"] for each in queries if "unnest" in each["sql"]]
+    assert claims
+    with connection.cursor() as cursor:
+        for sql in claims:
+            cursor.execute(f"EXPLAIN {sql}")
+            assert "distcron_schedule_pkey" in str(cursor.fetchall())
 
 
 @pytest.mark.parametrize("is_backfill", [False, True], ids=["manual", "backfill"])

@@ -27,7 +27,7 @@ def add_many(cluster, count, first):
     template = cluster.add("locked", "touch", every=HOUR, first=first)
     names = [f'"{name}"' for name in cluster.schedule("locked") if name not in ("id", "key")]
     cluster.database.rows(
-        f'INSERT INTO distcron_schedule ("key", {", ".join(names)}) '  # noqa: S608
+        f'INSERT INTO distcron_schedule ("key", {", ".join(names)}) '
         f"SELECT 'locked-' || n, {', '.join(names)} "
         "FROM distcron_schedule, generate_series(2, %s) n WHERE id = %s RETURNING id",
         [count, template],

@@ -12,7 +12,7 @@ from distcron_app.database import limits
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.models import Backfill, Run, Schedule, ScopeLock, scope_bucket
+from distcron_app.models import Backfill, Calendar, Run, Schedule, ScopeLock, scope_bucket
 from distcron_app.scheduler.contention import RETRY_SECONDS, BlockedRows, locked_runs
 from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.due.locked import RECHECK_SECONDS
@@ -176,6 +176,25 @@ def test_locked_queued_runs_delay_only_themselves(holder, frozen_clock, locked, 
     assert member.dispatcher.queued_wait_seconds <= RECHECK_SECONDS
     holder.rollback()
     assert member.dispatcher.claim_queued(member.row.pk, 1).runs
+
+
+def test_polls_that_skip_locked_rows_only_read_the_related_ones(holder, frozen_clock):
+    locked, busy = due_schedule(priority=1), make_schedule(max_active=2)
+    lifecycle.queue_manual(locked, by="test")
+    running, queued = make_run(busy, state="running"), make_run(busy, state="queued")
+    calendar = Calendar.objects.create(name="days", timezone="UTC")
+    excluded = due_schedule(calendar=calendar)
+    changed(calendar, weekdays=str(excluded.next_run_at.isoweekday()))
+    hold(holder, Schedule, locked.pk)
+    hold(holder, Calendar, calendar.pk)
+    lock(holder, running.pk)
+    member = Member(MemoryLockBackend())
+
+    ticks = [member.tick(capacity=1).claimed for _ in range(2)]
+    claims = [member.dispatcher.claim_queued(member.row.pk, 1) for _ in range(2)]
+
+    assert [run.reason for run in ticks[1].skipped] == ["calendar"]
+    assert [run.run_id for run in claims[1].runs] == [queued.pk]
 
 
 def changed(row, **values):

@@ -143,8 +143,8 @@ class RunFilters(SharedFilters):
     queue = forms.CharField(label=_("Queue"), required=False, max_length=50)
     target = forms.CharField(label=_("Command, program or task"), required=False, max_length=255)
     failure = forms.CharField(label=_("Error type"), required=False, max_length=100)
-    since = ZonedDateTimeField(label=_("Due from"), required=False)
-    until = ZonedDateTimeField(label=_("Due until"), required=False, is_end=True)
+    since = ZonedDateTimeField(label=_("Scheduled or due from"), required=False)
+    until = ZonedDateTimeField(label=_("Scheduled or due until"), required=False, is_end=True)
     sort = forms.ChoiceField(
         choices=[("", ""), ("oldest", "oldest")],
         required=False,

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from datetime import timedelta
+from typing import Any
 
-from django.db.models import F, Q
+from django.db.models import F
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from distcron_app import timetable
+from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
@@ -16,6 +20,10 @@ from distcron_app.timetable.text.phrases import group_digits
 
 # What ``overlap_action()`` reads.
 OVERLAP_FIELDS = ("key", "kind", "overlap", "max_active", "max_queued")
+_MISFIRE_FIELDS = (
+    *("now", "run_at", "on_resume", "misfire"),
+    *("misfire_grace_seconds", "catchup_window_seconds", "start_deadline_seconds"),
+)
 _MAX_NAMED = 20
 
 
@@ -32,10 +40,27 @@ def count_dropped_one_offs(ids: Collection[int], missed: str = "") -> int:
     )
     if missed == Schedule.OnResume.FROM_NOW:
         return passed.count()
-    is_skipped = Q(misfire=Schedule.Misfire.SKIP)
-    if not missed:
-        is_skipped |= Q(on_resume=Schedule.OnResume.FROM_NOW)
-    return passed.filter(is_skipped).count()
+    rows = passed.annotate(now=DatabaseNow()).order_by().values_list(*_MISFIRE_FIELDS, named=True)
+    return sum(
+        (missed or row.on_resume) == Schedule.OnResume.FROM_NOW or _is_too_late(row) for row in rows
+    )
+
+
+def _is_too_late(row: Any) -> bool:
+    """Return whether a node would skip the one-off now, by its misfire policy or start deadline."""
+    window, deadline = row.catchup_window_seconds, row.start_deadline_seconds
+    plan = timetable.plan(
+        timetable.Once(at=row.run_at),
+        due_from=row.run_at,
+        now=row.now,
+        misfire_grace=timedelta(
+            seconds=get_config().allowed_delay_seconds(row.misfire_grace_seconds)
+        ),
+        misfire=row.misfire,
+        catchup_window=None if window is None else timedelta(seconds=window),
+    )
+    has_expired = deadline is not None and row.now - row.run_at > timedelta(seconds=deadline)
+    return has_expired or not (plan.run or plan.then)
 
 
 def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:

@@ -227,9 +227,18 @@ class TestResume:
         run_due(DAY)
         return list(Schedule.objects.values_list("pk", flat=True))
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("missed", ["", "from_now", "misfire", "latest"])
     @pytest.mark.parametrize(
-        "options", [{}, {"on_resume": "misfire"}, {"on_resume": "misfire", "misfire": "skip"}]
+        "options",
+        [
+            {},
+            {"on_resume": "misfire"},
+            {"on_resume": "misfire", "misfire": "skip"},
+            {"misfire": "skip", "misfire_grace_seconds": 86_400},
+            {"start_deadline_seconds": 60},
+            {"catchup_window_seconds": 3600},
+        ],
     )
     def test_the_count_is_that_of_the_one_offs_that_never_run(self, options, missed):
         count = count_dropped_one_offs(self.pause_one_offs(**options), missed)
@@ -237,6 +246,13 @@ class TestResume:
         ctl("resume", "--all", "--yes", *(["--missed", flag] if flag else []))
         run_due()
         assert count == 1 - Run.objects.filter(job="remind", state="succeeded").count()
+
+    def test_the_advice_after_an_unconfirmed_resume_still_works(self):
+        self.pause_one_offs()
+        assert "--missed latest" in ctl("resume", "past", "--dry-run").error
+        assert "schedulerctl run KEY" in ctl("resume", "past").error
+        ctl("run", "past")
+        assert [(run.job, run.state) for run in run_due()] == [("remind", "succeeded")]
 
     def test_every_confirmation_counts_them(self, admin_client):
         ids = self.pause_one_offs()

@@ -51,8 +51,15 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if missed in Schedule.CatchUp.values:
         _announce_catch_up(console, paused, missed)
     if warning := describe_dropped_one_offs([schedule.pk for schedule in paused], missed):
-        console.info(f"{warning} {_('To run them, add --missed latest.')}", "yellow")
+        console.info(f"{warning} {_advice(options)}", "yellow")
     change_state(console, options, actions.RESUME, _RESUMABLE, missed=missed, **actor_kwargs(user))
+
+
+def _advice(options: dict[str, Any]) -> str:
+    """Say how to run a dropped one-off. Without a confirmation, it is too late for --missed."""
+    if options["dry_run"] or (options["all"] and not options["yes"]):
+        return _("To run the missed runs, add --missed latest.")
+    return _("To run a skipped one-off: python manage.py schedulerctl run KEY")
 
 
 def _announce_catch_up(console: Console, paused: list[Schedule], missed: str) -> None:

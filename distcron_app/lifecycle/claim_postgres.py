@@ -374,6 +374,8 @@ WITH scopes AS (
          CASE WHEN new_state = 'skipped' THEN statement_timestamp() END,
          false, '', '', '', queue, priority, concurrency_key
   FROM wanted
+  -- The run with the highest id is the latest outcome, and the joins do not keep the order.
+  ORDER BY schedule_id, scheduled_at
   {UNIQUE_RUN_GUARD}
   RETURNING id, schedule_id, state, attempt, fencing_token, owner_token,
             EXTRACT(EPOCH FROM scheduled_at), EXTRACT(EPOCH FROM due_at), reason,

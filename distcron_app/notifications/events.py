@@ -73,7 +73,7 @@ def _own_recipients() -> QuerySet[Any]:
         model.objects.exclude(notify__in=["", NOBODY]).order_by().values_list("pk")
         for model in (Schedule, DeletedSchedule)
     )
-    return stored.union(deleted, all=True)
+    return stored.union(deleted, all=True).order_by()
 
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
@@ -201,7 +201,7 @@ class _Search:
         one_offs = self._ended_runs(Q(kind=Schedule.Kind.ONCE), triggers=Run.Trigger.values).filter(
             is_dropped | is_failed_stand_in, state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES)
         )
-        ids = failed.values_list("pk").union(one_offs.values_list("pk"), all=True)
+        ids = failed.values_list("pk").union(one_offs.values_list("pk"), all=True).order_by()
         return [pk for (pk,) in ids]
 
     def _unsilenced(self, run_ids: Collection[int]) -> list[tuple[int, str, datetime, int]]:

@@ -607,8 +607,9 @@ class Schedule(Policies):
         """Plan a new schedule. Saves nothing."""
         self.updated_at = now
         self.reactivate()
-        is_over = replanning.may_have_expired(self, now)
-        self.replan(now if is_over else replanning.initial_start(self, now))
+        start = replanning.initial_start(self, now)
+        is_over = start < now and replanning.may_have_expired(self, now)
+        self.replan(now if is_over else start)
 
     def prepare_update(
         self,

@@ -287,6 +287,12 @@ class TestExpiredOneOffs:
         assert (changes.created, changes.unchanged) == ((), ("remind-7",))
         assert not Schedule.objects.exists()
 
+    def test_a_naive_time_is_still_refused_with_its_cause(self, entry):
+        with pytest.raises(ValueError, match="aware"):
+            Schedule.objects.create(
+                key="naive", job="remind", kind="once", run_at=NINE.replace(tzinfo=None)
+            )
+
     def test_a_single_save_stores_it_as_finished_without_a_run(self, entry):
         saved = schedules.create_or_update(entry.key, entry.job, entry.when, **entry.options)
         run_due()

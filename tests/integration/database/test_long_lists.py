@@ -99,7 +99,7 @@ def test_a_long_list_finds_what_a_short_one_does():
 
 @pytest.mark.tier("ci")
 def test_one_offs_with_many_different_retentions_are_pruned(settings):
-    settings.DISTCRON |= {"KEEP_ONE_OFF_DAYS": 1}
+    settings.DISTCRON = settings.DISTCRON | {"KEEP_ONE_OFF_DAYS": 1}
     old = database_now() - timedelta(days=1100)
     values = {"kind": "once", "state": "exhausted", "run_at": old, "updated_at": old}
     models.QuerySet(Schedule).bulk_create(
@@ -114,7 +114,7 @@ def test_one_offs_with_many_different_retentions_are_pruned(settings):
 def check_outage(count, settings, notify):
     """Let all schedules fail, recover and be deleted. Each recipient gets two messages."""
     with webhook_server() as server:
-        settings.DISTCRON |= {
+        settings.DISTCRON = settings.DISTCRON | {
             "NOTIFY_CHANNELS": {"chat": {"webhook": server.url, "format": "chat"}},
             "NOTIFY": ["chat", "ops@example.com"],
             "NOTIFY_GATHER_SECONDS": 0,
@@ -148,7 +148,10 @@ def test_the_statements_of_an_outage_do_not_grow_with_it(settings):
 def test_pagerduty_gets_a_backlog_in_parts(settings):
     with webhook_server() as server:
         channel = {"webhook": server.url, "format": "pagerduty", "routing_key": "0" * 32}
-        settings.DISTCRON |= {"NOTIFY_CHANNELS": {"pager": channel}, "NOTIFY": ["pager"]}
+        settings.DISTCRON = settings.DISTCRON | {
+            "NOTIFY_CHANNELS": {"pager": channel},
+            "NOTIFY": ["pager"],
+        }
         end_runs(create_schedules(MANY), "failed")
         notify_here()
     assert len(server.posts) == MANY

@@ -247,7 +247,7 @@ class TestPagerDuty:
 @pytest.mark.every_database
 def test_the_cluster_pings_once_per_interval_and_after_a_clock_step(serve, settings):
     server = serve()
-    settings.DISTCRON |= {"PING_URL": server.url, "PING_SECONDS": 3600}
+    settings.DISTCRON = settings.DISTCRON | {"PING_URL": server.url, "PING_SECONDS": 3600}
     for count, hours in enumerate((-2, 2, 0), start=1):
         ping_fleet(get_config())
         ping_fleet(get_config())
@@ -259,7 +259,7 @@ def test_the_cluster_pings_once_per_interval_and_after_a_clock_step(serve, setti
 def test_a_ping_that_the_monitor_ignores_is_logged(serve, settings, caplog, answer):
     server = serve()
     server.answer = answer.encode()
-    settings.DISTCRON |= {"PING_URL": server.url}
+    settings.DISTCRON = settings.DISTCRON | {"PING_URL": server.url}
 
     ping_fleet(get_config())
 
@@ -273,7 +273,9 @@ def test_run_pings_are_retried_in_order_and_keep_the_url_out_of_the_log(serve, s
             return (503, 200, 404)[len(self.paths)], path.encode()
 
     server = serve(Flaky)
-    settings.DISTCRON |= {"PING_SCHEDULES": {"invoices": f"{server.url}/?create=1"}}
+    settings.DISTCRON = settings.DISTCRON | {
+        "PING_SCHEDULES": {"invoices": f"{server.url}/?create=1"}
+    }
     pinger = notifications.RunPinger(config=get_config(), clock=Clock())
     pinger.started("other", 1)
     pinger.started("invoices", 2)

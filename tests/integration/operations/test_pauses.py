@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 from django.core.exceptions import ValidationError
-from django.db import connection, transaction
+from django.db import connection
 from django.test import Client
 
 from distcron_app import operations, signals
@@ -25,7 +24,6 @@ from tests.factories import make_run, make_schedule, make_user
 from tests.integration.concurrency import at_once
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
-from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
 
@@ -146,36 +144,19 @@ def test_two_nodes_pause_a_failing_schedule_once() -> None:
     assert AuditEntry.objects.filter(verb="pause").count() == 1
 
 
-@pytest.mark.databases("postgresql", "mysql")  # SQLite has one writer at a time
-@pytest.mark.django_db(transaction=True)
-def test_sweep_does_not_undo_a_renewed_pause() -> None:
-    schedule = paused()
+def test_sweep_does_not_undo_a_pause_that_is_renewed_after_its_read(monkeypatch) -> None:
+    paused()
     Schedule.objects.update(paused_until=database_now() - timedelta(seconds=1))
-    sweeping = threading.Thread(target=at_once, args=[[sweep]])
-    with transaction.atomic():
-        Schedule.objects.select_for_update().get(pk=schedule.pk)
-        sweeping.start()
-        wait_for(is_session_waiting, what="the sweep to wait for the row")
+    resume = operations.resume
+
+    def renew_first(*arguments, **options):
         Schedule.objects.update(paused_until=None, state_reason="again")
-    sweeping.join()
+        return resume(*arguments, **options)
+
+    monkeypatch.setattr(operations, "resume", renew_first)
+    sweep()
     stored = Schedule.objects.get()
     assert (stored.state, stored.state_reason) == ("paused", "again")
-
-
-def is_session_waiting() -> bool:
-    """Return whether another session of this database waits for a row that is locked."""
-    waiting = {
-        "postgresql": "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
-        " AND wait_event_type = 'Lock'",
-        "mysql": "SELECT count(*) FROM information_schema.processlist WHERE db = database()"
-        " AND id <> connection_id() AND info LIKE '%FOR UPDATE%'",
-    }
-    with connection.cursor() as cursor:
-        if connection.vendor == "postgresql":
-            # Otherwise the transaction keeps its first snapshot.
-            cursor.execute("SELECT pg_stat_clear_snapshot()")
-        cursor.execute(waiting[connection.vendor])
-        return bool(cursor.fetchone()[0])
 
 
 @pytest.mark.usefixtures("frozen_clock")

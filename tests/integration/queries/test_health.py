@@ -254,7 +254,7 @@ class TestHealthyCases:
         assert problems() == {}
 
     def test_skips_with_the_check_disabled(self, schedule, settings):
-        settings.DISTCRON |= {"BLOCKED_AFTER_SKIPS": 0}
+        settings.DISTCRON = settings.DISTCRON | {"BLOCKED_AFTER_SKIPS": 0}
         hung(schedule)
         assert problems() == {}
 

@@ -217,7 +217,7 @@ def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client)
 
 @pytest.mark.slow
 def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings: Any) -> None:
-    settings.DISTCRON |= {"METRICS_SCHEDULES": 1}
+    settings.DISTCRON = settings.DISTCRON | {"METRICS_SCHEDULES": 1}
     first, second = make_schedule("a"), make_schedule("b", priority=-1)
     read(client)
     for own in (first, second, second):
@@ -332,7 +332,7 @@ def test_a_schedule_without_scheduled_times_is_never_silent(client: Client) -> N
 def test_schedules_beyond_the_limit_share_a_series_with_the_worst(
     client: Client, settings: Any
 ) -> None:
-    settings.DISTCRON |= {"METRICS_SCHEDULES": 1}
+    settings.DISTCRON = settings.DISTCRON | {"METRICS_SCHEDULES": 1}
     first, second, third = (make_schedule(key, priority=-n) for n, key in enumerate("abc"))
     newest = datetime(2026, 11, 30, tzinfo=UTC)
     make_past_run(first, finished_at=newest)

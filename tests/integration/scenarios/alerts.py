@@ -64,7 +64,12 @@ class Alerts:
     def overlapped(self, run: Run, blocking: list[Run], now: datetime) -> None:
         """A chained run alerts if it is skipped only because of a catch-up or a backfill."""
         origins = {each.first_in_chain.origin for each in (run, *blocking)}
-        if run.origin == "chain" and origins & _BURSTS:
+        # A run that was queued before an outage also catches up after it.
+        was_held_up = any(
+            first.scheduled_at < run.scheduled_at <= (first.first_started_at or first.scheduled_at)
+            for first in (each.first_in_chain for each in blocking)
+        )
+        if run.origin == "chain" and (origins & _BURSTS or was_held_up):
             outcome = Outcome(run, "late", now)
             if origins <= _BURSTS and not any(each.attempt for each in blocking):
                 self._owe(outcome)

@@ -21,7 +21,7 @@ from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, S
 from distcron_app.scheduler.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
-from tests.integration.lifecycle.fixtures import decide, due_schedule, report, start_next
+from tests.integration.lifecycle.fixtures import decide, due_schedule, make_due, report, start_next
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -401,8 +401,10 @@ class TestTheFollower:
 
     def test_a_newer_child_replaces_one_that_no_node_has_claimed(self) -> None:
         node, then = make_node(), follower(overlap="replace")
-        for _ in range(2):
-            parent = due_schedule()
+        first, second = due_schedule(), due_schedule()
+        # Overdue parents with different times would count as a catch-up.
+        make_due(second, first.next_run_at)
+        for parent in (first, second):
             link(parent, "succeeded", then)
             lifecycle.finish([report(start_next(parent, node))])
         older, newer = children(then)

@@ -48,9 +48,7 @@ def silence_failure(
     key = audit_key("silence", schedule.pk, idempotency_key)
 
     def begin() -> bool:
-        FailureSilence.objects.filter(
-            _obsolete(schedule=schedule, fingerprint=fingerprint)
-        ).delete()
+        FailureSilence.objects.filter(_obsolete()).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         FailureSilence.objects.update_or_create(
             schedule=schedule, fingerprint=fingerprint, defaults=values
@@ -105,7 +103,7 @@ def silence_job_error(
     key = audit_key(f"silence:{error}", 0, idempotency_key)
 
     def begin() -> bool:
-        JobSilence.objects.filter(_obsolete(**error._asdict())).delete()
+        JobSilence.objects.filter(_obsolete()).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         silence, _is_new = JobSilence.objects.update_or_create(**error._asdict(), defaults=values)
         _drop_unsent_alerts(error)
@@ -143,10 +141,13 @@ def end_job_silence(
     return idempotent(key, _is_done, end)
 
 
-def _obsolete(**replaced: Any) -> Q:
-    """Return the condition for expired silences, except those that a scan has yet to apply."""
+def _obsolete() -> Q:
+    """Return the condition for expired silences, except those that a scan has yet to apply.
+
+    A new silence of the same error extends such a row, which keeps its start.
+    """
     expired, since = Q(until__lte=DatabaseNow()), NotificationLook.objects.unscanned_since()
-    return expired if since is None else expired & (Q(until__lt=since) | Q(**replaced))
+    return expired if since is None else expired & Q(until__lt=since)
 
 
 def _drop_unsent_alerts(error: FailureKey) -> None:

@@ -123,15 +123,26 @@ class TestRecipients:
         assert [each.to for each in mail.outbox] == [[OPS], [SITI]]
         assert Incident.objects.get().alerted_at == alerted_at
 
-    def test_a_failure_during_a_silence_is_not_reported_after_it(self, mails, wait):
+    @pytest.mark.parametrize("by_job", [False, True])
+    @pytest.mark.parametrize("next_error", ["other", ERROR.fingerprint])
+    def test_a_failure_during_a_silence_is_not_reported_after_the_next_one(
+        self, mails, wait, by_job, next_error
+    ):
+        def silence(fingerprint):
+            options = {"until": database_now() + HOUR, "reason": "x", **AUTHOR}
+            if by_job:
+                failures.silence_job_error(ERROR._replace(fingerprint=fingerprint), **options)
+            else:
+                failures.silence_failure(schedule, fingerprint, **options)
+
         schedule = make_schedule()
         mails()
-        until = database_now() + HOUR
-        failures.silence_failure(schedule, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
+        silence(ERROR.fingerprint)
         wait(HOUR / 2)
         ended(schedule)
         wait(HOUR)
-        failures.silence_failure(schedule, "other", until=until + DAY, reason="x", **AUTHOR)
+        silence(next_error)
+        wait(2 * HOUR)
         assert mails() == []
 
 

@@ -43,11 +43,11 @@ from distcron_app.parsing import parse_instant
 from distcron_app.queries.cron_preview import Preview, preview
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 from distcron_app.transfer.importer import ImportEntry
-from distcron_app.transfer.saving import (
+from distcron_app.transfer.upserts import (
     Mode,
     SaveResult,
     read_entry,
-    save_schedule,
+    upsert_schedule,
     with_queue_limit,
 )
 from distcron_app.transfer.values import as_text
@@ -317,7 +317,7 @@ def _save(
     if "overlap" in fields:
         stored = Schedule.objects.filter(key=_clean("key", key, as_text)).first()
         fields = with_queue_limit(fields, stored)
-    return save_schedule(key, fields, mode=mode, version=version, **author)
+    return upsert_schedule(key, fields, mode=mode, version=version, **author)
 
 
 def _read(entry: object, job_names: _JobNames) -> tuple[str, ImportEntry | ValidationError]:

@@ -318,7 +318,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not change and "_paused" in request.POST:
             obj.state, obj.state_reason = Schedule.State.PAUSED, _("New. Resume it to begin.")
             obj.state_by, obj.state_at = author.name, database_now()
-        saving.write_schedule(
+        saving.check_and_save(
             obj,
             form.before if change else None,
             author,

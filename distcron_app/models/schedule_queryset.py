@@ -19,7 +19,7 @@ from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.environments import runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
 from distcron_app.models.replanning import TICK
-from distcron_app.models.schedule_writes import ReplanningQuerySet
+from distcron_app.models.replanning_queryset import ReplanningQuerySet
 
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule

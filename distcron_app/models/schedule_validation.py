@@ -52,7 +52,7 @@ def validate(schedule: Schedule) -> dict[str, list[Any]]:
     )
 
 
-def plainly_valid(schedule: Schedule) -> set[str]:
+def known_valid_fields(schedule: Schedule) -> set[str]:
     """Return the fields that hold their default or a choice, and so need no ``Field.clean()``."""
     values, known = vars(schedule), _known_values(type(schedule))
     # With the type, because True == 1.

@@ -16,7 +16,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
-from distcron_app.operations.saving import prepare_write, save_writes, write_schedule
+from distcron_app.operations.saving import check_and_save, prepare_write, save_with_audit
 from distcron_app.queries.schedules import Chains, read_chains
 from distcron_app.timetable import check_timezone
 
@@ -57,7 +57,7 @@ def duplicate(
         copied.state = Schedule.State.PAUSED
         copied.state_reason = _("A copy of “%s”. Change it, then resume it.") % schedule.key
         copied.state_by, copied.state_at = author.name, database_now()
-        write_schedule(
+        check_and_save(
             copied,
             None,
             author,
@@ -113,7 +113,7 @@ def move_to_zone(
                     idempotency_key=key,
                 )
                 writes.append(write)
-        save_writes(writes)
+        save_with_audit(writes)
         return [write.schedule for write in writes]
 
     return change_in_batches(schedules, "move_to_zone", move, idempotency_key)

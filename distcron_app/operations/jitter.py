@@ -10,7 +10,7 @@ from django.db import transaction
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.operations.actor import Actor, audit_key, entries_with_key
-from distcron_app.operations.saving import write_schedule
+from distcron_app.operations.saving import check_and_save
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -46,7 +46,7 @@ def spread(
                 continue
             before = audit.snapshot(schedule)
             schedule.spread_seconds = seconds
-            write_schedule(
+            check_and_save(
                 schedule,
                 before,
                 author,

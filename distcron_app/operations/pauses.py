@@ -15,10 +15,10 @@ from distcron_app.errors import TimetableError
 from distcron_app.lifecycle import audit
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.models.schedule_saves import ROWS_PER_TRANSACTION, lock_schedules
+from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION, lock_schedules
 from distcron_app.operations.actor import Actor, audit_key, check_until, require_reason
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
-from distcron_app.operations.saving import Write, prepare_write, save_writes, snapshot_before
+from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
 from distcron_app.timetable import Span, span
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def pause(
         chosen = [row for row in rows if not _is_paused(row) and (only_if is None or only_if(row))]
         if chosen:
             now = database_now()
-            save_writes(prepare_pause(row, author, now, until, key=rows[row]) for row in chosen)
+            save_with_audit(prepare_pause(row, author, now, until, key=rows[row]) for row in chosen)
         return chosen
 
     return change_in_batches(schedules, "pause", stop, idempotency_key)
@@ -102,7 +102,7 @@ def resume(
         plans = {row: plan_catch_up(row, missed) for row in chosen if is_catch_up}
         now = database_now()
         writes = [prepare_resume(row, author, now, on_resume, key=rows[row]) for row in chosen]
-        save_writes(writes)
+        save_with_audit(writes)
         for row, write in zip(chosen, writes, strict=True):
             row.on_resume = (write.stored or row).on_resume
             if (plan := plans.get(row)) is not None:

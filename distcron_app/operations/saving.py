@@ -1,7 +1,7 @@
 """Save schedules: check the permissions, validate them, write them and audit the changes.
 
 The admin, the dashboard, the CLI, both APIs, the importers and sync all end in ``prepare_write()``
-and ``save_writes()``. They differ only in how they read their input and report errors.
+and ``save_with_audit()``. They differ only in how they read their input and report errors.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from django.db import transaction
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
-from distcron_app.models.schedule_validation import plainly_valid
+from distcron_app.models.schedule_validation import known_valid_fields
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
-    from distcron_app.models import schedule_saves
+    from distcron_app.models import schedule_batches
 else:
-    schedule_saves = deferred("distcron_app.models.schedule_saves")
+    schedule_batches = deferred("distcron_app.models.schedule_batches")
     audit = deferred("distcron_app.lifecycle.audit")
 
 Granted = Literal["none", "model", "all"]
@@ -49,7 +49,7 @@ class Write:
     idempotency_key: str | None
 
 
-def write_schedule(
+def check_and_save(
     schedule: Schedule,
     before: Mapping[str, Any] | None,
     author: Actor,
@@ -63,7 +63,7 @@ def write_schedule(
     """
     write = prepare_write(schedule, before, author, **options)
     if not dry_run:
-        save_writes([write])
+        save_with_audit([write])
     return write.changed
 
 
@@ -129,19 +129,19 @@ def snapshot_before(schedule: Schedule, fields: Collection[str]) -> dict[str, An
     return audit.snapshot(schedule, _OTHER_EDITABLE.union(fields, ["job"]))
 
 
-def save_writes(writes: Iterable[Write]) -> None:
+def save_with_audit(writes: Iterable[Write]) -> None:
     """Save a batch of schedules, each with its audit entry, in a fixed number of statements."""
     needed = [each for each in writes if each.is_needed]
     if not needed:
         return
     saves = [
-        schedule_saves.Save(
+        schedule_batches.Save(
             each.schedule, each.stored, None if each.before is None else each.fields
         )
         for each in needed
     ]
     with transaction.atomic(savepoint=False):
-        schedule_saves.save_schedules(saves)
+        schedule_batches.store_rows(saves)
         audit.record_all([_draft(each) for each in needed])
 
 
@@ -170,7 +170,7 @@ def validate_schedule(
     skipped = {field.name for field in row._meta.fields}.difference(checked)
     if Schedule.calendar.is_cached(row) and row.calendar and not row.calendar._state.adding:
         skipped.add("calendar")  # Django would look it up again.
-    row.clean_fields(skipped | plainly_valid(row))
+    row.clean_fields(skipped | known_valid_fields(row))
     try:
         row.clean()
     except ValidationError as error:

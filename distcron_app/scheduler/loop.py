@@ -179,7 +179,7 @@ class Scheduler:
                 claimer.wake()
             self._sweeper.request_sweep()
         if not self._is_claim_near():
-            self._keep_house()
+            self._sweep_if_due()
         for slots in self._supervisor.all_slots:
             if self._in_maintenance or slots.is_blocked:
                 self._supervisor.requeue_waiting(slots)
@@ -245,7 +245,7 @@ class Scheduler:
     def _seconds_until_due(self) -> float:
         return min(each.dispatcher.seconds_until_due for each in self._claimers)
 
-    def _keep_house(self) -> None:
+    def _sweep_if_due(self) -> None:
         """Write the totals and sweep, if a sweep is due."""
         if not self._sweeper.is_due():
             return

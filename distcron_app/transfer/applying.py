@@ -30,7 +30,7 @@ from distcron_app.transfer.importer import (
     Outcome,
     import_batch,
 )
-from distcron_app.transfer.saving import (
+from distcron_app.transfer.upserts import (
     check_key,
     required_permissions,
     validation_error,
@@ -149,7 +149,7 @@ def _results(
 
 
 def _admission(author: Actor) -> Callable[[ImportEntry, Schedule | None], ImportEntry]:
-    """Return the checks of ``save_schedule()``, which ask for each permission only once."""
+    """Return the checks of ``upsert_schedule()``, which ask for each permission only once."""
     granted: set[str] = set()
 
     def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:

@@ -11,7 +11,7 @@ from django.db import DatabaseError, IntegrityError, transaction
 from distcron_app.database.failures import is_rejection
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.models import Schedule
-from distcron_app.models.schedule_saves import load_calendars, lock_schedules
+from distcron_app.models.schedule_batches import load_calendars, lock_schedules
 from distcron_app.transfer.values import comparable
 
 T = TypeVar("T")

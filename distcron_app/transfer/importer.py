@@ -32,14 +32,14 @@ from distcron_app.models import (
     ChainGraph,
     Schedule,
 )
-from distcron_app.models.schedule_saves import ROWS_PER_TRANSACTION
+from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.saving import (
     Granted,
     Write,
     keep_arguments,
     prepare_write,
-    save_writes,
+    save_with_audit,
 )
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
@@ -237,7 +237,7 @@ def import_batch(
         prepared = [prepare(each, stored.get(each.key), lookups) for each in part]
         results = [result for result, _write in prepared]
         if not dry_run:
-            save_writes(write for _result, write in prepared if write)
+            save_with_audit(write for _result, write in prepared if write)
             _record_sources(results)
         return results
 
@@ -291,7 +291,7 @@ def apply_entry(
     lookups = _Lookups((), Schedule.in_words)
     result, write = _prepare(entry, stored, author, lookups, granted=granted, dry_run=dry_run)
     try:
-        save_writes([write] if write and not dry_run else [])
+        save_with_audit([write] if write and not dry_run else [])
     except ValidationError as error:  # from a project's signal receiver
         return _rejected(entry, error)
     return result

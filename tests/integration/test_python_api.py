@@ -14,7 +14,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app import cron, every, job, once, schedules
 from distcron_app.errors import ScheduleBusy, StaleVersion
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.transfer.saving import save_schedule
+from distcron_app.transfer.upserts import upsert_schedule
 from tests.code import Code
 
 pytestmark = pytest.mark.django_db
@@ -196,7 +196,7 @@ def test_permissions():
 def test_chain_links_are_authorized_versioned_and_atomic():
     def link(key, user=None, **fields):
         fields["starts"] = [{"event": "failed", "key": key}]
-        return save_schedule("digest", fields, actor="test", user=user, via="api")
+        return upsert_schedule("digest", fields, actor="test", user=user, via="api")
 
     version = save().version
     save("pay", "shop.payroll")

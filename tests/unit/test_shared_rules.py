@@ -8,7 +8,7 @@ from distcron_app.admin.display import display_zone
 from distcron_app.forms.actions import common_zone
 from distcron_app.lifecycle import claim_loading
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
-from distcron_app.management.cli.times import zone_or_utc
+from distcron_app.management.cli.times import zone_for_times
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.models.zones import zone_or_default
 
@@ -19,7 +19,7 @@ from distcron_app.models.zones import zone_or_default
 def test_unknown_zone_falls_back_to_the_projects(settings, name, expected):
     settings.TIME_ZONE = "Asia/Tokyo"
     schedule = Schedule(timezone=name)
-    zones = [zone_or_default(name), zone_or_utc(name), display_zone(schedule)]
+    zones = [zone_or_default(name), zone_for_times(name), display_zone(schedule)]
     assert {str(each) for each in (*zones, common_zone([schedule]))} == {expected}
     day = Calendar(timezone=name).day_of(datetime(2090, 1, 1, 23, tzinfo=UTC))
     assert day.isoformat() == "2090-01-02"
@@ -27,7 +27,7 @@ def test_unknown_zone_falls_back_to_the_projects(settings, name, expected):
 
 def test_times_without_a_schedule_stay_in_utc_on_the_command_line(settings):
     settings.TIME_ZONE = "Asia/Tokyo"
-    assert (zone_or_utc(""), str(zone_or_default(""))) == (UTC, "Asia/Tokyo")
+    assert (zone_for_times(""), str(zone_or_default(""))) == (UTC, "Asia/Tokyo")
 
 
 @pytest.mark.parametrize("group", [name for name in vars(Run) if name.endswith("_REASONS")])

@@ -13,7 +13,7 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.conversion import Parameter
-from distcron_app.management.cli.times import zone_or_utc
+from distcron_app.management.cli.times import zone_for_times
 from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
 
@@ -31,7 +31,7 @@ def merge_arguments(
     if text is not None and not named:
         return job.parse(text)
     parameters = {parameter.name: parameter for parameter in job.parameters}
-    tz = zone_or_utc(schedule.timezone)
+    tz = zone_for_times(schedule.timezone)
     converted = {name: _convert(parameters.get(name), value, tz) for name, value in named.items()}
     if job.name == MANAGEMENT_COMMAND and not isinstance(converted.get("args"), list | None):
         message = _(

@@ -84,7 +84,9 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
     for name, given in result.wanted.columns.items():
         if isinstance(COLUMNS.get(name), InstantField) and (at := getattr(schedule, name)):
             with contextlib.suppress(ValueError):  # Empty, or out of range in that zone.
-                if to_utc(parse_datetime(given), times.zone_or_utc(project)) != at.astimezone(UTC):
+                if to_utc(parse_datetime(given), times.zone_for_times(project)) != at.astimezone(
+                    UTC
+                ):
                     time = times.format_datetime(at, schedule.timezone)
                     values = {"key": schedule.key, "field": name, "time": time, "project": project}
                     console.info(f"⚠ {message % values}", "yellow")

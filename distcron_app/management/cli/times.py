@@ -17,7 +17,7 @@ _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
 def local(at: datetime, zone_name: str) -> datetime:
     """Convert to the named time zone, or to UTC if it is unknown."""
-    return at.astimezone(zone_or_utc(zone_name))
+    return at.astimezone(zone_for_times(zone_name))
 
 
 def format_datetime(at: datetime, zone_name: str) -> str:
@@ -75,18 +75,18 @@ def parse_from(text: str, zone_name: str) -> datetime:
 
     A date means the start of that day. Raise ValueError for invalid text.
     """
-    return to_utc(parse_datetime(text), zone_or_utc(zone_name))
+    return to_utc(parse_datetime(text), zone_for_times(zone_name))
 
 
 def parse_until(text: str, zone_name: str, now: datetime) -> datetime:
     """Parse ``+2h``, ``18:00`` (the next one) or a datetime. Raise ValueError if invalid."""
-    parsed = read_relative(text, zone_or_utc(zone_name), now=now, direction=1)
+    parsed = read_relative(text, zone_for_times(zone_name), now=now, direction=1)
     return parsed or parse_from(text, zone_name)
 
 
 def parse_since(text: str, zone_name: str, now: datetime) -> datetime:
     """Parse ``1h``, ``08:00`` (the latest one) or a datetime. Raise ValueError if invalid."""
-    parsed = read_relative(text, zone_or_utc(zone_name), now=now, direction=-1)
+    parsed = read_relative(text, zone_for_times(zone_name), now=now, direction=-1)
     return parsed or parse_from(text, zone_name)
 
 
@@ -95,6 +95,6 @@ def _clock_time(local_at: datetime) -> str:
     return f"{local_at.strftime(pattern)} {local_at.tzname()}"
 
 
-def zone_or_utc(name: str) -> tzinfo:
-    """Return UTC for times that belong to no schedule, whose zone name is empty."""
+def zone_for_times(name: str) -> tzinfo:
+    """Return the named zone, the project's if it is unknown, or UTC if the name is empty."""
     return zone_or_default(name) if name else UTC

@@ -18,10 +18,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
-from distcron_app.models.schedule_saves import lock_schedules
+from distcron_app.models.schedule_batches import lock_schedules
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.pauses import prepare_pause, prepare_resume
-from distcron_app.operations.saving import Write, prepare_write, save_writes
+from distcron_app.operations.saving import Write, prepare_write, save_with_audit
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.code_comparison import (
     SyncOutcome,
@@ -182,10 +182,10 @@ class _Synchronizer:
             decisions.append((each.key, (outcome, changed)))
             if outcome not in _UNWRITTEN:
                 writes.append(self._prepare(each, rows.get(each.key), changed))
-        save_writes(writes)
+        save_with_audit(writes)
         if returned := [w.schedule for w in writes if w.stored and w.stored.is_paused_by_code]:
             reason, now = _("Defined in code again, in %s"), database_now()
-            save_writes(prepare_resume(row, self._actor(reason, row), now) for row in returned)
+            save_with_audit(prepare_resume(row, self._actor(reason, row), now) for row in returned)
         return decisions
 
     @transaction.atomic
@@ -203,7 +203,7 @@ class _Synchronizer:
                 drafts.append(author.draft("change", row, before=before, after=after))
             else:
                 writes.append(prepare_pause(row, author, now))
-        save_writes(writes)
+        save_with_audit(writes)
         # Matching timestamps identify a pause as the sync's if the definition returns.
         Schedule.objects.filter(pk__in=[row.pk for row in rows]).mark_removed_from_code(now)
         audit.record_all(drafts)

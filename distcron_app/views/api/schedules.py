@@ -27,7 +27,7 @@ from distcron_app.queries.serializers import (
 )
 from distcron_app.transfer import COLUMNS
 from distcron_app.transfer.deploy_problems import problems_of
-from distcron_app.transfer.saving import save_schedule
+from distcron_app.transfer.upserts import upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input, json_response
@@ -186,7 +186,7 @@ def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> S
     if not isinstance(reason, str | None):
         raise invalid_input([Problem("reason", "invalid", _("Must be a string."), reason)])
     try:
-        result = save_schedule(
+        result = upsert_schedule(
             key,
             fields,
             reason=reason or "",

@@ -163,7 +163,7 @@ def validate(form: forms.Form, data: Mapping[str, Any], problems: list[Problem])
 
 
 def field_problems(error: ValidationError, data: Mapping[str, Any]) -> list[Problem]:
-    """Convert the errors of ``save_schedule()``."""
+    """Convert the errors of ``upsert_schedule()``."""
     return [
         Problem(
             name,

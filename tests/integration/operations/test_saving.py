@@ -7,7 +7,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.permissions import MissingPermission
-from distcron_app.operations.saving import write_schedule
+from distcron_app.operations.saving import check_and_save
 from tests.factories import make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
@@ -19,7 +19,7 @@ def edit(schedule, values, user=None, **options):
     before = audit.snapshot(schedule)
     for name, value in values.items():
         setattr(schedule, name, value)
-    return write_schedule(schedule, before, Actor("ops", user, "api", "why"), **options)
+    return check_and_save(schedule, before, Actor("ops", user, "api", "why"), **options)
 
 
 def test_a_change_is_normalized_stored_and_audited():

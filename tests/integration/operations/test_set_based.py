@@ -11,7 +11,7 @@ from distcron_app import operations
 from distcron_app.database import bulk
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, ChainLink, Run, Schedule
-from distcron_app.models.schedule_saves import ROWS_PER_TRANSACTION
+from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.set_based import count_statements, outcome_of, receiving, signals_of
 

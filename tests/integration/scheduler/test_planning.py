@@ -124,10 +124,10 @@ def test_loop_starts_a_due_run_between_the_slices_of_a_backlog(monkeypatch, froz
     rows = insert(5)
     Schedule.objects.filter(pk=due.pk).update(next_run_at=database_now())
     loop = Loop(2)
-    loop.scheduler._keep_house()
+    loop.scheduler._sweep_if_due()
     loop.scheduler._claim()
     assert Run.objects.get(pk__in=loop.in_flight).schedule == due
     assert rows.unplanned().count() == 4
     frozen_clock.advance(0.5)
-    loop.scheduler._keep_house()
+    loop.scheduler._sweep_if_due()
     assert rows.unplanned().count() == 3

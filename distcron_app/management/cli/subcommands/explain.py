@@ -96,7 +96,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 def _parse_at(text: str, zone_name: str, now: datetime) -> datetime:
     """Parse ``--at``. A time of day means its latest occurrence in the schedule's time zone."""
     try:
-        recent = read_relative(text, times.zone_or_utc(zone_name), now=now, direction=-1)
+        recent = read_relative(text, times.zone_for_times(zone_name), now=now, direction=-1)
         return recent or read_datetime(text)
     except ValueError as error:
         raise Exit(USAGE, f"--at {error}") from None

@@ -107,7 +107,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     preview = _preview(options, now)
     upcoming = list(_occurrences(preview, options["start"], now, options["count"]))
     if console.options.as_json:
-        tz = times.zone_or_utc(console.options.zone or preview.schedule.timezone)
+        tz = times.zone_for_times(console.options.zone or preview.schedule.timezone)
         data = [serialize_occurrence(preview.schedule, occurrence, tz) for occurrence in upcoming]
         console.json("next", **_serialize_preview(preview), occurrences=data)
         return

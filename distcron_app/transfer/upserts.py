@@ -44,7 +44,7 @@ class SaveResult:
     changed: tuple[str, ...]
 
 
-def save_schedule(
+def upsert_schedule(
     key: str,
     fields: Mapping[str, Any],
     *,

@@ -40,7 +40,7 @@ def load_calendars(schedules: Iterable[Schedule]) -> None:
     prefetch_related_objects([each for each in schedules if each.calendar_id], "calendar")
 
 
-def save_schedules(saves: Sequence[Save]) -> None:
+def store_rows(saves: Sequence[Save]) -> None:
     """Save and replan schedules in the caller's transaction. Nodes are woken on commit."""
     if not instances.is_batch([each.schedule for each in saves]):
         for each in saves:

@@ -7,6 +7,7 @@ from collections.abc import Collection
 
 from django.db import transaction
 
+from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.types import ClaimedRun
@@ -35,44 +36,23 @@ def request_cancel(run_ids: Collection[int], *, cause: str) -> CancelResult:
     An unstarted run is cancelled immediately, so its node can no longer start it. A running job is
     only asked to stop, and may still succeed.
     """
+    cancelled: list[int] = []
+    asked: list[int] = []
+    locked = Run.objects.open().select_for_update().order_by("pk")
     with transaction.atomic():
-        rows = list(
-            Run.objects.select_for_update()
-            .filter(pk__in=list(run_ids), state__in=Run.OPEN_STATES)
-            .order_by("pk")
-        )
-        now = database_now()
-        cancelled = [run for run in rows if run.state != Run.State.RUNNING]
-        for run in cancelled:
-            run.state, run.reason, run.error = (
-                Run.State.CANCELLED,
-                Run.Reason.CANCELLED,
-                cause[:500],
-            )
-            run.owner_token, run.finished_at = "", now
-        asked = [
-            run
-            for run in rows
-            if run.state == Run.State.RUNNING and run.cancel_requested_at is None
-        ]
-        for run in asked:
-            run.cancel_requested_at, run.cancel_cause = now, cause[:200]
-        Run.objects.bulk_update(
-            [*cancelled, *asked],
-            [
-                "state",
-                "reason",
-                "error",
-                "owner_token",
-                "finished_at",
-                "cancel_requested_at",
-                "cancel_cause",
-            ],
-            batch_size=200,
-        )
-    return CancelResult(
-        cancelled=tuple(run.pk for run in cancelled), asked=tuple(run.pk for run in asked)
-    )
+        for batch in batches(sorted(set(run_ids))):
+            rows = locked.filter(pk__in=batch).values_list("pk", "state", "cancel_requested_at")
+            unstarted = [pk for pk, state, _at in rows if state != Run.State.RUNNING]
+            running = [pk for pk, state, at in rows if state == Run.State.RUNNING and not at]
+            now = database_now()
+            ended = (Run.State.CANCELLED, Run.Reason.CANCELLED, cause[:500], "", now)
+            names = ("state", "reason", "error", "owner_token", "finished_at")
+            update_rows(Run, names, dict.fromkeys(unstarted, ended))
+            names_asked = ("cancel_requested_at", "cancel_cause")
+            update_rows(Run, names_asked, dict.fromkeys(running, (now, cause[:200])))
+            cancelled += unstarted
+            asked += running
+    return CancelResult(cancelled=tuple(cancelled), asked=tuple(asked))
 
 
 def stop_requests(runs: Collection[ClaimedRun]) -> StopRequests:

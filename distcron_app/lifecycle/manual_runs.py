@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import datetime
+import copy
+import dataclasses
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import transaction
 
+from distcron_app.database import instances
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.outcome import store_attempts
-from distcron_app.lifecycle.overlap import (
-    Scope,
-    open_runs,
-    overlap_action,
-    runs_in_scope,
-)
+from distcron_app.lifecycle.overlap import Scope, open_runs, overlap_action, runs_in_scope
 from distcron_app.lifecycle.scope_locks import lock_scopes
-from distcron_app.models import (
-    Attempt,
-    Run,
-    Schedule,
-    ended_attempt,
-)
+from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
 
 def queue_manual(
@@ -87,35 +80,79 @@ def queue_retry(
     ``ended_by`` or its schedule was deleted. Raise ScheduleBusy at the concurrency limit, unless
     ``behind`` is set.
     """
-    keys = [*Run.objects.filter(pk=run_id).values_list("concurrency_key", flat=True)]
+    result = queue_retries([run_id], behind=behind, ended_by=ended_by).get(run_id)
+    if isinstance(result, ScheduleBusy):
+        raise result
+    return result
+
+
+def queue_retries(
+    run_ids: Sequence[int], *, behind: bool, ended_by: datetime | None
+) -> dict[int, Run | ScheduleBusy]:
+    """Apply ``queue_retry`` to one batch of distinct runs, leaving out those that moved on."""
+    retryable = Run.objects.filter(state__in=Run.RETRYABLE_STATES).order_by("pk")
+    keys = dict(retryable.filter(pk__in=run_ids).values_list("pk", "concurrency_key"))
     with transaction.atomic():
-        lock_scopes(keys, wait=True)
-        run = (
-            Run.objects.select_for_update()
-            .filter(pk=run_id, state__in=Run.RETRYABLE_STATES)
-            .first()
-        )
-        if run is None or (ended_by and run.finished_at and run.finished_at > ended_by):
-            return None
-        schedule = Schedule.objects.select_for_update().filter(pk=run.schedule_id or 0).first()
-        if schedule is None:
-            return None
-        scope = Scope(schedule.pk, run.concurrency_key)
-        existing = open_runs([scope])[scope]
-        if not behind and overlap_action(schedule, existing, was_queued=True) != "start":
-            raise _busy_error(schedule, Run.objects.filter(pk=existing.blocked_by or 0).first())
-        now = database_now()
-        if run.attempt and not Attempt.objects.filter(run=run, number=run.attempt).exists():
-            store_attempts([ended_attempt(run, run.reason, run.finished_at or now, run.error)])
-        run.state, run.reason = Run.State.QUEUED, Run.Reason.AGAIN
-        run.postpone(now)
-        run.owner_token, run.node_id, run.finished_at = "", None, None
-        run.first_started_at, run.requested_in = None, schedule.request_environment
-        run.cancel_requested_at, run.cancel_cause, run.late = None, "", False
-        run.error = ""
-        run.progress_percent, run.progress_message, run.details = None, "", None
-        run.save(update_fields=_RETRY_FIELDS)
-        return run
+        lock_scopes(keys.values(), wait=True)
+        # Runs before schedules, like the late outcome of a lost run. Claims skip locked rows.
+        stored = {run.pk: run for run in retryable.select_for_update().filter(pk__in=keys)}
+        schedules = Schedule.objects.select_for_update().order_by("pk")
+        schedules = schedules.filter(pk__in={run.schedule_id for run in stored.values()})
+        by_id = {schedule.pk: schedule for schedule in schedules}
+        runs = {
+            copy.copy(run): by_id[run.schedule_id]
+            for run in map(stored.get, run_ids)
+            if run and run.schedule_id in by_id
+            if not (ended_by and run.finished_at and run.finished_at > ended_by)
+        }
+        busy = {} if behind else _busy_errors(runs)
+        queued = [run for run in runs if run.pk not in busy]
+        due_at = database_now()
+        _keep_attempts(queued, due_at)
+        following = None
+        for run in reversed(queued):
+            # Runs start by due time and then by id, which must yield the given order.
+            if following and following.pk < run.pk:
+                due_at -= timedelta(microseconds=1)
+            _reset(run, runs[run], due_at)
+            following = run
+        fields = frozenset(_RETRY_FIELDS)
+        instances.update([instances.Update(run, stored[run.pk], fields) for run in queued])
+    return {run.pk: busy.get(run.pk, run) for run in runs}
+
+
+def _busy_errors(runs: Mapping[Run, Schedule]) -> dict[int, ScheduleBusy]:
+    """Return an error for each run that the limit blocks, counting the retries before it."""
+    scopes = {run: Scope(schedule.pk, run.concurrency_key) for run, schedule in runs.items()}
+    counts = open_runs(scopes.values())
+    blocked: dict[Run, int] = {}
+    for run, scope in scopes.items():
+        if overlap_action(runs[run], counts[scope], was_queued=True) != "start":
+            blocked[run] = counts[scope].blocked_by or 0
+        elif run.attempt:  # It is active while it waits.
+            for other in filter(scope.counts_for, counts):
+                old = counts[other]
+                first = min(old.blocked_by or run.pk, run.pk) if old.active else run.pk
+                counts[other] = dataclasses.replace(old, active=old.active + 1, blocked_by=first)
+    blockers = Run.objects.in_bulk(set(blocked.values()))
+    return {run.pk: _busy_error(runs[run], blockers.get(pk)) for run, pk in blocked.items()}
+
+
+def _keep_attempts(runs: Collection[Run], now: datetime) -> None:
+    kept = set(Attempt.objects.filter(run__in=runs).order_by().values_list("run", "number"))
+    missing = [run for run in runs if run.attempt and (run.pk, run.attempt) not in kept]
+    store_attempts(
+        [ended_attempt(run, run.reason, run.finished_at or now, run.error) for run in missing]
+    )
+
+
+def _reset(run: Run, schedule: Schedule, due_at: datetime) -> None:
+    run.state, run.reason, run.error = Run.State.QUEUED, Run.Reason.AGAIN, ""
+    run.postpone(due_at)
+    run.owner_token, run.node_id, run.finished_at = "", None, None
+    run.first_started_at, run.requested_in = None, schedule.request_environment
+    run.cancel_requested_at, run.cancel_cause, run.late = None, "", False
+    run.progress_percent, run.progress_message, run.details = None, "", None
 
 
 _RETRY_FIELDS = (

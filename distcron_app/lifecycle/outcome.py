@@ -25,6 +25,7 @@ from distcron_app.database.bulk import (
     Row,
     as_utc,
     batches,
+    insert_rows,
     lock_rows,
     update_instances,
     update_rows,
@@ -527,5 +528,7 @@ def store_attempts(attempts: Sequence[Attempt]) -> None:
         if text := texts.get(attempt.run_id):
             attempt.output = attempt.output or text.output
             attempt.traceback = attempt.traceback or text.traceback
+    # Not bulk_create(), which needs a statement for every 80 rows on SQLite.
+    names = [field.attname for field in Attempt._meta.concrete_fields if not field.primary_key]
     for batch in batches(attempts, lambda each: len(each.output or "") + len(each.traceback or "")):
-        Attempt.objects.bulk_create(batch)
+        insert_rows(Attempt, names, [[getattr(each, name) for name in names] for each in batch])

@@ -3,21 +3,35 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from django.core.exceptions import PermissionDenied
+from django.db import IntegrityError, InterfaceError, OperationalError, connection, transaction
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
-from distcron_app.errors import RunMovedOn, ScheduleBusy
+from distcron_app.database.bulk import batches
+from distcron_app.database.failures import is_deadlock
+from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
-from distcron_app.models import Run, Schedule
-from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
+from distcron_app.lifecycle.manual_runs import queue_retries
+from distcron_app.locks import wakeup
+from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
+
+T = TypeVar("T")
+# Each run's audit key, by id.
+_Keys = Mapping[int, str | None]
+
+# The next run would fail in the same way.
+_GENERAL_ERRORS = (InterfaceError, OperationalError, InvalidInput, PermissionDenied)
+_MAX_DEADLOCKS = 3
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +95,7 @@ def run_now(
         )
         return run
 
-    return idempotent(key, _run_from_audit, queue, ScheduleBusy)
+    return idempotent(key, lambda after: _read_runs([after]).get(after["run"]), queue, ScheduleBusy)
 
 
 def _audited_time(nominal_at: datetime | None) -> dict[str, Any]:
@@ -106,40 +120,109 @@ def retry_run(
     UnknownJob or InvalidArguments if the run could not start.
     """
     author = Actor(actor, user, via, reason)
-    key = audit_key("run_again", run.pk, idempotency_key)
+    return _only(dict(_retry([run], author, idempotency_key, behind=behind, ended_by=ended_by)))
 
-    def queue() -> Run:
-        registry.get(run.job).check(run.arguments)
-        queued = lifecycle.queue_retry(run.pk, behind=behind, ended_by=ended_by)
-        if queued is None:
-            raise RunMovedOn(run.pk, _retry_error(run.pk))
-        author.record(
-            "run_again",
-            queued,
-            after={"run": queued.pk, "after_attempt": queued.attempt},
-            idempotency_key=key,
-        )
-        return queued
 
-    return idempotent(key, _run_from_audit, queue, RunMovedOn, ScheduleBusy)
+def retry_each(
+    runs: Iterable[Run],
+    *,
+    reason: str = "",
+    actor: str,
+    user: AbstractBaseUser | None = None,
+    via: audit.Via,
+    behind: bool = True,
+    ended_by: datetime | None = None,
+    idempotency_key: str | None = None,
+) -> dict[int, Run | Exception]:
+    """Return what ``retry_run()`` would return or raise for each run, by id."""
+    author = Actor(actor, user, via, reason)
+    return dict(_retry(runs, author, idempotency_key, behind=behind, ended_by=ended_by))
 
 
 def retry_runs(
     runs: Iterable[Run], *, idempotency_key: str | None = None, **author: Any
 ) -> RetryResult:
-    """Call ``retry_run()`` for each run, queueing them within the schedule's concurrency limit.
+    """Retry runs like ``retry_run()``, queueing them within the schedule's concurrency limit.
 
     Raise UnknownJob or InvalidArguments for the first run that could not start; earlier ones stay
     queued.
     """
-    queued: list[Run] = []
-    moved_on: list[Run] = []
-    for run in runs:
+    given = list(runs)
+    if not given:
+        return RetryResult()
+    name, via = author.pop("actor"), author.pop("via")
+    who = Actor(name, author.pop("user", None), via, author.pop("reason", ""))
+    results: dict[int, Run] = {}
+    for pk, result in _retry(given, who, idempotency_key, behind=True, stops=True, **author):
+        if not isinstance(result, Exception):
+            results[pk] = result
+        elif not isinstance(result, RunMovedOn):
+            raise result
+    # Without a key, a run that is given twice has moved on the second time.
+    take = results.get if idempotency_key else results.pop
+    pairs = [(run, take(run.pk, None)) for run in given]
+    return RetryResult(
+        queued=tuple(queued for _run, queued in pairs if queued),
+        moved_on=tuple(run for run, queued in pairs if not queued),
+    )
+
+
+def _retry(
+    runs: Iterable[Run],
+    author: Actor,
+    idempotency_key: str | None,
+    *,
+    behind: bool,
+    ended_by: datetime | None = None,
+    stops: bool = False,
+) -> Iterator[tuple[int, Run | Exception]]:
+    """Yield each run's result. A caller that ``stops`` at a run that cannot start must say so."""
+
+    def queue(batch: Sequence[Run], keys: _Keys) -> dict[int, Run | Exception]:
+        ids: list[int] = []
+        results: dict[int, Run | Exception] = {}
+        for run, error in zip(batch, _start_errors(batch, stops), strict=False):
+            if error is None:
+                ids.append(run.pk)
+            else:
+                results[run.pk] = error
+        results.update(queue_retries(ids, behind=behind, ended_by=ended_by))
+        drafts = [
+            author.draft(
+                "run_again",
+                queued,
+                after={"run": pk, "after_attempt": queued.attempt},
+                idempotency_key=keys[pk],
+            )
+            for pk, queued in results.items()
+            if isinstance(queued, Run)
+        ]
+        audit.record_all(drafts)
+        return results | _not_retried([pk for pk in ids if pk not in results])
+
+    return _once_each("run_again", runs, idempotency_key, _read_runs, queue)
+
+
+def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
+    """Return why each run could not start, or None. With ``stops``, end at the first error."""
+    errors: list[Exception | None] = []
+    while len(errors) < len(runs) and not (stops and errors):
         try:
-            queued.append(retry_run(run, behind=True, idempotency_key=idempotency_key, **author))
-        except RunMovedOn:
-            moved_on.append(run)
-    return RetryResult(queued=tuple(queued), moved_on=tuple(moved_on))
+            # A validator may raise anything, and its failed query must not end the transaction.
+            with transaction.atomic():
+                for run in runs[len(errors) :]:
+                    try:
+                        registry.get(run.job).check(run.arguments)
+                        errors.append(None)
+                    except JobError as error:
+                        if stops:
+                            raise
+                        errors.append(error)
+        except Exception as error:
+            if isinstance(error, _GENERAL_ERRORS) and not stops:
+                raise
+            errors.append(error)
+    return errors
 
 
 def cancel_run(
@@ -156,45 +239,125 @@ def cancel_run(
     A running job may still succeed. Raise ValueError without a reason, and RunMovedOn if the run
     has ended.
     """
+    return _only(
+        cancel_each(
+            [run], reason=reason, actor=actor, user=user, via=via, idempotency_key=idempotency_key
+        )
+    )
+
+
+def cancel_each(
+    runs: Iterable[Run],
+    *,
+    reason: str,
+    actor: str,
+    user: AbstractBaseUser | None = None,
+    via: audit.Via,
+    idempotency_key: str | None = None,
+) -> dict[int, Cancellation | Exception]:
+    """Return what ``cancel_run()`` would return or raise for each run, by id."""
     require_reason(reason)
     author = Actor(actor, user, via, reason)
-    key = audit_key("cancel", run.pk, idempotency_key)
-    return idempotent(key, _cancellation_from_audit, lambda: _cancel(run, author, key), RunMovedOn)
+
+    def cancel(batch: Sequence[Run], keys: _Keys) -> dict[int, Cancellation | Exception]:
+        ids = [run.pk for run in batch]
+        done = lifecycle.request_cancel(ids, cause=f"by {author.name}: {author.reason}")
+        outcomes = dict.fromkeys(done.cancelled, "cancelled") | dict.fromkeys(done.asked, "asked")
+        changes = {pk: {"run": pk, "outcome": outcome} for pk, outcome in outcomes.items()}
+        drafts = [
+            author.draft("cancel", run, after=changes[run.pk], idempotency_key=keys[run.pk])
+            for run in batch
+            if run.pk in changes
+        ]
+        audit.record_all(drafts)
+        unchanged = _not_cancelled([pk for pk in ids if pk not in changes])
+        return unchanged | _read_cancellations(changes.values())
+
+    return dict(_once_each("cancel", runs, idempotency_key, _read_cancellations, cancel))
 
 
-def _cancel(run: Run, author: Actor, key: str | None) -> Cancellation:
-    result = lifecycle.request_cancel([run.pk], cause=f"by {author.name}: {author.reason}")
-    if not result.cancelled and not result.asked:
-        if Run.objects.open().filter(pk=run.pk).exists():
-            return Cancellation(run_id=run.pk, outcome="asked_before")
-        raise RunMovedOn(
-            run.pk, _("already ended (%s), so it was not cancelled.") % _state_label(run.pk)
-        )
-    cancellation = Cancellation(run_id=run.pk, outcome="cancelled" if result.cancelled else "asked")
-    author.record(
-        "cancel", run, after={"run": run.pk, "outcome": cancellation.outcome}, idempotency_key=key
-    )
-    return cancellation
+def _once_each(
+    verb: str,
+    runs: Iterable[Run],
+    idempotency_key: str | None,
+    read_results: Callable[[Iterable[Any]], Mapping[int, T]],
+    change: Callable[[Sequence[Run], _Keys], Mapping[int, T | Exception]],
+) -> Iterator[tuple[int, T | Exception]]:
+    """Yield each run's result, with one transaction per batch. See ``idempotent()``."""
+
+    def previous(keys: Iterable[str | None]) -> Mapping[int, T]:
+        entries = AuditEntry.objects.filter(idempotency_key__in=[key for key in keys if key])
+        return read_results(entries.values_list("after", flat=True))
+
+    for batch in batches({run.pk: run for run in runs}.values()):
+        keys = {run.pk: audit_key(verb, run.pk, idempotency_key) for run in batch}
+        done = previous(keys.values())
+        results: Mapping[int, T | Exception] = {}
+        retries = 0 if connection.in_atomic_block else _MAX_DEADLOCKS
+        while pending := [run for run in batch if run.pk not in done]:
+            try:
+                with transaction.atomic():
+                    results = change(pending, keys)
+                    if not all(isinstance(each, Exception) for each in results.values()):
+                        transaction.on_commit(wakeup.wake_nodes)
+                break
+            except IntegrityError:
+                known, done = done, previous(keys.values())
+                if done.keys() <= known.keys():
+                    raise
+            except OperationalError as error:
+                # The "replace" policy locks a scope's runs by state, not by id.
+                if not (retries and is_deadlock(error)):
+                    raise
+                retries -= 1
+        lost = [pk for pk, each in results.items() if isinstance(each, RunMovedOn | ScheduleBusy)]
+        results = {**results, **done, **previous(keys[pk] for pk in lost)}
+        yield from ((pk, results[pk]) for pk in keys)
 
 
-def _cancellation_from_audit(after: dict[str, Any]) -> Cancellation:
-    return Cancellation(run_id=after["run"], outcome=after["outcome"])
+def _only(results: Mapping[int, T | Exception]) -> T:
+    (result,) = results.values()
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
-def _retry_error(run_id: int) -> str:
-    run = Run.objects.filter(pk=run_id).first()
-    if run is not None and run.state in Run.RETRYABLE_STATES:
-        if Schedule.objects.filter(pk=run.schedule_id or 0).exists():
+def _read_runs(changes: Iterable[Any]) -> dict[int, Run]:
+    return Run.objects.in_bulk([after["run"] for after in changes])
+
+
+def _read_cancellations(changes: Iterable[Any]) -> dict[int, Cancellation]:
+    return {
+        each["run"]: Cancellation(run_id=each["run"], outcome=each["outcome"]) for each in changes
+    }
+
+
+def _not_cancelled(ids: Sequence[int]) -> dict[int, Cancellation | Exception]:
+    runs = Run.objects.only("state").in_bulk(ids)
+    message = _("already ended (%s), so it was not cancelled.")
+    return {
+        pk: Cancellation(run_id=pk, outcome="asked_before")
+        if pk in runs and runs[pk].state in Run.OPEN_STATES
+        else RunMovedOn(pk, message % _state_label(runs.get(pk)))
+        for pk in ids
+    }
+
+
+def _not_retried(ids: Sequence[int]) -> dict[int, RunMovedOn]:
+    runs = Run.objects.only("state", "schedule").in_bulk(ids)
+    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs.values()})
+    existing = set(schedules.values_list("pk", flat=True))
+
+    def problem(run: Run | None) -> str:
+        if run is None or run.state not in Run.RETRYABLE_STATES:
+            message = _("its state is %s. Only a failed, cancelled or lost run can be retried.")
+            return message % _state_label(run)
+        if run.schedule_id in existing:
             return _("it has ended again in the meantime, so it was not retried.")
         return _("its schedule was deleted, so it cannot be retried.")
-    message = _("its state is %s. Only a failed, cancelled or lost run can be retried.")
-    return message % _state_label(run_id)
+
+    return {pk: RunMovedOn(pk, problem(runs.get(pk))) for pk in ids}
 
 
-def _state_label(run_id: int) -> str:
-    run = Run.objects.filter(pk=run_id).first()
-    return _("pruned") if run is None else str(run.get_state_display())
-
-
-def _run_from_audit(after: dict[str, Any]) -> Run | None:
-    return Run.objects.filter(pk=after["run"]).first()
+def _state_label(run: Run | None) -> str:
+    return _("pruned") if run is None else run.get_state_display()

@@ -8,13 +8,19 @@ stored as they are, so that older nodes can read them.
 from __future__ import annotations
 
 import json
+import math
 import re
+from decimal import Decimal
 from typing import Any
+
+from django.db import connection
 
 _WRAPPER = "distcron:json"
 # PostgreSQL refuses NUL in text, and a lone surrogate has no UTF-8 form.
 UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
 _MAX_DEPTH = 30
+# From here on, a float is written with an exponent, and PostgreSQL returns it as an integer.
+_LARGE = 1e16
 
 
 def pack(value: Any, *, rounds_floats: bool = False, as_text: bool = False) -> Any:
@@ -30,6 +36,35 @@ def unpack(stored: Any) -> Any:
     return stored
 
 
+def same_value(one: Any, other: Any) -> bool:
+    """Compare two values of a field. Inside JSON, unlike in Python, 1, 1.0 and true differ.
+
+    A number equals the form in which the database returns it.
+    """
+    if not isinstance(one, dict | list):
+        return bool(one == other)
+    pairs = [(one, other)]
+    for a, b in pairs:
+        if isinstance(a, dict) and isinstance(b, dict) and a.keys() == b.keys():
+            pairs += [(a[key], b[key]) for key in a]
+        elif isinstance(a, list) and isinstance(b, list) and len(a) == len(b):
+            pairs += zip(a, b, strict=True)
+        elif {type(a), type(b)} in ({float}, {float, int}):
+            if not _same_number(a, b):
+                return False
+        elif a != b or isinstance(a, bool) != isinstance(b, bool):
+            return False
+    return True
+
+
+def _same_number(one: float, other: float) -> bool:
+    if type(one) is not type(other) and abs(one) < _LARGE:
+        return False
+    a, b = (Decimal(repr(each) if isinstance(each, float) else each) for each in (one, other))
+    rounds = connection.vendor == "mysql" and not connection.mysql_is_mariadb  # type: ignore[attr-defined]
+    return math.isclose(a, b, rel_tol=1e-15) if rounds else a == b
+
+
 def _survives(value: Any, depth: int, rounds_floats: bool) -> bool:
     if isinstance(value, dict):
         return _WRAPPER not in value and _survives([*value, *value.values()], depth, rounds_floats)
@@ -40,5 +75,5 @@ def _survives(value: Any, depth: int, rounds_floats: bool) -> bool:
     if isinstance(value, str):
         return not UNSTORABLE.search(value)
     if isinstance(value, float):
-        return not rounds_floats and abs(value) < 1e16 and repr(value) != "-0.0"
+        return not rounds_floats and abs(value) < _LARGE and repr(value) != "-0.0"
     return value is None or abs(value) < 2**63

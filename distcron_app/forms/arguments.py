@@ -19,6 +19,7 @@ from django.http import QueryDict
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.errors import UnknownJob
 from distcron_app.forms import commands
 from distcron_app.jobs import registry
@@ -106,7 +107,7 @@ def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
     if (
         _BUILT_FOR not in data
         or arguments is None
-        or arguments != _parse_object(data.get(_DISPLAYED, ""))
+        or not same_value(arguments, _parse_object(data.get(_DISPLAYED, "")))
     ):
         return
     before, selected = _find_job(data[_BUILT_FOR]), _find_job(data.get("job"))

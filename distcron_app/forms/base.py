@@ -18,6 +18,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
@@ -175,7 +176,7 @@ class BaseScheduleForm(_ModelForm):
         rows = [
             (self.fields[name].label or name, theirs[name], yours[name])
             for name in yours
-            if (theirs[name] or "") != (yours[name] or "")
+            if not same_value(theirs[name] or "", yours[name] or "")
         ]
         template = _("{}: saved as “{}”, you entered “{}”")
         items = format_html_join("", f"<li>{template}</li>", rows)

@@ -14,6 +14,7 @@ from django.utils.functional import Promise
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
@@ -141,4 +142,4 @@ class ArgumentsField(forms.CharField):
                     for name, message in error.problems.items()
                 ]
             ) from error
-        return None if arguments == self.schedule.arguments else arguments
+        return None if same_value(arguments, self.schedule.arguments) else arguments

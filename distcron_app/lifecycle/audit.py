@@ -16,6 +16,7 @@ from django.db import models
 from django.utils.text import capfirst
 
 from distcron_app.database import instances
+from distcron_app.database.exact_json import same_value
 from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.jobs import registry
 from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Schedule
@@ -114,7 +115,11 @@ def changes(
     before: Mapping[str, Any], after: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the parts of two snapshots that differ, as (before, after), secrets masked."""
-    names = [name for name in after if name not in _BOOKKEEPING and before.get(name) != after[name]]
+    names = [
+        name
+        for name in after
+        if name not in _BOOKKEEPING and not same_value(before.get(name), after[name])
+    ]
     return (
         masked({name: before.get(name) for name in names}, before.get("job")),
         masked({name: after[name] for name in names}, after.get("job")),

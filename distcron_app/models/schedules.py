@@ -19,6 +19,7 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_problem
 from distcron_app.conf.routes import page_url
+from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
@@ -493,7 +494,9 @@ class Schedule(Policies):
 
     def compare_with_code(self, said: Mapping[str, Any]) -> None:
         """Set ``overridden`` to those of the code's values that differ from the stored ones."""
-        differing = {name: value for name, value in said.items() if getattr(self, name) != value}
+        differing = {
+            name: said[name] for name in said if not same_value(getattr(self, name), said[name])
+        }
         self.overridden = differing or None
 
     def detach_from_code(self) -> None:

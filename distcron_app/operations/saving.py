@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from django.core.exceptions import ValidationError
 from django.db import transaction
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
@@ -105,7 +106,7 @@ def prepare_write(
     changed = tuple(fields)
     if before is not None:
         edited = audit.snapshot(schedule, fields)
-        changed = tuple(name for name in fields if before[name] != edited[name])
+        changed = tuple(name for name in fields if not same_value(before[name], edited[name]))
     is_needed = bool(changed) or not skip_unchanged
     if is_needed and schedule.left_code_at is not None and "left_code_at" in fields:
         # Editing a schedule that was removed from code makes it an ordinary one.

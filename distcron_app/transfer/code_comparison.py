@@ -7,6 +7,7 @@ from typing import Literal
 
 from django.utils.translation import gettext as _
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.models import Schedule
@@ -55,8 +56,10 @@ def _changed_fields(stored: Schedule, definition: Schedule) -> tuple[str, ...]:
     return tuple(
         name
         for name, column in COLUMNS.items()
-        if code_values.get(name, getattr(stored, column.attname))
-        != getattr(definition, column.attname)
+        if not same_value(
+            code_values.get(name, getattr(stored, column.attname)),
+            getattr(definition, column.attname),
+        )
     )
 
 
@@ -64,7 +67,9 @@ def overridden_fields(definition: CodeSchedule, stored: Schedule | None) -> tupl
     """Return the fields that keep a user's value instead of the one in code."""
     overrides = (stored and stored.overridden) or {}
     return tuple(
-        name for name in overrides if getattr(stored, name) != getattr(definition.row, name, None)
+        name
+        for name in overrides
+        if not same_value(getattr(stored, name), getattr(definition.row, name, None))
     )
 
 

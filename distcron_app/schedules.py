@@ -42,6 +42,7 @@ from distcron_app.operations.actor import Actor
 from distcron_app.parsing import parse_instant
 from distcron_app.queries.cron_preview import Preview, preview
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
+from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.upserts import (
     Mode,
@@ -129,8 +130,7 @@ def create_or_update(
     that changes nothing writes nothing.
     """
     fields = _fields(Entry(key, job, when, **options), {})
-    with _operation():
-        return _save(key, fields, _author(reason, actor, user)).schedule
+    return _save(key, fields, _author(reason, actor, user)).schedule
 
 
 def apply(
@@ -145,8 +145,8 @@ def apply(
     """Create or update many schedules in one transaction, each as ``create_or_update()`` does.
 
     ``remove_others`` is a key prefix: schedules that have it and are not among the entries are
-    deleted, unless they are defined in code. A dry run returns the changes without making them.
-    Raise InvalidEntries, with the errors of all entries by key, and change nothing.
+    deleted, unless they are defined in code or newer than the call. A dry run returns the changes
+    without making them. Raise InvalidEntries, with all errors by key, and change nothing.
     """
     if remove_others is not None and not (isinstance(remove_others, str) and remove_others):
         message = _('Expected a key prefix such as "digest-", got %s.')
@@ -156,7 +156,7 @@ def apply(
     with _errors_by_field():
         author = Actor(values["actor"], user, values["via"], values["reason"])
     job_names: _JobNames = {}
-    given = [_read(each, job_names) for each in entries]
+    given = (_read(each, job_names) for each in entries)
     return apply_entries(given, author, prefix=prefix, dry_run=dry_run)
 
 
@@ -194,12 +194,14 @@ def run_once(
     that is too far in the past to run is an error of the field ``run_at``. Unless ``overlap`` is
     given, the run waits for an active run of the same key, so a job can schedule its next step.
     """
-    with _operation():
+    with _errors_by_field():
         name = name_to_save(job)
-        if key is None:
-            label = _clean("job", name, _without_options)
-            key = f"{default_key(label)[:67]}-{uuid.uuid4().hex}"
-            options.setdefault("name", label[:NAME_LENGTH])
+    if key is None:
+        label = _clean("job", name, _without_options)
+        key = f"{default_key(label)[:67]}-{uuid.uuid4().hex}"
+        options.setdefault("name", label[:NAME_LENGTH])
+
+    def save() -> Schedule:
         run_at = _clean("run_at", at, _after_delay)
         fields = {**options, "job": name, "kind": "once", "run_at": run_at}
         saved = _save(key, fields, _author(reason, actor, user))
@@ -210,6 +212,8 @@ def run_once(
             )
             raise _error("run_at", message % run_at, "never_runs")
         return saved.schedule
+
+    return in_transaction(save)
 
 
 def run_now(
@@ -314,10 +318,16 @@ def _save(
     version: int | None = None,
 ) -> SaveResult:
     fields = _plain(options)
-    if "overlap" in fields:
-        stored = Schedule.objects.filter(key=_clean("key", key, as_text)).first()
-        fields = with_queue_limit(fields, stored)
-    return upsert_schedule(key, fields, mode=mode, version=version, **author)
+
+    def save() -> SaveResult:
+        columns = fields
+        if "overlap" in fields:
+            stored = Schedule.objects.filter(key=_clean("key", key, as_text)).first()
+            columns = with_queue_limit(fields, stored)
+        return upsert_schedule(key, columns, mode=mode, version=version, **author)
+
+    with _errors_by_field():
+        return in_transaction(save)
 
 
 def _read(entry: object, job_names: _JobNames) -> tuple[str, ImportEntry | ValidationError]:

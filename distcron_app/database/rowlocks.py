@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, TypeVar
 
 from django.db import connection, transaction
@@ -63,6 +63,18 @@ def skip_locked_sql(*models: type[Model]) -> str:
         return ""
     tables = [model._meta.db_table for model in models if features.has_select_for_update_of]
     return connection.ops.for_update_sql(skip_locked=True, of=tables)
+
+
+def lock_numbers(model: type[Model], ids: Collection[int]) -> None:
+    """Lock rows of a table that has only ids, and create the missing ones. SQLite needs no lock."""
+    if ids and connection.vendor != "sqlite":
+        # One statement: on MySQL, a failed insert leaves a shared lock, whose upgrade deadlocks.
+        conflict = "DUPLICATE KEY UPDATE id = id"
+        if connection.vendor == "postgresql":
+            conflict = "CONFLICT (id) DO UPDATE SET id = EXCLUDED.id"
+        table, rows = model._meta.db_table, ",".join(f"({pk:d})" for pk in sorted(ids))
+        with connection.cursor() as cursor:
+            cursor.execute(f"INSERT INTO {table} (id) VALUES {rows} ON {conflict}")  # noqa: S608
 
 
 def reserve_write(model: type[Model]) -> None:

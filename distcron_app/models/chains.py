@@ -17,7 +17,10 @@ from distcron_app.models.schedules import Schedule
 
 
 class ChainGraph(PrimaryModel):
-    """A single row, locked while links change so that concurrent edits cannot form a cycle."""
+    """A row that is locked while links change, so that concurrent edits cannot form a cycle.
+
+    Rows with higher ids are the locks of ``schedules.apply()``.
+    """
 
     ONLY = 1
 

@@ -1,7 +1,8 @@
 """Create, update and remove many schedules by key in one transaction, for the Python API.
 
 All entries are first checked without locks. Only the schedules that change are then locked, so an
-unchanged schedule never delays its runs. One that was edited in between is checked again.
+unchanged schedule never delays its runs. Calls that rely on rows which they do not lock take turns,
+and check again those that were edited in between.
 """
 
 from __future__ import annotations
@@ -9,20 +10,21 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 
 from django.core.exceptions import ValidationError
-from django.db import connection, transaction
+from django.db import connection
 from django.utils.translation import gettext as _
 
-from distcron_app.database.bulk import batches
+from distcron_app.database.bulk import batches, lock_rows
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import reserve_write
-from distcron_app.models import Schedule
+from distcron_app.database.rowlocks import lock_numbers, reserve_write
+from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
-from distcron_app.operations import actions, permissions
+from distcron_app.operations import actions
 from distcron_app.operations.actor import Actor
+from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.importer import (
     FieldError,
     ImportEntry,
@@ -30,12 +32,7 @@ from distcron_app.transfer.importer import (
     Outcome,
     import_batch,
 )
-from distcron_app.transfer.upserts import (
-    check_key,
-    required_permissions,
-    validation_error,
-    with_queue_limit,
-)
+from distcron_app.transfer.upserts import admission, validation_error, with_queue_limit
 from distcron_app.transfer.values import comparable
 
 
@@ -58,8 +55,20 @@ class InvalidEntries(ValidationError):
         self.args = (self.by_key,)  # for pickling
 
 
+@dataclasses.dataclass(slots=True)
+class _Plan:
+    """The outcome of each entry, and what it rests on."""
+
+    outcomes: dict[str, Outcome] = dataclasses.field(default_factory=dict)
+    pending: list[ImportEntry] = dataclasses.field(default_factory=list)
+    # The ids of the stored schedules among ``pending``.
+    ids: list[int] = dataclasses.field(default_factory=list)
+    # The id and version with which each unchanged schedule was read.
+    unchanged: dict[str, tuple[int, int] | None] = dataclasses.field(default_factory=dict)
+
+
 def apply_entries(
-    given: Sequence[tuple[str, ImportEntry | ValidationError]],
+    given: Iterable[tuple[str, ImportEntry | ValidationError]],
     author: Actor,
     *,
     prefix: str | None,
@@ -67,38 +76,24 @@ def apply_entries(
 ) -> Changes:
     """Save the entries, and delete the other schedules whose keys start with ``prefix``.
 
-    ``given`` holds each key with its entry, or with the error in reading it. Raise InvalidEntries
+    ``given`` yields each key with its entry, or with the error in reading it. Raise InvalidEntries
     or MissingPermission, and change nothing.
     """
     if prefix is not None:
         actions.DELETE.check(author.user)
     if connection.in_atomic_block and not dry_run:
         reserve_write(Schedule)
+    # Before the entries are read, since they cannot know of a later schedule.
+    earlier = {row.pk: row.key for row in _with_prefix(prefix)}
+    given = list(given)
     errors = {key: each for key, each in given if isinstance(each, ValidationError)}
     errors |= _duplicates([key for key, _entry in given])
     entries = {key: e for key, e in given if isinstance(e, ImportEntry) and key not in errors}
-    outcomes: dict[str, Outcome] = {}
-    pending, ids = [], []
-    now = functools.cache(database_now)
-    for result in _results(entries.values(), author, errors, dry_run=True):
-        outcome = "unchanged" if _has_expired(result, now) else result.outcome
-        outcomes[result.wanted.key] = outcome
-        if outcome != "unchanged":
-            # The entry as it was given, since admission depends on the stored row.
-            checked = result.checked
-            pending.append(dataclasses.replace(entries[result.wanted.key], checked=checked))
-            ids += [result.before.pk] if result.before else []
-    others = [] if prefix is None else _others(prefix, outcomes)
-    removed = [row.key for row in others]
-    if not dry_run and (pending or others):
-        with transaction.atomic():
-            reserve_write(Schedule)
-            _lock([*ids, *(row.pk for row in others)])
-            # In one order, so that two calls that create the same keys cannot deadlock.
-            pending.sort(key=lambda each: each.key.upper())
-            for result in _results(pending, author, errors, dry_run=False):
-                outcomes[result.wanted.key] = result.outcome
-            removed = _remove(others, author, prefix or "")
+    call = _Call(entries, author, prefix, earlier)
+    plan = call.plan(entries, errors)
+    outcomes, removed = plan.outcomes, [key for key in earlier.values() if key not in entries]
+    if not dry_run and (plan.pending or removed):
+        outcomes, removed = in_transaction(lambda: call.write(plan))
     keys = functools.partial(_keys_with, outcomes)
     return Changes(
         created=keys("created"),
@@ -106,6 +101,104 @@ def apply_entries(
         unchanged=keys("unchanged"),
         removed=tuple(sorted(removed)),
     )
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Call:
+    """One call. ``earlier`` has the ids of the schedules with the prefix when it began."""
+
+    entries: Mapping[str, ImportEntry]
+    author: Actor
+    prefix: str | None
+    earlier: Collection[int]
+
+    def plan(self, keys: Iterable[str], errors: dict[str, ValidationError]) -> _Plan:
+        """Check these entries without locks."""
+        plan, now = _Plan(), functools.cache(database_now)
+        for result in self._results(map(self.entries.__getitem__, keys), errors, dry_run=True):
+            key, row = result.wanted.key, result.before
+            plan.outcomes[key] = "unchanged" if _has_expired(result, now) else result.outcome
+            if plan.outcomes[key] == "unchanged":
+                plan.unchanged[key] = (row.pk, row.version) if row else None
+            else:
+                # The entry as it was given, since admission depends on the stored row.
+                plan.pending.append(dataclasses.replace(self.entries[key], checked=result.checked))
+                plan.ids += [row.pk] if row else []
+        # In one order, so that two calls that create the same keys cannot deadlock.
+        plan.pending.sort(key=lambda each: each.key.upper())
+        return plan
+
+    def write(self, plan: _Plan) -> tuple[dict[str, Outcome], list[str]]:
+        """Carry out the plan in a transaction. Return the outcomes and the removed keys."""
+        if self.prefix or plan.unchanged:
+            _take_turn([*self.entries, self.prefix or ""])
+        outcomes, unchanged = dict(plan.outcomes), dict(plan.unchanged)
+        others = [row.pk for row in self._others()]
+        while plan.pending or others:
+            # All at once and by id, since the batches of the write follow their keys.
+            lock_rows(Schedule, ["id"], [*plan.ids, *others])
+            for result in self._results(plan.pending, {}, dry_run=False):
+                outcomes[result.wanted.key] = result.outcome
+                unchanged.pop(result.wanted.key, None)
+            # Last, because each statement above may have waited for another writer to commit.
+            plan, others = self.plan(_edited(unchanged), {}), []
+            unchanged |= plan.unchanged
+        return outcomes, self._remove(has_written=bool({*outcomes.values()} - {"unchanged"}))
+
+    def _results(
+        self, entries: Iterable[ImportEntry], errors: dict[str, ValidationError], *, dry_run: bool
+    ) -> Iterator[ImportResult]:
+        """Yield the accepted entries. Then raise InvalidEntries for ``errors``, old or new."""
+        check = admission(self.author)
+
+        def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
+            entry = check(entry, stored)
+            if (columns := with_queue_limit(entry.columns, stored)) is not entry.columns:
+                entry = dataclasses.replace(entry, columns=columns)
+            if self.prefix and stored is None and not dry_run:
+                source = {"source": "apply", "prefix": self.prefix}
+                return dataclasses.replace(entry, imported_from=source)
+            return entry
+
+        for batch in batches(entries):
+            results = import_batch(
+                batch, self.author, admit=admit, describe=lambda _row: "", dry_run=dry_run
+            )
+            for result in results:
+                if result.is_accepted:
+                    yield result
+                else:
+                    errors[result.wanted.key] = validation_error(result.errors)
+        if errors:
+            raise InvalidEntries(errors)
+
+    def _others(self) -> list[Schedule]:
+        """Return the schedules to delete. A later one stays, unless it is a rival call's.
+
+        A rival replaces all schedules with this prefix too, so the two sets must not be mixed.
+        """
+
+        def is_of_rival(row: Schedule) -> bool:
+            prefix = (row.imported_from or {}).get("prefix")
+            return bool(prefix and self.prefix and self.prefix.startswith(prefix))
+
+        rows = [row for row in _with_prefix(self.prefix) if row.key not in self.entries]
+        return [row for row in rows if row.pk in self.earlier or is_of_rival(row)]
+
+    def _remove(self, *, has_written: bool) -> list[str]:
+        others, author = self._others(), self.author
+        # With nothing of its own left to do, this call counts as the earlier one.
+        if not (self.prefix and any(has_written or row.pk in self.earlier for row in others)):
+            return []
+        reason = _("No longer among the schedules with the prefix %s") % self.prefix[:100]
+        result = actions.DELETE.operation(
+            others,
+            reason=author.reason or reason,
+            actor=author.name,
+            user=author.user,
+            via=author.via,
+        )
+        return [row.key for row in result.changed]
 
 
 def _has_expired(result: ImportResult, now: Callable[[], datetime]) -> bool:
@@ -126,66 +219,29 @@ def _duplicates(keys: Sequence[str]) -> dict[str, ValidationError]:
     }
 
 
-def _results(
-    entries: Iterable[ImportEntry],
-    author: Actor,
-    errors: dict[str, ValidationError],
-    *,
-    dry_run: bool,
-) -> Iterator[ImportResult]:
-    """Yield the accepted entries. Then raise InvalidEntries if there are ``errors``, old or new."""
-    admit = _admission(author)
-    for batch in batches(entries):
-        results = import_batch(
-            batch, author, admit=admit, describe=lambda _row: "", dry_run=dry_run
-        )
-        for result in results:
-            if result.is_accepted:
-                yield result
-            else:
-                errors[result.wanted.key] = validation_error(result.errors)
-    if errors:
-        raise InvalidEntries(errors)
-
-
-def _admission(author: Actor) -> Callable[[ImportEntry, Schedule | None], ImportEntry]:
-    """Return the checks of ``upsert_schedule()``, which ask for each permission only once."""
-    granted: set[str] = set()
-
-    def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
-        if author.user is not None:
-            required = required_permissions(entry, stored, is_new=stored is None)
-            permissions.require(author.user, [name for name in required if name not in granted])
-            granted.update(required)
-        check_key(entry, stored, "upsert")
-        columns = with_queue_limit(entry.columns, stored)
-        return entry if columns is entry.columns else dataclasses.replace(entry, columns=columns)
-
-    return admit
-
-
-def _others(prefix: str, kept: Mapping[str, Outcome]) -> list[Schedule]:
+def _with_prefix(prefix: str | None) -> list[Schedule]:
+    if prefix is None:
+        return []
     rows = Schedule.objects.filter(key__startswith=prefix).order_by()
     return [
         row
-        for row in rows.only("key", "defined_in", "left_code_at")
+        for row in rows.only("key", "defined_in", "left_code_at", "imported_from")
         # SQLite's LIKE ignores case.
-        if row.key.startswith(prefix) and row.key not in kept and not row.is_in_code
+        if row.key.startswith(prefix) and not row.is_in_code
     ]
 
 
-def _lock(ids: Sequence[int]) -> None:
-    """Lock all rows in primary key order, since the batches of the write follow their keys."""
-    for batch in batches(sorted(ids)):
-        list(Schedule.objects.filter(pk__in=batch).select_for_update().order_by("pk").values("pk"))
+def _take_turn(keys: Iterable[str]) -> None:
+    """Wait for the calls that may overlap: a key and its prefixes have the same first letter."""
+    lock_numbers(ChainGraph, {ChainGraph.ONLY + ord(key.lower()[0]) for key in keys if key})
 
 
-def _remove(others: Sequence[Schedule], author: Actor, prefix: str) -> list[str]:
-    reason = author.reason or _("No longer among the schedules with the prefix %s") % prefix[:100]
-    result = actions.DELETE.operation(
-        others, reason=reason, actor=author.name, user=author.user, via=author.via
-    )
-    return [row.key for row in result.changed]
+def _edited(read: Mapping[str, tuple[int, int] | None]) -> Iterator[str]:
+    """Yield the keys whose schedule no longer has the id and version that were ``read``."""
+    for keys in batches(read):
+        rows = Schedule.objects.filter(key__in=keys).order_by().values_list("key", "pk", "version")
+        current = {key: (pk, version) for key, pk, version in rows}
+        yield from (key for key in keys if current.get(key) != read[key])
 
 
 def _keys_with(outcomes: Mapping[str, Outcome], outcome: Outcome) -> tuple[str, ...]:

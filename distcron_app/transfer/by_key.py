@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, IntegrityError, transaction
+from django.db import DatabaseError, IntegrityError, OperationalError, transaction
 
-from distcron_app.database.failures import is_rejection
+from distcron_app.database.failures import is_deadlock, is_rejection
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import load_calendars, lock_schedules
@@ -17,12 +17,30 @@ from distcron_app.transfer.values import comparable
 T = TypeVar("T")
 R = TypeVar("R")
 
+_MAX_DEADLOCKS = 10
+
+
+def in_transaction(write: Callable[[], R]) -> R:
+    """Call ``write`` atomically, and again after a deadlock unless the transaction is the caller's.
+
+    On MySQL and MariaDB, those who wait to create a key deadlock if its first creator rolls back.
+    """
+    retries = _MAX_DEADLOCKS if transaction.get_autocommit() else 0
+    while True:
+        try:
+            with transaction.atomic():
+                reserve_write(Schedule)
+                return write()
+        except OperationalError as error:
+            if not (retries and is_deadlock(error)):
+                raise
+            retries -= 1
+
 
 def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:
     """Return the row that the database finds for each key of a batch. MySQL ignores case."""
     found = Schedule.objects.filter(key__in=keys).order_by()
     if lock:
-        reserve_write(Schedule)
         # By primary key: on MySQL, the losers of a race to insert share a lock on the key's index
         # entry, and would deadlock if they upgraded it.
         rows = lock_schedules(found.values_list("pk", flat=True))
@@ -52,8 +70,7 @@ def write_in_parts(
     ``write`` must reread its rows, since another transaction may have just created one of them.
     """
     try:
-        with transaction.atomic():
-            return write(items)
+        return in_transaction(lambda: write(items))
     except (DatabaseError, ValidationError) as error:
         if isinstance(error, DatabaseError) and not is_rejection(error):
             raise

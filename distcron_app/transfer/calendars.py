@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -54,8 +55,9 @@ def create_calendars(plans: Sequence[CalendarPlan]) -> None:
     with transaction.atomic():
         for plan in plans:
             if plan.is_new:
-                plan.calendar.save()
-                plan.calendar.replace_entries(plan.events)
+                calendar = copy.copy(plan.calendar)  # The plan is used again after a deadlock.
+                calendar.save()
+                calendar.replace_entries(plan.events)
 
 
 def _plan(row: Any) -> CalendarPlan:

@@ -35,7 +35,6 @@ from distcron_app.models import (
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.saving import (
-    Granted,
     Write,
     keep_arguments,
     prepare_write,
@@ -138,6 +137,7 @@ class ImportResult:
 # Checks an entry against its stored schedule, and returns the entry to import.
 Admit = Callable[[ImportEntry, Schedule | None], ImportEntry]
 Describe = Callable[[Schedule], str]
+Refuse = Callable[[ImportEntry, DatabaseError | ValidationError], ImportResult]
 _Prepared = tuple[ImportResult, Write | None]
 
 
@@ -207,12 +207,21 @@ def _check_version(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
     return entry
 
 
+def rejected(entry: ImportEntry, error: DatabaseError | ValidationError) -> ImportResult:
+    """Return the result for a row that the database or a project's signal receiver rejected."""
+    if isinstance(error, ValidationError):
+        return _refused(entry, None, _field_errors(error))
+    message = _("The database rejected a write for this schedule: %s") % cause_of(error)
+    return _refused(entry, None, (FieldError(NON_FIELD_ERRORS, "rejected", message),))
+
+
 def import_batch(
     entries: Sequence[ImportEntry],
     author: Actor,
     coming_calendars: Collection[str] = (),
     *,
     admit: Admit = _check_version,
+    refuse: Refuse = rejected,
     describe: Describe = Schedule.in_words,
     dry_run: bool,
 ) -> list[ImportResult]:
@@ -229,7 +238,7 @@ def import_batch(
             entry = admit(entry, stored)
         except ValidationError as error:
             return _refused(entry, stored, _field_errors(error, keep_codes=True)), None
-        return _prepare(entry, stored, author, lookups, granted="all", dry_run=dry_run)
+        return _prepare(entry, stored, author, lookups, dry_run=dry_run)
 
     def run(part: Sequence[ImportEntry]) -> list[ImportResult]:
         stored = read_by_key([each.key for each in part if not each.problem], lock=not dry_run)
@@ -241,7 +250,7 @@ def import_batch(
             _record_sources(results)
         return results
 
-    return run(entries) if dry_run or not entries else write_in_parts(entries, run, _rejected)
+    return run(entries) if dry_run or not entries else write_in_parts(entries, run, refuse)
 
 
 def _record_sources(results: Sequence[ImportResult]) -> None:
@@ -251,13 +260,6 @@ def _record_sources(results: Sequence[ImportResult]) -> None:
         if each.after and each.wanted.imported_from is not None
     }
     update_rows(Schedule, ["imported_from"], sources)
-
-
-def _rejected(entry: ImportEntry, error: DatabaseError | ValidationError) -> ImportResult:
-    if isinstance(error, ValidationError):
-        return _refused(entry, None, _field_errors(error))
-    message = _("The database rejected a write for this schedule: %s") % cause_of(error)
-    return _refused(entry, None, (FieldError(NON_FIELD_ERRORS, "rejected", message),))
 
 
 def _refused(
@@ -279,31 +281,12 @@ def _refused(
     )
 
 
-def apply_entry(
-    entry: ImportEntry,
-    stored: Schedule | None,
-    author: Actor,
-    *,
-    granted: Granted,
-    dry_run: bool = False,
-) -> ImportResult:
-    """Read one entry and save it, without its links. The caller has locked ``stored``."""
-    lookups = _Lookups((), Schedule.in_words)
-    result, write = _prepare(entry, stored, author, lookups, granted=granted, dry_run=dry_run)
-    try:
-        save_with_audit([write] if write and not dry_run else [])
-    except ValidationError as error:  # from a project's signal receiver
-        return _rejected(entry, error)
-    return result
-
-
 def _prepare(
     entry: ImportEntry,
     stored: Schedule | None,
     author: Actor,
     lookups: _Lookups,
     *,
-    granted: Granted,
     dry_run: bool,
 ) -> _Prepared:
     """Return the outcome of an entry, and its write unless it is refused."""
@@ -332,7 +315,7 @@ def _prepare(
             None if stored is None else audit.snapshot(stored),
             author,
             stored=stored,
-            granted=granted,
+            granted="all",
             exclude=_ALL_FIELDS if checked else set(_verbatim_fields(row, entry, stored)),
             skip_unchanged=True,
         )

@@ -19,7 +19,7 @@ from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer.calls import Draft
 from distcron_app.transfer.celery_beat_tasks import BACKEND_CLEANUP
-from distcron_app.transfer.importer import apply_entry
+from distcron_app.transfer.importer import import_batch
 from distcron_app.transfer.removals import unpaused
 from distcron_app.transfer.row_matching import imported_schedules, match_rows, settings_id
 from distcron_app.transfer.scheduler_tables import SchedulerSource
@@ -105,7 +105,7 @@ def _changed_by_history(
     author = Actor("", None, "cli", "")
     for draft, entry in zip(drafts, source.entries(drafts, stored), strict=True):
         row = stored[draft.pk]
-        result = apply_entry(entry, row, author, granted="all", dry_run=True)
+        (result,) = import_batch([entry], author, dry_run=True)
         if result.after is None or not (names := set(result.changed) - _MOVING_FIELDS):
             continue
         values, history = audit.masked(audit.snapshot(result.after)), _past_values(row)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from django.core.exceptions import ValidationError
-from django.db import IntegrityError, transaction
+from django.db import DatabaseError
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import StaleVersion
@@ -18,13 +18,16 @@ from distcron_app.models import Schedule
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor, InvalidInput
 from distcron_app.operations.saving import save_permissions
-from distcron_app.transfer.by_key import read_by_key
+from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
     COLUMNS,
+    Admit,
     FieldError,
     ImportEntry,
-    apply_entry,
+    ImportResult,
+    import_batch,
+    rejected,
     update_links,
 )
 from distcron_app.transfer.values import as_text, field_value
@@ -68,11 +71,7 @@ def upsert_schedule(
         author = Actor(actor, user, via, reason)
     except InvalidInput as error:
         raise validation_error([FieldError(error.field, "invalid", error.problem)]) from None
-    try:
-        return _save(entry, author, mode, version)
-    except IntegrityError:
-        # Another transaction created the key first, and has committed by now.
-        return _save(entry, author, mode, version)
+    return in_transaction(lambda: _save(entry, author, admission(author, mode, version)))
 
 
 def validation_error(errors: Iterable[FieldError]) -> ValidationError:
@@ -113,17 +112,10 @@ def read_entry(
     )
 
 
-@transaction.atomic
-def _save(entry: ImportEntry, author: Actor, mode: Mode, version: int | None) -> SaveResult:
-    stored = read_by_key([entry.key], lock=True).get(entry.key)
-    is_new = mode == "create" or (mode == "upsert" and stored is None)
-    if author.user is not None:
-        # Before the input is read, so that errors reveal nothing to other users.
-        permissions.require(author.user, required_permissions(entry, stored, is_new=is_new))
-    check_key(entry, stored, mode)
-    if version is not None and (stored is None or stored.version != version):
-        raise StaleVersion(entry.key, version)
-    result = apply_entry(entry, stored, author, granted="none")
+def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
+    (result,) = import_batch(
+        [entry], author, admit=admit, refuse=_refuse, describe=lambda _row: "", dry_run=False
+    )
     schedule = result.after
     if schedule is None:
         raise validation_error(result.errors)
@@ -136,10 +128,34 @@ def _save(entry: ImportEntry, author: Actor, mode: Mode, version: int | None) ->
     if result.changed == ("starts",):
         # A new version, so that concurrent edits of the links conflict too.
         schedule.save(update_fields=["version"])
-    return SaveResult(schedule, created=stored is None, changed=result.changed)
+    return SaveResult(schedule, created=result.before is None, changed=result.changed)
 
 
-def check_key(entry: ImportEntry, stored: Schedule | None, mode: Mode) -> None:
+def _refuse(entry: ImportEntry, error: DatabaseError | ValidationError) -> ImportResult:
+    if isinstance(error, DatabaseError):
+        raise error
+    return rejected(entry, error)
+
+
+def admission(author: Actor, mode: Mode = "upsert", version: int | None = None) -> Admit:
+    """Return the checks that precede validation, whose errors other users must not see."""
+    granted: set[str] = set()
+
+    def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
+        if author.user is not None:
+            is_new = mode == "create" or (mode == "upsert" and stored is None)
+            required = _required_permissions(entry, stored, is_new=is_new)
+            permissions.require(author.user, [name for name in required if name not in granted])
+            granted.update(required)
+        _check_key(entry, stored, mode)
+        if version is not None and (stored is None or stored.version != version):
+            raise StaleVersion(entry.key, version)
+        return entry
+
+    return admit
+
+
+def _check_key(entry: ImportEntry, stored: Schedule | None, mode: Mode) -> None:
     """Raise Schedule.DoesNotExist or ValidationError unless the mode allows writing this key."""
     # MySQL also finds a key that differs in case, which may be another customer's schedule.
     is_match = stored is not None and stored.key == entry.key
@@ -161,7 +177,9 @@ def with_queue_limit(fields: Mapping[str, Any], stored: Schedule | None) -> Mapp
     return {"max_queued": Schedule().max_queued, **fields} if was_chosen else fields
 
 
-def required_permissions(entry: ImportEntry, stored: Schedule | None, *, is_new: bool) -> list[str]:
+def _required_permissions(
+    entry: ImportEntry, stored: Schedule | None, *, is_new: bool
+) -> list[str]:
     """Return the permissions to save a schedule, and those of the jobs that it runs or starts."""
     jobs = [stored.job] if stored and not is_new else []
     if "job" in entry.columns:

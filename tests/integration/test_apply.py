@@ -234,14 +234,14 @@ def test_call_joins_the_transaction_of_the_caller():
 
 def test_edit_between_the_check_and_the_write_is_kept(monkeypatch):
     schedules.apply(entries("a", "b"))
-    lock = applying._lock
+    transact = applying.in_transaction
 
-    def edit_first(ids):
+    def edit_first(write):
         schedules.update("a", owner="support")
         schedules.create_or_update("c", JOB, DAILY, owner="sales")
-        lock(ids)
+        return transact(write)
 
-    monkeypatch.setattr(applying, "_lock", edit_first)
+    monkeypatch.setattr(applying, "in_transaction", edit_first)
     changes = schedules.apply(entries("a", "b", "c", max_attempts=3))
 
     assert changes.updated == ("a", "b", "c")

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Sequence
 from typing import Any
 
 from django.core.management.base import CommandParser
-from django.db import transaction
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -29,6 +29,7 @@ from distcron_app.parsing import decode_text
 from distcron_app.parsing.text import encoding_warnings
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.transfer import ImportResult, loading, read_document
+from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.calendars import create_calendars, plan_calendars
 from distcron_app.transfer.documents import top_level_warnings
 from distcron_app.transfer.plans import plan_import
@@ -72,21 +73,20 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     for item in plan:
         warn_about_zones(console, item)
     if review_plan(console, options, source, plan):
-        plan = _apply_atomically(console, source, plan, actor)
+        plan = in_transaction(functools.partial(_apply, console, source, plan, actor))
         show_report(console, source, plan, dry_run=False)
     exit_if_skipped(plan)
 
 
-def _apply_atomically(
+def _apply(
     console: Console, source: ImportSource, plan: Sequence[ImportResult], actor: Actor
 ) -> list[ImportResult]:
-    with transaction.atomic():
-        create_calendars(source.calendars)
-        results = apply_with_progress(console, source, plan, actor)
-        if len(results) < len(plan):
-            raise Exit(INTERRUPTED, _("Interrupted. Nothing was imported."))
-        for planned, result in zip(plan, results, strict=True):
-            if result.problems and not planned.problems:
-                problem = f"{result.wanted.origin}: {' '.join(result.problems)}"
-                raise Exit(FAILED, _("Nothing was imported. %s") % problem)
+    create_calendars(source.calendars)
+    results = apply_with_progress(console, source, plan, actor)
+    if len(results) < len(plan):
+        raise Exit(INTERRUPTED, _("Interrupted. Nothing was imported."))
+    for planned, result in zip(plan, results, strict=True):
+        if result.problems and not planned.problems:
+            problem = f"{result.wanted.origin}: {' '.join(result.problems)}"
+            raise Exit(FAILED, _("Nothing was imported. %s") % problem)
     return results

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import uuid
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
@@ -27,6 +28,7 @@ from django.utils import timezone
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
+from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
@@ -43,6 +45,7 @@ from distcron_app.parsing import parse_instant
 from distcron_app.queries.cron_preview import Preview, preview
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 from distcron_app.transfer.by_key import in_transaction
+from distcron_app.transfer.documents import pause_reason
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.upserts import (
     Mode,
@@ -130,7 +133,9 @@ def create_or_update(
     that changes nothing writes nothing.
     """
     fields = _fields(Entry(key, job, when, **options), {})
-    return _save(key, fields, _author(reason, actor, user)).schedule
+    schedule = _save(key, fields, _author(reason, actor, user)).schedule
+    _warn_if_state_is_kept({schedule.key: fields.get("paused")})
+    return schedule
 
 
 def apply(
@@ -156,8 +161,16 @@ def apply(
     with _errors_by_field():
         author = Actor(values["actor"], user, values["via"], values["reason"])
     job_names: _JobNames = {}
-    given = (_read(each, job_names) for each in entries)
-    return apply_entries(given, author, prefix=prefix, dry_run=dry_run)
+    paused: dict[str, object] = {}
+
+    def read(entry: Entry) -> tuple[str, ImportEntry | ValidationError]:
+        key, values = _read(entry, job_names)
+        paused[key] = entry.options.get("paused")
+        return key, values
+
+    changes = apply_entries(map(read, entries), author, prefix=prefix, dry_run=dry_run)
+    _warn_if_state_is_kept(paused)
+    return changes
 
 
 def update(
@@ -175,7 +188,9 @@ def update(
     With ``version``, raise StaleVersion if the schedule has been edited since it had that version.
     """
     fields = {**({} if when is None else _timing(when, key)), **options}
-    return _save(key, fields, _author(reason, actor, user), "update", version).schedule
+    schedule = _save(key, fields, _author(reason, actor, user), "update", version).schedule
+    _warn_if_state_is_kept({schedule.key: fields.get("paused")})
+    return schedule
 
 
 def run_once(
@@ -213,7 +228,9 @@ def run_once(
             raise _error("run_at", message % run_at, "never_runs")
         return saved.schedule
 
-    return in_transaction(save)
+    schedule = in_transaction(save)
+    _warn_if_state_is_kept({schedule.key: options.get("paused")})
+    return schedule
 
 
 def run_now(
@@ -328,6 +345,24 @@ def _save(
 
     with _errors_by_field():
         return in_transaction(save)
+
+
+def _warn_if_state_is_kept(paused: Mapping[str, object]) -> None:
+    """Warn the caller's caller if a ``paused`` option, by key, differs from the stored state."""
+    wanted = {
+        key: bool(_clean("paused", each, pause_reason))
+        for key, each in paused.items()
+        if each is not None
+    }
+    for keys in batches(wanted):
+        states = Schedule.objects.filter(key__in=keys).values_list("key", "state")
+        if any(wanted.get(key) != (state == Schedule.State.PAUSED) for key, state in states):
+            message = (
+                "paused= only applies to a new schedule, and an existing one has kept its state. "
+                "Use schedules.pause() and schedules.resume()."
+            )
+            warnings.warn(message, stacklevel=3)
+            return
 
 
 def _read(entry: object, job_names: _JobNames) -> tuple[str, ImportEntry | ValidationError]:

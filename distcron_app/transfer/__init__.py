@@ -1,8 +1,8 @@
 """Import and export schedules.
 
 Each source (a document, a crontab or another scheduler's tables) is read into ``ImportEntry``
-entries, and only ``import_schedules()`` writes schedules. An untranslatable entry carries a
-problem, and one that loses something in translation carries a note.
+entries, which ``import_schedules()`` saves. An untranslatable entry carries a problem, and one that
+loses something in translation carries a note.
 """
 
 from typing import TYPE_CHECKING

@@ -291,12 +291,8 @@ def _prepare(
 ) -> _Prepared:
     """Return the outcome of an entry, and its write unless it is refused."""
     if stored is not None and stored.is_in_code:
-        fixed = [name for name in entry.columns if name not in OVERRIDABLE_FIELDS]
-        if fixed := fixed + (["starts"] if entry.starts else []):
-            problem = _defined_in_code_message(stored)
-            errors = tuple(FieldError(name, "defined_in_code", problem) for name in fixed)
-            refused = ImportResult(wanted=entry, outcome="refused", problems=(problem,))
-            return dataclasses.replace(refused, errors=errors), None
+        if refused := _refuse_fields_in_code(entry, stored):
+            return refused, None
         entry = _as_override(entry, stored)
     row = Schedule(key=entry.key, name=entry.key) if stored is None else copy.copy(stored)
     checked = entry.checked
@@ -304,10 +300,11 @@ def _prepare(
         checked = None
         if errors := tuple(_fill(row, entry, stored, lookups)):
             return _refused(entry, stored, errors), None
-    if stored is None and entry.paused and not dry_run:
-        row.state, row.state_reason = Schedule.State.PAUSED, entry.paused[:500]
-        row.state_by, row.state_at = author.name, lookups.now
-    if stored is not None and stored.is_in_code:
+    if stored is None:
+        if entry.paused and not dry_run:
+            row.state, row.state_reason = Schedule.State.PAUSED, entry.paused[:500]
+            row.state_by, row.state_at = author.name, lookups.now
+    elif stored.is_in_code:
         row.compare_with_code(stored.code_values)
     try:
         write = prepare_write(
@@ -321,27 +318,34 @@ def _prepare(
         )
     except ValidationError as error:
         return _refused(entry, stored, _field_errors(error)), None
-    changed = set(write.changed)
+    return _accepted(entry, write, checked.words if checked else lookups.describe(row)), write
+
+
+def _accepted(entry: ImportEntry, write: Write, words: str) -> ImportResult:
+    row, stored, changed = write.schedule, write.stored, set(write.changed)
     if row.calendar is None and field_value(COLUMNS["calendar"], entry.columns.get("calendar")):
         # A row cannot refer to one of the ``coming_calendars`` yet, but that is a change too.
         changed.add("calendar")
     columns = tuple(name for name in COLUMNS if name in changed)
-    result = ImportResult(
+    return ImportResult(
         wanted=entry,
         outcome="created" if stored is None else "changed" if columns else "unchanged",
         changed=() if stored is None else columns,
-        words=checked.words if checked else lookups.describe(row),
+        words=words,
         before=stored,
         after=row,
     )
-    return result, write
 
 
-def _defined_in_code_message(stored: Schedule) -> str:
-    message = _(
+def _refuse_fields_in_code(entry: ImportEntry, stored: Schedule) -> ImportResult | None:
+    fixed = [name for name in entry.columns if name not in OVERRIDABLE_FIELDS]
+    if not (fixed := fixed + (["starts"] if entry.starts else [])):
+        return None
+    problem = _(
         "This schedule is defined in code, in %(place)s. Only %(names)s can be changed here."
-    )
-    return message % {"place": stored.defined_in, "names": ", ".join(OVERRIDABLE_FIELDS)}
+    ) % {"place": stored.defined_in, "names": ", ".join(OVERRIDABLE_FIELDS)}
+    errors = tuple(FieldError(name, "defined_in_code", problem) for name in fixed)
+    return ImportResult(wanted=entry, outcome="refused", problems=(problem,), errors=errors)
 
 
 def _as_override(entry: ImportEntry, stored: Schedule) -> ImportEntry:

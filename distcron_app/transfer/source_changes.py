@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any
 
 from django.apps import apps
 
+from distcron_app.database.exact_json import same_value
 from distcron_app.jobs.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
@@ -50,18 +51,22 @@ def find_changes(source: SchedulerSource) -> SourceChanges:
     stored = match_rows(drafts, source.name)
     gone = source.removed(imported, stored, has_table=has_table and source.has_table)
     drafts = [d for d in drafts if (has_table or d.is_static) and d.function != BACKEND_CLEANUP]
-    added = _added(source, [d for d in drafts if d.pk not in stored], imported)
+    added = _added(source, drafts, stored, imported)
     pairs = [(d, stored[d.pk]) for d in drafts if d.pk in stored]
     if not added and all(draft.is_disabled for draft, _row in pairs):
         return SourceChanges()
-    pairs = [(draft, row) for draft, row in pairs if row.state != Schedule.State.EXHAUSTED]
-    changed = [row.key for draft, row in pairs if _differs_from_record(draft, row)]
-    changed += _changed_by_history(source, [p for p in pairs if "digest" not in _record(p[1])])
     return SourceChanges(
         added=[draft.title for draft in added],
-        changed=sorted(set(changed)),
+        changed=_changed(source, pairs),
         removed=[row.key for row in unpaused(gone) if _record(row).get("enabled", True)],
     )
+
+
+def _changed(source: SchedulerSource, pairs: Sequence[tuple[Draft, Schedule]]) -> list[str]:
+    pairs = [(draft, row) for draft, row in pairs if row.state != Schedule.State.EXHAUSTED]
+    changed = {row.key for draft, row in pairs if _differs_from_record(draft, row)}
+    unrecorded = [(draft, row) for draft, row in pairs if "digest" not in _record(row)]
+    return sorted(changed.union(_changed_by_history(source, unrecorded)))
 
 
 def _record(row: Schedule) -> Mapping[str, Any]:
@@ -69,10 +74,13 @@ def _record(row: Schedule) -> Mapping[str, Any]:
 
 
 def _added(
-    source: SchedulerSource, unmatched: Sequence[Draft], imported: Sequence[Schedule]
+    source: SchedulerSource,
+    drafts: Sequence[Draft],
+    matched: Container[int],
+    imported: Sequence[Schedule],
 ) -> list[Draft]:
     """Return the enabled entries that no import has seen, and so neither created nor skipped."""
-    drafts = [draft for draft in unmatched if not draft.is_disabled]
+    drafts = [draft for draft in drafts if not (draft.is_disabled or draft.pk in matched)]
     if records := [record for record in map(_record, imported) if "last_id" in record]:
         last_id = max(record["last_id"] for record in records)
         seen = {pk for record in records for pk in record["settings_ids"]}
@@ -111,8 +119,12 @@ def _changed_by_history(
         values, history = audit.masked(audit.snapshot(result.after)), _past_values(row)
         if values["job"] not in history["job"]:
             names -= {"job", "arguments", "queue"}  # These follow from the choice of the job.
-        if any(values[name] not in history[name] for name in names if history[name]):
+        if any(_is_new(values[name], history[name]) for name in names):
             yield row.key
+
+
+def _is_new(value: Any, past: Sequence[Any]) -> bool:
+    return bool(past) and not any(same_value(value, each) for each in past)
 
 
 def _past_values(row: Schedule) -> dict[str, list[Any]]:

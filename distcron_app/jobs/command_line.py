@@ -17,7 +17,8 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs import capture
 from distcron_app.private_apis import has_private
 
-_PYTHONPATH = "--pythonpath"
+# They would let an editor load any code, in the worker or in its child processes.
+_IGNORED_OPTIONS = ("--pythonpath", "--settings")
 
 
 def reads_command_line(name: str) -> bool:
@@ -52,7 +53,7 @@ def run_command_line(name: str, args: Sequence[str]) -> bool:
         # "all_tenants_command NAME -- --option" is how call_command() passes an option on.
         return False
     try:
-        _run(command, ["manage.py", name, *_without_pythonpath(command, name, args)])
+        _run(command, ["manage.py", name, *_without_ignored(command, name, args)])
     except CommandError as error:
         # "tenant_command --schema=acme NAME" is valid only for call_command().
         if any(str(error) == f"Unknown command: {arg!r}" for arg in args if arg.startswith("-")):
@@ -83,25 +84,31 @@ def _run(command: Any, argv: list[str]) -> None:
         raise
 
 
-def _without_pythonpath(command: Any, name: str, args: Sequence[str]) -> list[str]:
-    """Ignore ``--pythonpath``, as ``call_command()`` does: it would let an editor load any code."""
+def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
+    """Drop the options that ``call_command()`` ignores too."""
     kept = []
     remaining = iter(args)
     for arg in remaining:
         option, equals, _value = arg.partition("=")
-        if option == _PYTHONPATH:
+        if option in _IGNORED_OPTIONS:
             if not equals:
                 next(remaining, None)
             continue
-        is_abbreviation = option.startswith("--p") and _PYTHONPATH.startswith(option)
-        if is_abbreviation and option not in _own_options(command, name):
-            message = _("%s may stand for --pythonpath, which is not supported. Use the full name.")
-            raise CommandError(message % option)
+        meant = [each for each in _IGNORED_OPTIONS if len(option) > 2 and each.startswith(option)]
+        if meant and option not in _own_options(command, name):
+            message = _(
+                "%(given)s may stand for %(option)s, which is not supported. Use the full name."
+            )
+            raise CommandError(message % {"given": option, "option": meant[0]})
         kept.append(arg)
     return kept
 
 
 def _own_options(command: Any, name: str) -> set[str]:
-    parser = command.create_parser("manage.py", name)
-    actions = parser._actions if has_private(parser, "_actions") else ()
+    actions = parser_actions(command.create_parser("manage.py", name))
     return {option for action in actions for option in action.option_strings}
+
+
+def parser_actions(parser: Any) -> Sequence[Any]:
+    """Return the arguments that a parser defines, if it is like argparse's."""
+    return parser._actions if has_private(parser, "_actions") else ()

@@ -1,5 +1,6 @@
 """Scheduled commands that override ``run_from_argv()``."""
 
+import os
 import sys
 
 import pytest
@@ -67,6 +68,14 @@ def test_arguments_cannot_extend_the_import_path(command):
     with pytest.raises(CommandError, match="--pythonpath"):
         management_command("in_region", ["tidy", "--pythonp=/c"])
     assert (sys.path, command.seen) == (before, ("all", None))
+
+
+def test_arguments_cannot_choose_the_settings_of_child_processes(monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.settings")
+    management_command("in_region", ["--settings", "a", "tidy", "--settings=b"])
+    with pytest.raises(CommandError, match="--settings"):
+        management_command("in_region", ["tidy", "--se=c"])
+    assert os.environ["DJANGO_SETTINGS_MODULE"] == "tests.settings"
 
 
 @pytest.mark.django_db

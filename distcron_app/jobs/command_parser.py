@@ -20,7 +20,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.jobs.command_line import load_command, reads_command_line
-from distcron_app.jobs.masking import mask
+from distcron_app.jobs.masking import MASK, find_secrets, mask
 from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.jobs")
@@ -56,7 +56,11 @@ def command_error(name: str, args: Sequence[str]) -> str:
     error = _parse(parser, args)
     if not error:
         return ""
-    problem = Truncator(mask(error, {"args": list(args)})).chars(_MAX_MESSAGE_LENGTH)
+    arguments = {"command": name, "args": list(args)}
+    error = mask(error, arguments)
+    for secret in set(find_secrets(arguments)):  # also those that are too short for mask()
+        error = re.sub(rf"(?<![\w-]){re.escape(secret)}(?!\w)", MASK, error)
+    problem = Truncator(error).chars(_MAX_MESSAGE_LENGTH)
     message = f"manage.py {name}: {problem}"
     words = [word for arg in args for word in (arg.split() if arg.startswith("-") else [arg])]
     if words != list(args) and not _parse(parser, words):

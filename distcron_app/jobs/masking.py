@@ -3,6 +3,8 @@
 ``declared`` maps parameter names to whether they are secret and overrides recognition.
 ``registry.declared_secrets`` looks it up by job. User input is restored through
 ``restoring.restore_secrets()``, which also checks that the secrets stay masked.
+
+Beside a ``command``, the value of ``args`` is also read as that management command would read it.
 """
 
 from __future__ import annotations
@@ -16,10 +18,11 @@ from urllib.parse import quote, quote_plus, unquote
 
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.command_secrets import find_in_args, find_in_line
 from distcron_app.jobs.conversion import short_repr
+from distcron_app.jobs.secret_patterns import MASK as MASK
 from distcron_app.jobs.secret_patterns import SecretSpan, find_in_list, find_in_text, is_secret_name
 
-MASK = "••••"
 # Shorter values are ordinary words: hiding each would make a text unreadable.
 SHORTEST_MASKED_VALUE = 4
 
@@ -69,26 +72,46 @@ def masked_problems(
 
 
 def find_secrets(
-    value: Any, declared: Declared = _UNDECLARED, *, is_secret: bool = False
+    value: Any, declared: Declared = _UNDECLARED, *, is_secret: bool = False, command: object = None
 ) -> Iterator[str]:
     """Yield the text of each secret in a JSON value. With ``is_secret``, all of it is secret."""
     if isinstance(value, Mapping):
         for name, item in value.items():
             if declared.get(name) is not False:
                 by_name = name in declared or is_secret_name(str(name))
-                yield from find_secrets(item, is_secret=is_secret or by_name)
+                yield from find_secrets(
+                    item, is_secret=is_secret or by_name, command=_command(value, name)
+                )
     elif isinstance(value, list):
-        for item, spans in zip(value, find_in_list(value), strict=True):
+        for item, spans in zip(value, list_secrets(value, command), strict=True):
             yield from (item[span.start : span.end] for span in spans)
             yield from find_secrets(item, is_secret=is_secret)
     elif value is not None and not isinstance(value, bool):
         text = str(value)
-        yield from (text[span.start : span.end] for span in find_in_text(text))
+        yield from (text[span.start : span.end] for span in _text_secrets(text, command))
         if is_secret:
             yield text
 
 
-def unmasked(typed: Any, stored: Any) -> Any:
+def list_secrets(items: list[Any], command: object = None) -> list[list[SecretSpan]]:
+    """Return the secrets in each item of a command line, such as the ``args`` of ``command``."""
+    spans = list(find_in_list(items))
+    for item, found in zip(items, spans, strict=True):
+        found.extend(find_in_line(item) if isinstance(item, str) else ())
+    for index, span in find_in_args(command, items).items():
+        spans[index].append(span)
+    return spans
+
+
+def _text_secrets(text: str, command: object) -> list[SecretSpan]:
+    return [*find_in_text(text), *find_in_line(text, command)]
+
+
+def _command(arguments: Mapping[str, Any], name: str) -> object:
+    return arguments.get("command") if name == "args" else None
+
+
+def unmasked(typed: Any, stored: Any, command: object = None) -> Any:
     """Return ``typed`` with each secret that was left masked replaced by the stored one.
 
     A mask stays if it is unclear which secret it stands for; see ``mask_problem``.
@@ -97,15 +120,15 @@ def unmasked(typed: Any, stored: Any) -> Any:
         return {
             name: stored[name]
             if value == MASK and name in stored
-            else unmasked(value, stored.get(name))
+            else unmasked(value, stored.get(name), _command(stored, name))
             for name, value in typed.items()
         }
-    if typed == _masked(stored) != stored and isinstance(typed, str):
+    if typed == _masked(stored, command=command) != stored and isinstance(typed, str):
         return stored
     if isinstance(typed, list) and isinstance(stored, list):
-        return _unmasked_list(typed, stored)
+        return _unmasked_list(typed, stored, command)
     if isinstance(typed, str) and isinstance(stored, str):
-        return _restored(typed, _labelled(stored, find_in_text(stored)))
+        return _restored(typed, _labelled(stored, _text_secrets(stored, command)))
     return typed
 
 
@@ -117,21 +140,24 @@ def mask_problem(restored: Any, stored: Any) -> str:
     return ""
 
 
-def _masked(value: Any, declared: Declared = _UNDECLARED) -> Any:
+def _masked(value: Any, declared: Declared = _UNDECLARED, command: object = None) -> Any:
     if isinstance(value, Mapping):
-        return {name: _masked_entry(str(name), item, declared) for name, item in value.items()}
+        return {
+            name: _masked_entry(str(name), item, declared, _command(value, name))
+            for name, item in value.items()
+        }
     if isinstance(value, list):
         return [
             _hidden(item, spans) if isinstance(item, str) else _masked(item)
-            for item, spans in zip(value, find_in_list(value), strict=True)
+            for item, spans in zip(value, list_secrets(value, command), strict=True)
         ]
-    return _hidden(value, find_in_text(value)) if isinstance(value, str) else value
+    return _hidden(value, _text_secrets(value, command)) if isinstance(value, str) else value
 
 
-def _masked_entry(name: str, value: Any, declared: Declared) -> Any:
+def _masked_entry(name: str, value: Any, declared: Declared, command: object) -> Any:
     if declared.get(name, is_secret_name(name)):
         return MASK
-    return value if name in declared else _masked(value)
+    return value if name in declared else _masked(value, command=command)
 
 
 def _hidden(text: str, spans: Iterable[SecretSpan]) -> str:
@@ -190,12 +216,12 @@ def _replaced(value: Any, replace: Callable[[str], str]) -> Any:
     return MASK if replace(str(value)) == MASK else value
 
 
-def _unmasked_list(typed: list[Any], stored: list[Any]) -> list[Any]:
+def _unmasked_list(typed: list[Any], stored: list[Any], command: object) -> list[Any]:
     """Restore secrets by what surrounds them, since items may be added, removed or moved."""
-    shown = _masked(stored)
+    shown = _masked(stored, command=command)
     secrets = [
         pair
-        for item, spans in zip(stored, find_in_list(stored), strict=True)
+        for item, spans in zip(stored, list_secrets(stored, command), strict=True)
         for pair in _labelled(item, spans)
     ]
     restored = []

@@ -462,6 +462,8 @@ def _identity(entry: Job) -> tuple[str, str]:
 def _name_and_suggestions(name: str) -> tuple[str, tuple[str, ...]]:
     # A huge name would flood the log and take seconds to compare.
     short = name if len(name) <= NAME_LENGTH else f"{name[:NAME_LENGTH]}…"
+    # It may be a management command without its prefix.
+    short = masking.masked_data(f"manage.py {short}", {}).removeprefix("manage.py ")
     last_part = short.rpartition(".")[2]
     same_suffix = [each for each in names() if each.rpartition(".")[2] == last_part]
     similar = difflib.get_close_matches(short, _jobs, n=3, cutoff=0.8)

@@ -54,19 +54,31 @@ def restore_secrets(
     for name in restored:
         if restored[name] == public[name]:
             continue
-        secrets = set(find_secrets({name: stored[name]}, declared_before))
+        secrets = set(find_secrets(_alone(stored, name), declared_before))
         type_ = types.get(name, ValueType())
-        if not _stays_masked(name, restored[name], public[name], secrets, type_, declared):
+        if not _stays_masked(name, _alone(restored, name), public[name], secrets, type_, declared):
             raise ExposedSecret(name)
     return restored
 
 
+def _alone(arguments: Mapping[str, Any], name: str) -> dict[str, Any]:
+    """Return one argument, with the command that decides which of its ``args`` are secret."""
+    command = {"command": arguments.get("command")} if name == "args" else {}
+    return command | {name: arguments[name]}
+
+
 def _stays_masked(
-    name: str, restored: Any, public: Any, secrets: set[str], type_: ValueType, declared: Declared
+    name: str,
+    alone: dict[str, Any],
+    public: Any,
+    secrets: set[str],
+    type_: ValueType,
+    declared: Declared,
 ) -> bool:
+    restored = alone[name]
     # 1. Pages must show only what the user could already see.
-    shown = masked_arguments({name: restored}, declared)
-    if shown != masked_arguments({name: public}, declared):
+    shown = masked_arguments(alone, declared)
+    if shown != masked_arguments(alone | {name: public}, declared):
         return False
     # 2. Each secret must still be found exactly, so that it is masked in output. Saving converts
     # the value, which can change the text around a secret: a Path drops the second slash of a URL.
@@ -75,8 +87,8 @@ def _stays_masked(
         with contextlib.suppress(ValueError):  # Validation reports it.
             saved = to_json(type_.convert(restored))
     # Counting, unlike a search, gives the same answer if the user's text contains a right guess.
-    found = Counter(find_secrets({name: saved}, declared))
-    found.subtract(find_secrets({name: public}, declared))
+    found = Counter(find_secrets(alone | {name: saved}, declared))
+    found.subtract(find_secrets(alone | {name: public}, declared))
     with_secrets, without = (json.dumps(each, ensure_ascii=False) for each in (restored, public))
     return all(
         found[secret] > 0

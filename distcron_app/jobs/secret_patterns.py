@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
+MASK = "••••"
+
 _WORDS = re.compile("[A-Z]+(?![a-z])[0-9]*|[A-Z]?[a-z]+[0-9]*")
 _BASIC_WORD = re.compile(
     "(password|passwd|passphrase|secret|token|key|auth|authorization|credential)s?[0-9]*"

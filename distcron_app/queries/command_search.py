@@ -15,8 +15,7 @@ from django.db.models.lookups import Exact, IContains, IStartsWith
 from distcron_app.database.exact import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.command_names import is_command, split_args, without_prefix
-from distcron_app.jobs.masking import MASK
-from distcron_app.jobs.secret_patterns import find_in_list
+from distcron_app.jobs.masking import MASK, list_secrets
 
 # Each word is one condition, and SQLite limits the depth of an expression.
 _MAX_WORDS = 200
@@ -53,7 +52,7 @@ def mentions_command(text: str) -> Q:
         return _ANY_COMMAND & Q(IContains(_argument("command"), words[0]))
     if not words and not is_command(text):
         return _NOTHING
-    return _typed_so_far(words[: 1 + _count_public(words[1:])])
+    return _typed_so_far(words[: 1 + _count_public(*words)] if words else [])
 
 
 def _words(text: str) -> list[str] | None:
@@ -70,16 +69,16 @@ def _typed_so_far(words: list[str]) -> Q:
 
 def _starts_with(words: list[str]) -> Q:
     command, *args = words
-    if len(args) > _MAX_WORDS or _count_public(args) < len(args):
+    if len(args) > _MAX_WORDS or _count_public(*words) < len(args):
         return _NOTHING
     expected = {"command": command} | {f"args__{index}": arg for index, arg in enumerate(args)}
     equal = (Exact(ExactText(_argument(path)), ExactText(Value(v))) for path, v in expected.items())
     return _ANY_COMMAND & Q(*equal)
 
 
-def _count_public(args: list[str]) -> int:
+def _count_public(command: str, *args: str) -> int:
     """Return the number of words before the first that is, or would be, masked."""
-    pairs = enumerate(zip(args, find_in_list(args), strict=True))
+    pairs = enumerate(zip(args, list_secrets(list(args), command), strict=True))
     return next((index for index, (arg, spans) in pairs if spans or MASK in arg), len(args))
 
 

@@ -25,6 +25,7 @@ from distcron_app.errors import (
     StaleVersion,
     UnknownJob,
 )
+from distcron_app.jobs.masking import mask, masked_data
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.queries.serializers import json_document
@@ -99,9 +100,8 @@ def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> A
         {
             "field": _shorten(problem.field, _MAX_VALUE_LENGTH),
             "code": problem.code,
-            # Arguments may contain secrets.
-            "value": None if problem.field == "arguments" else _echo(problem.value),
-            "message": _shorten(problem.message, _MAX_MESSAGE_LENGTH),
+            "value": _echo(problem),
+            "message": _shorten(_message(problem), _MAX_MESSAGE_LENGTH),
             "allowed": problem.allowed,
         }
         for problem in problems[:_MAX_PROBLEMS]
@@ -170,7 +170,21 @@ def _database_error(error: Error) -> ApiError:
     return ApiError("database_error", _("A database query failed. See the server log."))
 
 
-def _echo(value: Any) -> Any:
+def _has_options(problem: Problem) -> bool:
+    return problem.field in ("job", "filter.job") and " " in str(problem.value)
+
+
+def _message(problem: Problem) -> str:
+    return (
+        mask(problem.message, {"job": problem.value}) if _has_options(problem) else problem.message
+    )
+
+
+def _echo(problem: Problem) -> Any:
+    # Without a valid job, it is not known which of its arguments are secret.
+    if problem.field in ("arguments", "args") or _has_options(problem):
+        return None
+    value = masked_data(problem.value, {})
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return value if len(text) <= _MAX_VALUE_LENGTH else _shorten(text, _MAX_VALUE_LENGTH)
 

@@ -37,10 +37,6 @@ class DayCounts:
     def count(self) -> int:
         return sum(self.states.values())
 
-    @property
-    def average_seconds(self) -> float | None:
-        return self.total_seconds / self.timed if self.timed else None
-
 
 def recent_failures(schedule_ids: Sequence[int]) -> dict[int, int]:
     """Return how many runs failed or were lost in the last 24 hours, by schedule id."""

@@ -38,7 +38,7 @@ _SHIFT_FIRST = DstPolicy(shifts=True, first_pass=True, second_pass=False)
 class Exclusions:
     """Excluded local days of ``timezone``: dates, weekdays (Monday = 1 to Sunday = 7), ranges.
 
-    Ranges include both ends. ``events`` are ranges with a name, as ``parse_ical`` returns
+    Ranges include both ends. ``events`` are ranges with a name, as ``read_ical`` returns
     them. Raise TimetableError for a weekday that is not 1 to 7 or a range that runs backwards.
     """
 

@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from icalendar.parser import Contentline
 
 from distcron_app.errors import TimetableError
-from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, Event, Listing
+from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, Listing
 from distcron_app.timetable.ical_limits import check_expansion, day_of
 from distcron_app.timetable.ical_source import Block, Source, SourceLine, split_source
 from distcron_app.timetable.ical_zones import Zones
@@ -35,11 +35,6 @@ _LIBRARY_ERRORS = (ValueError, TypeError, LookupError, OverflowError, AttributeE
 class _Parsed(NamedTuple):
     begin: SourceLine
     component: Any
-
-
-def parse_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> list[Event]:
-    """Return the events of ``read_ical`` in date order."""
-    return read_ical(text, timezone=timezone, until=until).events
 
 
 def read_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> Listing:

@@ -128,13 +128,13 @@ def test_cron_expressions_and_calendars_give_the_same_dates(host):
     output = host.shell(f"""
         from datetime import UTC, datetime
         from distcron_app.timetable import build
-        from distcron_app.timetable.ical import parse_ical
+        from distcron_app.timetable.ical import read_ical
 
         period = datetime(2027, 1, 1, 0, 0, 1, tzinfo=UTC), datetime(2028, 1, 1, tzinfo=UTC)
         for expression in {list(CRON)!r}:
             times = iter(build(kind="cron", cron=expression).between(*period))
             print(*(next(times).strftime("%m-%d %H:%M") for _ in range(2)), sep=", ")
-        print(*(event.first for event in parse_ical({CALENDAR!r})))
+        print(*(event.first for event in read_ical({CALENDAR!r}).events))
     """)
     assert output.splitlines() == [*CRON.values(), "2027-01-25 2027-02-22"]
 

@@ -177,10 +177,6 @@ class ProcessPool:
             faults.append(self._last_leak[0])
         return faults
 
-    @property
-    def free_slots(self) -> int:
-        return self.room(0)
-
     def room(self, ahead: int) -> int:
         """Return how many runs may be submitted if ``ahead`` of them may wait for a thread.
 

@@ -26,22 +26,6 @@ from distcron_app.timetable.text.phrases import (
     ordinal,
 )
 
-CODES = (
-    "gap",
-    "fold",
-    "moved",
-    "either",
-    "uneven",
-    "rare",
-    "never",
-    "missing_days",
-    "herd",
-    "overlap",
-    "both",
-    "calendar_expiring",
-    "oversized_step",
-    "weekday_numbers",
-)
 RARE = timedelta(days=400)
 HERD = 20  # warn if this many other schedules start in the same second
 
@@ -54,7 +38,7 @@ _CYCLES = {0: 60, 1: 24, 3: 12, 4: 7}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimetableWarning:
-    """A translated ``text`` with one of ``CODES``."""
+    """A translated ``text`` with a ``code`` that names its kind."""
 
     code: str
     text: str

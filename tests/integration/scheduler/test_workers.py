@@ -88,7 +88,7 @@ def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> N
     events = collect(pool, lambda seen: len(seen) >= 500)
     assert sorted(ended(events)) == list(range(500))
     assert pool.in_flight == 0
-    assert pool.free_slots == 4
+    assert pool.room(0) == 4
 
 
 def test_a_job_that_raises_is_a_failed_outcome(pool: ProcessPool) -> None:
@@ -362,7 +362,7 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     pool.submit([assignment(number, "tests.deaf", gate=str(gate)) for number in (2, 3, 4)])
     pool.submit([limited(1, "tests.fortify", timeout_seconds=0.2, kill_grace_seconds=0.2)])
     outcome = outcome_of(pool, 1)
-    assert (outcome.state, outcome.reason, pool.free_slots) == ("failed", "timeout", 1)
+    assert (outcome.state, outcome.reason, pool.room(0)) == ("failed", "timeout", 1)
     gate.touch()
     others = ended(collect(pool, lambda seen: len(ended(seen)) == 3))
     assert {each.outcome.result for each in others.values()} == {"through"}
@@ -415,7 +415,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
     pool.submit([own(1, "tests.heed"), own(2, "tests.heed")])
-    assert (pool.free_slots, pool.taken_slots) == (2, 2)
+    assert (pool.room(0), pool.taken_slots) == (2, 2)
     pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
     collect(pool, lambda seen: len(ended(seen)) == 2)
     pool.submit([own(3, "tests.own_pid"), own(4, "tests.own_pid")])
@@ -424,7 +424,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     assert first != second
     for pid in (first, second):
         wait_for_exit(pid)
-    assert pool.free_slots == 4
+    assert pool.room(0) == 4
 
 
 @pytest.mark.slow
@@ -631,7 +631,7 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
     pool = make_pool(processes=1, threads=2, max_runs=1)
     gate = tmp_path / "gate"
     pool.submit([assignment(1, "tests.deaf", gate=str(gate))])
-    assert pool.free_slots == 1
+    assert pool.room(0) == 1
     pool.submit([assignment(2, text="at once")])
     assert outcome_of(pool, 2).result == "at once"
     gate.touch()
@@ -760,7 +760,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
     pool = make_pool(processes=1, threads=2)
     pool.submit(own(number, "tests.heed") for number in (1, 2, 3, 4))
     collect(pool, lambda seen: sum(isinstance(item, Progressed) for item in seen) == 2)
-    assert (pool.free_slots, pool.taken_slots, pool.in_flight) == (0, 4, 4)
+    assert (pool.room(0), pool.taken_slots, pool.in_flight) == (0, 4, 4)
     pool.cancel({4: "enough"}, reason="cancelled")
     outcome = outcome_of(pool, 4)
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
@@ -771,7 +771,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
     collect(pool, lambda seen: Progressed(3, 1.0, "waits") in seen and {1, 2} <= ended(seen).keys())
     pool.cancel({3: "enough"}, reason="cancelled")
     outcome_of(pool, 3)
-    assert (pool.free_slots, pool.in_flight) == (2, 0)
+    assert (pool.room(0), pool.in_flight) == (2, 0)
 
 
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])

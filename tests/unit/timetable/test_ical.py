@@ -7,7 +7,7 @@ import pytest
 
 from distcron_app.errors import TimetableError
 from distcron_app.parsing.calendars import read_file
-from distcron_app.timetable.ical import parse_ical, read_ical
+from distcron_app.timetable.ical import read_ical
 
 day = date.fromisoformat
 NEW_YEAR = "DTSTART;VALUE=DATE:20270101"
@@ -23,7 +23,7 @@ def event(*lines: str) -> list[str]:
 
 
 def days(*lines: str, **options: object) -> list[tuple[str, str]]:
-    found = parse_ical(ical(*event(*lines)), **options)  # type: ignore[arg-type]
+    found = read_ical(ical(*event(*lines)), **options).events  # type: ignore[arg-type]
     return [(one.first.isoformat(), one.last.isoformat()) for one in found]
 
 
@@ -37,7 +37,7 @@ class TestIcal:
             ),
             *event("DTSTART;VALUE=DATE:20260817", "SUMMARY:Hari Kemerdekaan"),
         )
-        assert parse_ical(text) == [
+        assert read_ical(text).events == [
             (day("2026-08-17"), day("2026-08-17"), "Hari Kemerdekaan"),
             (day("2026-12-24"), day("2026-12-26"), "Cuti bersama, Natal"),
         ]
@@ -48,7 +48,9 @@ class TestIcal:
                 *event("DTSTART;VALUE=DATE:2026", " 1225", "SUMMARY:New", "  Year\\nEve"),
                 ending=ending,
             )
-            assert parse_ical(text) == [(day("2026-12-25"), day("2026-12-25"), "New Year Eve")]
+            assert read_ical(text).events == [
+                (day("2026-12-25"), day("2026-12-25"), "New Year Eve")
+            ]
 
     def test_times_map_to_days_in_the_requested_zone(self) -> None:
         given = ("DTSTART:20261129T160000Z", "DTEND:20261129T170000Z")
@@ -151,11 +153,11 @@ class TestIcal:
             *event("DTSTART:20261225", "STATUS:CANCELLED"),
             *event("DTSTART:20261226", "BEGIN:VALARM", "DURATION:nonsense", "END:VALARM"),
         )
-        assert [one.first for one in parse_ical(text)] == [day("2026-12-26")]
+        assert [one.first for one in read_ical(text).events] == [day("2026-12-26")]
 
 
 def first_days(*lines):
-    return " ".join(str(each.first) for each in parse_ical(ical(*lines)))
+    return " ".join(str(each.first) for each in read_ical(ical(*lines)).events)
 
 
 @pytest.mark.parametrize(
@@ -269,7 +271,7 @@ REFUSED_FILES = {
 @pytest.mark.parametrize("problem", REFUSED_FILES)
 def test_malformed_or_oversized_file_is_refused(problem):
     with pytest.raises(TimetableError, match=problem):
-        parse_ical(REFUSED_FILES[problem])
+        read_ical(REFUSED_FILES[problem])
 
 
 @pytest.mark.slow
@@ -294,7 +296,9 @@ def test_any_event_gives_days_or_an_error_with_a_line():
         cut = pick.randrange(30, len(text) - 20)
         text = text[:cut] + pick.choice(["", "", "", *'9;:,"T/-']) + text[cut:]
         try:
-            is_right = all(a <= b for a, b, _name in parse_ical(text, until=day("2028-01-01")))
+            is_right = all(
+                a <= b for a, b, _name in read_ical(text, until=day("2028-01-01")).events
+            )
         except TimetableError as error:
             is_right = error.position is not None
         assert is_right, text

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from distcron_app.admin import actions, fieldsets, preview
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
-    from distcron_app.operations import saving
+    from distcron_app.operations import permissions, saving
     from distcron_app.queries import run_explanations
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
@@ -52,6 +52,7 @@ else:
     audit = deferred("distcron_app.lifecycle.audit")
     operations = deferred("distcron_app.operations")
     actors = deferred("distcron_app.operations.actor")
+    permissions = deferred("distcron_app.operations.permissions")
     saving = deferred("distcron_app.operations.saving")
     run_explanations = deferred("distcron_app.queries.run_explanations")
     run_queries = deferred("distcron_app.queries.runs")
@@ -318,16 +319,19 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not change and "_paused" in request.POST:
             obj.state, obj.state_reason = Schedule.State.PAUSED, _("New. Resume it to begin.")
             obj.state_by, obj.state_at = author.name, database_now()
-        saving.check_and_save(
+        jobs = [obj.job, form.before["job"]] if change else [obj.job]
+        permissions.require(author.user, permissions.job_permissions(jobs))
+        write = saving.prepare_write(
             obj,
             form.before if change else None,
             author,
-            granted="model",
+            trusted=True,  # A ModelAdmin decides who may add and change.
             exclude=DEFINED_FIELDS - form.fields.keys(),
             idempotency_key=_save_key(request),
             # Saving reactivates these, even without a change.
             skip_unchanged=obj.state not in (Schedule.State.INVALID, Schedule.State.EXHAUSTED),
         )
+        saving.save_with_audit([write])
 
     def _warn_about_cron(self, request: HttpRequest, obj: Schedule, form: Any) -> None:
         if obj.kind != Schedule.Kind.CRON:

@@ -16,7 +16,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
-from distcron_app.operations.saving import check_and_save, prepare_write, save_with_audit
+from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.schedules import Chains, read_chains
 from distcron_app.timetable import check_timezone
 
@@ -57,16 +57,17 @@ def duplicate(
         copied.state = Schedule.State.PAUSED
         copied.state_reason = _("A copy of “%s”. Change it, then resume it.") % schedule.key
         copied.state_by, copied.state_at = author.name, database_now()
-        check_and_save(
+        write = prepare_write(
             copied,
             None,
             author,
-            granted="all",
+            trusted=True,  # Its action checks the permissions.
             # An invalid schedule can be copied, in order to repair the copy.
             exclude=DEFINED_FIELDS,
             details={"copy_of": schedule.key},
             idempotency_key=key,
         )
+        save_with_audit([write])
         return copied
 
     return idempotent(key, _copy_from_audit, make)
@@ -93,30 +94,32 @@ def move_to_zone(
 ) -> StateChange:
     """Change the time zone of schedules, effective from their next run.
 
-    Schedules defined in code are left unchanged. Raise TimetableError for an unknown zone.
+    Schedules defined in code are left unchanged. Raise TimetableError for an unknown zone, or
+    MissingPermission.
     """
     check_timezone(timezone)
     author = Actor(actor, user, via, reason)
 
     def move(rows: Locked) -> list[Schedule]:
-        writes = []
-        for row, key in rows.items():
-            if row.timezone != timezone and not row.is_in_code:
-                stored, row.timezone = copy.copy(row), timezone
-                write = prepare_write(
-                    row,
-                    audit.snapshot(stored),
-                    author,
-                    stored=stored,
-                    granted="all",
-                    fields=["timezone"],
-                    idempotency_key=key,
-                )
-                writes.append(write)
-        save_with_audit(writes)
-        return [write.schedule for write in writes]
+        return set_field(rows, "timezone", timezone, author)
 
     return change_in_batches(schedules, "move_to_zone", move, idempotency_key)
+
+
+def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedule]:
+    """Save a value in the locked schedules that lack it and are not in code, and return those."""
+    writes = []
+    for row, key in rows.items():
+        if getattr(row, name) != value and not row.is_in_code:
+            stored, before = copy.copy(row), audit.snapshot(row)
+            setattr(row, name, value)
+            writes.append(
+                prepare_write(
+                    row, before, author, stored=stored, fields=[name], idempotency_key=key
+                )
+            )
+    save_with_audit(writes)
+    return [write.schedule for write in writes]
 
 
 def delete_schedules(

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from django.db import transaction
-
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule, ScheduleQuerySet
-from distcron_app.operations.actor import Actor, audit_key, entries_with_key
-from distcron_app.operations.saving import check_and_save
+from distcron_app.operations.actor import Actor
+from distcron_app.operations.edits import set_field
+from distcron_app.operations.pauses import Locked, change_in_batches
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -34,25 +33,14 @@ def spread(
 ) -> int:
     """Set the start jitter of the ``spreadable()`` schedules and return how many changed.
 
-    Their scheduled times and jitter mode stay the same.
+    Their scheduled times and jitter mode stay the same. Raise MissingPermission.
     """
     author = Actor(actor, user, via, reason)
-    count = 0
-    with transaction.atomic():
-        # Lock in primary key order, as claims do, to avoid deadlocks.
-        for schedule in spreadable(ids).select_for_update():
-            key = audit_key("spread", schedule.pk, idempotency_key)
-            if key is not None and entries_with_key(key).exists():
-                continue
-            before = audit.snapshot(schedule)
-            schedule.spread_seconds = seconds
-            check_and_save(
-                schedule,
-                before,
-                author,
-                granted="all",
-                fields=["spread_seconds"],
-                idempotency_key=key,
-            )
-            count += 1
-    return count
+
+    def add(rows: Locked) -> list[Schedule]:
+        # One of them may have been edited before it was locked.
+        rows = {row: key for row, key in rows.items() if not (row.spread_seconds or row.defined_in)}
+        return set_field(rows, "spread_seconds", seconds, author)
+
+    chosen = spreadable(ids).only("pk")
+    return len(change_in_batches(chosen, "spread", add, idempotency_key).changed)

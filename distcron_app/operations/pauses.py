@@ -222,7 +222,7 @@ def _prepare(
         snapshot_before(stored, _STATE_FIELDS),
         author,
         stored=stored,
-        granted="all",
+        trusted=True,  # Pausing has its own permission.
         fields=_STATE_FIELDS,
         verb=verb,
         idempotency_key=key,

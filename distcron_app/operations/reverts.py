@@ -15,7 +15,7 @@ from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent
-from distcron_app.operations.saving import check_and_save, keep_arguments
+from distcron_app.operations.saving import keep_arguments, prepare_write, save_with_audit
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -82,7 +82,9 @@ def revert_change(
             raise StaleVersion(schedule.key, seen_version)
         before = audit.snapshot(schedule)
         plan_revert(schedule, entry)
-        check_and_save(schedule, before, author, granted="all", idempotency_key=key)
+        # Trusted, because its action checks the permissions.
+        write = prepare_write(schedule, before, author, trusted=True, idempotency_key=key)
+        save_with_audit([write])
         return schedule
 
     return idempotent(key, lambda _after: schedule, edit, StaleVersion)

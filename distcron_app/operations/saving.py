@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
@@ -29,7 +29,6 @@ else:
     schedule_batches = deferred("distcron_app.models.schedule_batches")
     audit = deferred("distcron_app.lifecycle.audit")
 
-Granted = Literal["none", "model", "all"]
 _DEFINED = frozenset(DEFINED_FIELDS)
 _OTHER_EDITABLE = frozenset(EDITABLE_FIELDS) - _DEFINED
 
@@ -50,31 +49,13 @@ class Write:
     idempotency_key: str | None
 
 
-def check_and_save(
-    schedule: Schedule,
-    before: Mapping[str, Any] | None,
-    author: Actor,
-    *,
-    dry_run: bool = False,
-    **options: Any,
-) -> tuple[str, ...]:
-    """Save one edited schedule with its audit entry, and return the names of the changed fields.
-
-    ``options`` are those of ``prepare_write()``. Raise its errors, or StaleVersion.
-    """
-    write = prepare_write(schedule, before, author, **options)
-    if not dry_run:
-        save_with_audit([write])
-    return write.changed
-
-
 def prepare_write(
     schedule: Schedule,
     before: Mapping[str, Any] | None,
     author: Actor,
     *,
     stored: Schedule | None = None,
-    granted: Granted = "none",
+    trusted: bool = False,
     fields: Collection[str] = EDITABLE_FIELDS,
     exclude: Collection[str] = (),
     verb: str = "",
@@ -87,18 +68,16 @@ def prepare_write(
     Args:
         before: Its ``audit.snapshot()`` from before the edit, or None if it is new.
         stored: An unedited copy of its locked row. Required to save it together with others.
-        granted: The permissions that the caller has decided on. A ModelAdmin decides on those of
-            the model. An ``Action`` has its own, and shell access grants all.
+        trusted: Skip the permissions of the model and of the jobs, because another rule applies.
         fields: The fields to validate and update. A new schedule is stored whole.
         exclude: Fields that are stored as they are, without validation.
         verb: The audited verb, by default "add" or "change".
         details: Further values for the audit entry.
         skip_unchanged: Write nothing if validation leaves all fields as they were.
     """
-    if granted != "all":
+    if not trusted:
         jobs = [schedule.job, *([before["job"]] if before else [])]
-        model, *of_jobs = save_permissions(jobs, is_new=before is None)
-        permissions.require(author.user, of_jobs if granted == "model" else [model, *of_jobs])
+        permissions.require(author.user, save_permissions(jobs, is_new=before is None))
     validate_schedule(schedule, fields=fields, exclude=exclude, stored=stored)
     if schedule.is_in_code and "overridden" in fields:
         # A normalized value may equal the one in code.

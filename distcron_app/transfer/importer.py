@@ -312,7 +312,7 @@ def _prepare(
             None if stored is None else audit.snapshot(stored),
             author,
             stored=stored,
-            granted="all",
+            trusted=True,  # The shell may save any job, and the APIs check in ``admit``.
             exclude=_ALL_FIELDS if checked else set(_verbatim_fields(row, entry, stored)),
             skip_unchanged=True,
         )

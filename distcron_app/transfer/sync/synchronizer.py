@@ -225,7 +225,7 @@ class _Synchronizer:
             None if stored is None else audit.snapshot(stored),
             self._actor(_("Defined in %s"), row),
             stored=stored,
-            granted="all",
+            trusted=True,
             fields=_FIELDS,
             # The definition was validated when it was read. An invalid override must not block it.
             exclude=DEFINED_FIELDS,

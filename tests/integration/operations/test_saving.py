@@ -3,11 +3,12 @@
 import pytest
 from django.core.exceptions import ValidationError
 
+from distcron_app import operations
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.permissions import MissingPermission
-from distcron_app.operations.saving import check_and_save
+from distcron_app.operations.saving import prepare_write, save_with_audit
 from tests.factories import make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
@@ -19,7 +20,9 @@ def edit(schedule, values, user=None, **options):
     before = audit.snapshot(schedule)
     for name, value in values.items():
         setattr(schedule, name, value)
-    return check_and_save(schedule, before, Actor("ops", user, "api", "why"), **options)
+    write = prepare_write(schedule, before, Actor("ops", user, "api", "why"), **options)
+    save_with_audit([write])
+    return write.changed
 
 
 def test_a_change_is_normalized_stored_and_audited():
@@ -31,18 +34,37 @@ def test_a_change_is_normalized_stored_and_audited():
 
 
 @pytest.mark.parametrize(
-    ("permissions", "granted", "missing"),
+    ("permissions", "missing"),
     [
-        ((), "none", "distcron.change_schedule"),
-        (("change_schedule",), "none", "auth.view_group"),
-        ((), "model", "auth.view_group"),
+        ((), "distcron.change_schedule"),
+        (("change_schedule",), "auth.view_group"),
     ],
 )
-def test_the_model_and_the_former_job_need_permission(permissions, granted, missing):
+def test_the_model_and_the_former_job_need_permission(permissions, missing):
     schedule, values = make_schedule(**RESTRICTED), {"job": "project.demo.heartbeat"}
     with pytest.raises(MissingPermission, match=missing):
-        edit(schedule, values, make_user(*permissions), granted=granted)
+        edit(schedule, values, make_user(*permissions))
     assert Schedule.objects.get().job == "tests.call_api"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda row, **who: operations.move_to_zone([row], "Europe/Riga", **who),
+        lambda row, **who: operations.spread([row.pk], 300, **who),
+    ],
+)
+def test_operations_need_the_permission_of_the_job(change):
+    schedule, user = make_schedule(**RESTRICTED), make_user("add_schedule", "change_schedule")
+    with pytest.raises(MissingPermission, match="view_group"):
+        change(schedule, actor="ops", user=user, via="admin")
+    assert (Schedule.objects.get().version, AuditEntry.objects.count()) == (1, 0)
+
+
+def test_jitter_takes_a_fixed_number_of_statements(django_assert_max_num_queries):
+    ids = [make_schedule().pk for _ in range(20)]
+    with django_assert_max_num_queries(15):
+        assert operations.spread(ids, 300, actor="ops", via="admin") == 20
 
 
 def test_an_invalid_value_writes_nothing():

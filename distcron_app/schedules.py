@@ -52,7 +52,6 @@ from distcron_app.transfer.upserts import (
     SaveResult,
     read_entry,
     upsert_schedule,
-    with_queue_limit,
 )
 from distcron_app.transfer.values import as_text
 
@@ -335,16 +334,10 @@ def _save(
     version: int | None = None,
 ) -> SaveResult:
     fields = _plain(options)
-
-    def save() -> SaveResult:
-        columns = fields
-        if "overlap" in fields:
-            stored = Schedule.objects.filter(key=_clean("key", key, as_text)).first()
-            columns = with_queue_limit(fields, stored)
-        return upsert_schedule(key, columns, mode=mode, version=version, **author)
-
     with _errors_by_field():
-        return in_transaction(save)
+        return in_transaction(
+            lambda: upsert_schedule(key, fields, mode=mode, version=version, **author)
+        )
 
 
 def _warn_if_state_is_kept(paused: Mapping[str, object]) -> None:

@@ -10,6 +10,7 @@ from distcron_app.models import Schedule
 # By field and value.
 CHOICE_HELP: dict[str, dict[str, str | Promise]] = {
     "overlap": {
+        "": _("The new run is skipped, but a one-off waits."),
         Schedule.Overlap.SKIP: _("The new run is recorded as skipped."),
         Schedule.Overlap.QUEUE_ONE: _(
             "One run waits for the active run to end. Further runs are skipped."

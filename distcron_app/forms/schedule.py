@@ -33,7 +33,7 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.celery_tasks import CELERY_TASK
 from distcron_app.jobs.command_names import allowed_commands
 from distcron_app.locks import level_names
-from distcron_app.models import POLICY_FIELDS, Notification, Schedule
+from distcron_app.models import POLICY_FIELDS, Notification, Schedule, one_off_skips
 
 if TYPE_CHECKING:
     from django.db import models
@@ -115,6 +115,18 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         merge_inputs(data, first_valid_zone(data.get("timezone")))
         return data
 
+    def clean(self) -> dict[str, Any]:
+        # As submitted, before a blank policy becomes the default.
+        given = {"overlap": self.cleaned_data.get("overlap")} if "overlap" in self.data else {}
+        cleaned = super().clean()
+        if cleaned.keys() >= {*one_off_skips.FIELDS}:
+            stored = vars(self.source or self.instance)
+            given["kind"] = cleaned["kind"]
+            if cleaned["max_queued"] != stored["max_queued"]:
+                given["max_queued"] = cleaned["max_queued"]
+            cleaned |= one_off_skips.implied_limit(given, stored)
+        return cleaned
+
     def clean_name(self) -> str:
         name: str = self.cleaned_data["name"]
         if self.source is not None and name == self.source.name:
@@ -151,6 +163,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._prepare_arguments()
         self._set_job_choices()
         self._set_lock_level_choices()
+        self._offer_default_overlap()
         self.initial["seen_version"] = self.instance.version
         self.fields["key"].required = False
         if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
@@ -187,6 +200,15 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             *sorted(groups.items()),
             *((name, label) for name, label in others.items() if name not in offered),
         ]
+
+    def _offer_default_overlap(self) -> None:
+        """Give the default its own choice, because a one-off treats a chosen "skip" differently."""
+        if field := cast("forms.ChoiceField | None", self.fields.get("overlap")):
+            field.choices = [("", _("default")), *Schedule.Overlap.choices]
+            row = self.instance
+            is_default = row.pk is None or row.effective_overlap != row.overlap
+            if is_default and self.initial.get("overlap", row.overlap) == Schedule.Overlap.SKIP:
+                self.initial["overlap"] = ""
 
     def _set_lock_level_choices(self) -> None:
         offered = {name: _LEVEL_LABELS.get(name, name) for name in level_names()}

@@ -13,6 +13,7 @@ from distcron_app.models.base import Choices, PrimaryModel
 from distcron_app.models.policy_validation import MAX_BACKOFF_SECONDS, policy_errors
 from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
+DEFAULT_MAX_QUEUED = 100
 POLICY_FIELDS = (
     "overlap",
     "max_active",
@@ -107,7 +108,7 @@ class Policies(PrimaryModel):
     )
     max_queued = models.PositiveSmallIntegerField(
         _("maximum queued runs"),
-        default=100,
+        default=DEFAULT_MAX_QUEUED,
         help_text=_("Further runs are skipped while the queue is full."),
     )
     misfire = models.CharField(

@@ -15,7 +15,7 @@ from django.db.models import F
 
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lazy import deferred
-from distcron_app.models import replanning
+from distcron_app.models import one_off_skips, replanning
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.normalization import normalized
@@ -45,7 +45,8 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
     def update(self, **values: Any) -> int:
         """Update rows, and replan them unless ``next_run_at`` is among the values."""
-        values |= normalized(values)
+        # The limit comes first, because MySQL would compute it from the new values.
+        values = one_off_skips.implied_limits(self.model, values) | values | normalized(values)
         fields = set(values)
         if "state" in fields:
             # These described the previous state.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +24,7 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
-from distcron_app.models import replanning, schedule_validation
+from distcron_app.models import one_off_skips, replanning, schedule_validation
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone, exclusions_of
 from distcron_app.models.deletions import DeletedSchedule
@@ -338,6 +338,11 @@ class Schedule(Policies):
             ),
         ]
 
+    def __init__(self, *args: Any, **values: Any) -> None:
+        if "overlap" in values:
+            values |= one_off_skips.implied_limit(values, None)
+        super().__init__(*args, **values)
+
     def __str__(self) -> str:
         return self.name or self.key
 
@@ -474,12 +479,6 @@ class Schedule(Policies):
         """
         waits = self.kind == self.Kind.ONCE and self.overlap == self.Overlap.SKIP
         return self.Overlap.QUEUE_ALL if waits and self.max_queued else self.overlap
-
-    @classmethod
-    def explicit_skip(cls, kind: str, options: Mapping[str, Any]) -> dict[str, int]:
-        """Return the values that tell a one-off's chosen "skip" from the default, if needed."""
-        skips = kind == cls.Kind.ONCE and options.get("overlap") == cls.Overlap.SKIP
-        return {"max_queued": 0} if skips else {}
 
     @property
     def is_in_code(self) -> bool:
@@ -660,10 +659,22 @@ class Schedule(Policies):
             stored = Schedule.objects.using(using).select_for_update().filter(pk=self.pk).first()
             if stored is None or stored.version != self.version:
                 raise StaleVersion(self.key, self.version)
+            names = self._imply_limit(stored, names)
             history = replanning.History([stored])
             fields = self.prepare_update(stored, names, database_now(using), history)
             history.write()
             super().save(update_fields=fields, **options)
+
+    def _imply_limit(self, stored: Schedule, names: Iterable[str] | None) -> set[str] | None:
+        """Set the ``max_queued`` that the edit implies, unless that is among the named fields."""
+        fields = None if names is None else set(names)
+        if fields and "max_queued" in fields:
+            return fields
+        changed = [x for x in one_off_skips.FIELDS if getattr(self, x) != getattr(stored, x)]
+        given = {x: getattr(self, x) for x in one_off_skips.FIELDS if x in (fields or changed)}
+        implied = one_off_skips.implied_limit(given, vars(stored))
+        vars(self).update(implied)
+        return fields and fields | implied.keys()
 
     def _applied_to(self, stored: Schedule, fields: set[str]) -> Schedule:
         """Return the row as it will be once ``fields`` are saved."""

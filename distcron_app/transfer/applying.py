@@ -32,7 +32,7 @@ from distcron_app.transfer.importer import (
     Outcome,
     import_batch,
 )
-from distcron_app.transfer.upserts import admission, validation_error, with_queue_limit
+from distcron_app.transfer.upserts import admission, validation_error
 from distcron_app.transfer.values import comparable
 
 
@@ -153,8 +153,6 @@ class _Call:
 
         def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
             entry = check(entry, stored)
-            if (columns := with_queue_limit(entry.columns, stored)) is not entry.columns:
-                entry = dataclasses.replace(entry, columns=columns)
             if self.prefix and stored is None and not dry_run:
                 source = {"source": "apply", "prefix": self.prefix}
                 return dataclasses.replace(entry, imported_from=source)

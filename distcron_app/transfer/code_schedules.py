@@ -108,7 +108,6 @@ def _build(
     calendars: Mapping[str, Calendar] | None,
 ) -> CodeSchedule:
     columns = {"name": default_name(key), **definition.columns, "key": key, "job": job.name}
-    columns = Schedule.explicit_skip(columns["kind"], columns) | columns
     row = None
     problems = dict(_value_problems(columns))
     problems |= _serialize_arguments(columns, job)

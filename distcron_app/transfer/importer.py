@@ -31,6 +31,7 @@ from distcron_app.models import (
     Calendar,
     ChainGraph,
     Schedule,
+    one_off_skips,
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.operations.actor import Actor
@@ -369,6 +370,8 @@ def _fill(
 ) -> list[FieldError]:
     """Assign the entry's values to the schedule, and return the errors in reading them."""
     values, problems = _convert_values(entry, row)
+    given = {"kind": COLUMNS["kind"].get_default(), **values} if entry.is_replacement else values
+    values |= one_off_skips.implied_limit(given, stored and vars(stored))
     if entry.is_replacement:
         # Keep the stored anchor, so that an import does not restart the interval.
         kept = {"interval_anchor"} if stored else set()

@@ -166,17 +166,6 @@ def _check_key(entry: ImportEntry, stored: Schedule | None, mode: Mode) -> None:
         raise validation_error([FieldError("key", "unique", message)])
 
 
-def with_queue_limit(fields: Mapping[str, Any], stored: Schedule | None) -> Mapping[str, Any]:
-    """Add the ``max_queued`` that records a one-off's choice of "skip", or that revokes it."""
-    if "overlap" not in fields:
-        return fields
-    stored = stored or Schedule()
-    if fields["overlap"] == Schedule.Overlap.SKIP:
-        return {**Schedule.explicit_skip(fields.get("kind", stored.kind), fields), **fields}
-    was_chosen = (stored.overlap, stored.max_queued) == (Schedule.Overlap.SKIP, 0)
-    return {"max_queued": Schedule().max_queued, **fields} if was_chosen else fields
-
-
 def _required_permissions(
     entry: ImportEntry, stored: Schedule | None, *, is_new: bool
 ) -> list[str]:

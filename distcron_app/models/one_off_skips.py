@@ -1,0 +1,50 @@
+"""Tell a one-off's chosen ``overlap="skip"`` from the default, under which it waits.
+
+The choice is stored as ``max_queued=0``. Every writer adds ``implied_limit()`` to its input.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from typing import Any
+
+from django.db.models import Case, F, IntegerField, Q, When
+
+from distcron_app.models.policies import DEFAULT_MAX_QUEUED
+
+FIELDS = ("kind", "overlap", "max_queued")
+_SKIPS = ("once", "skip")
+_NEW = {"kind": "cron", "overlap": "skip", "max_queued": None}
+
+
+def implied_limit(given: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, int]:
+    """Return the ``max_queued`` that records the choice or revokes it, if ``given`` implies one.
+
+    A given limit wins, unless it only repeats the stored one beside a new kind or policy. An empty
+    ``overlap`` asks for the default.
+    """
+    kind, overlap, limit = ((stored or _NEW)[name] for name in FIELDS)
+    new = (given.get("kind", kind), given.get("overlap", overlap))
+    if given.get("max_queued", limit) != limit:
+        return {}
+    if new == _SKIPS:
+        is_chosen = "overlap" in given and ("max_queued" not in given or overlap != "skip")
+        return {"max_queued": 0} if is_chosen else {}
+    is_revoked = (overlap, limit) == ("skip", 0) and new != (kind, overlap)
+    return {"max_queued": DEFAULT_MAX_QUEUED} if is_revoked else {}
+
+
+def implied_limits(model: Any, values: Mapping[str, Any]) -> dict[str, Case]:
+    """Return ``implied_limit()`` as an expression, for an update of many rows."""
+    given = {name: values[name] for name in FIELDS if name in values}
+    if not given or not all(isinstance(value, str) for value in given.values()):
+        return {}
+    cases = [
+        When(Q(max_queued__gt=0) if limit else Q(max_queued=0), kind=kind, overlap=policy, then=new)
+        for kind, policy, limit in itertools.product(model.Kind, model.Overlap, (0, 1))
+        for new in implied_limit(
+            given, {"kind": kind, "overlap": policy, "max_queued": limit}
+        ).values()
+    ]
+    return {"max_queued": Case(*cases, default=F("max_queued"), output_field=IntegerField())}

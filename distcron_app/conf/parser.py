@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -65,6 +65,19 @@ _RANGES: dict[str, tuple[float, float]] = {
     "BLOCKED_AFTER_SKIPS": (0, 1000),
     "PING_SECONDS": (1, 3600),
 }
+_CLEANERS: dict[str, Callable[[str, Any], Any]] = {
+    "LOCK_LEVELS": clean_levels,
+    "NOTIFY_CHANNELS": clean_channels,
+    "NOTIFY_ON": clean_events,
+    "REDIS_URL": clean_redis_url,
+    "PING_URL": lambda key, value: clean_url(key, value, is_secret=True) if value else "",
+    "PING_SCHEDULES": clean_ping_urls,
+    "SITE_URL": lambda key, value: clean_url(key, value).rstrip("/") if value else "",
+    "QUEUES": lambda key, value: clean_queues(clean_strings(key, value), key=key),
+    "CELERY_QUEUES": lambda key, value: clean_queues(clean_strings(key, value), key=key),
+    "DEFAULT_ENVIRONMENTS": clean_environments,
+    "METRICS_CLIENTS": lambda key, value: clean_networks(key, clean_strings(key, value)),
+}
 _MIN_TOKEN_LENGTH = 16
 _MAX_RELEASE_LENGTH = 100
 
@@ -94,31 +107,15 @@ def _clean(key: str, value: Any) -> Any:
     if key not in _FIELDS:
         fix = unknown_setting_hint(key, _FIELDS)
         raise ConfigurationError(key, _("is not a known setting."), fix)
-    default = _FIELDS[key].default
-    if key == "LOCK_LEVELS":
-        return clean_levels(key, value)
-    if key == "NOTIFY_CHANNELS":
-        return clean_channels(key, value)
-    if key == "NOTIFY_ON":
-        return clean_events(key, value)
-    if key == "REDIS_URL":
-        return clean_redis_url(key, value)
     if key in ("REDIS_ALIAS", "QUORUM_ALIASES"):
         reject_url_as_alias(key, value)
-    if key == "PING_URL":
-        return clean_url(key, value, is_secret=True) if value else ""
-    if key == "PING_SCHEDULES":
-        return clean_ping_urls(key, value)
-    if key == "SITE_URL":
-        return clean_url(key, value).rstrip("/") if value else ""
-    if key in ("QUEUES", "CELERY_QUEUES"):
-        return clean_queues(clean_strings(key, value), key=key)
-    if key == "DEFAULT_ENVIRONMENTS":
-        return clean_environments(key, value)
-    if key == "METRICS_CLIENTS":
-        return clean_networks(key, clean_strings(key, value))
-    if isinstance(default, tuple):
-        return clean_strings(key, value)
+    default = _FIELDS[key].default
+    clean = _CLEANERS.get(key, clean_strings if isinstance(default, tuple) else _clean_scalar)
+    return clean(key, value)
+
+
+def _clean_scalar(key: str, value: Any) -> Any:
+    default = _FIELDS[key].default
     accepted: tuple[type, ...] = (int, float) if isinstance(default, float) else (type(default),)
     # bool is a subclass of int, but True is not a valid number here.
     if not isinstance(value, accepted) or isinstance(value, bool) != isinstance(default, bool):

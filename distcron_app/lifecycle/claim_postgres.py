@@ -33,24 +33,34 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
     ordinary = claim_ordinary(found, node_id, may_start=may_start) if found else []
     claimed_ids = {run.schedule.schedule_id for run in ordinary}
     rest = [each for each in decisions if each.schedule_id not in claimed_ids]
-    if not rest:
+    claimable = _lock(rest, node_id) if rest else []
+    if not claimable:
         return Claimed(runs=tuple(ordinary))
+    return _claim_locked(claimable, node_id, ordinary, may_start=may_start)
+
+
+def _lock(decisions: Sequence[Decision], node_id: UUID) -> list[Decision]:
+    """Lock the schedules that are still as they were seen, and return their decisions."""
     with connection.cursor() as cursor:
         cursor.execute(
             _LOCK_SQL,
             {
-                "ids": array_literal(each.schedule_id for each in rest),
-                "versions": array_literal(each.version for each in rest),
-                "digests": _digests(rest),
-                "seen": datetime_array_literal([each.seen_next_run_at for each in rest]),
+                "ids": array_literal(each.schedule_id for each in decisions),
+                "versions": array_literal(each.version for each in decisions),
+                "digests": _digests(decisions),
+                "seen": datetime_array_literal([each.seen_next_run_at for each in decisions]),
                 "node": node_id,
             },
         )
         locked = {schedule_id for (schedule_id,) in cursor.fetchall()}
-        claimable = [each for each in rest if each.schedule_id in locked]
-        if not claimable:
-            return Claimed(runs=tuple(ordinary))
-        cursor.execute(_CLAIM_SQL, {**_parameters(claimable, node_id), "may_start": may_start})
+    return [each for each in decisions if each.schedule_id in locked]
+
+
+def _claim_locked(
+    decisions: Sequence[Decision], node_id: UUID, ordinary: list[ClaimedRun], *, may_start: bool
+) -> Claimed:
+    with connection.cursor() as cursor:
+        cursor.execute(_CLAIM_SQL, {**_parameters(decisions, node_id), "may_start": may_start})
         found = cursor.fetchall()
     rows = [_from_row(row[:-1]) for row in found if row[0] is not None]
     replaced_count = sum(row[0] is None for row in found)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import datetime
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +17,7 @@ from distcron_app.lifecycle.chains import has_followers, queue_followers
 from distcron_app.lifecycle.claim_loading import to_claimed_runs
 from distcron_app.lifecycle.overlap import (
     OpenRuns,
+    OverlapAction,
     Scope,
     open_runs,
     overlap_action,
@@ -62,65 +63,90 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
             [Scope(pk or 0, key) for _id, pk, key, _backfill in candidates if key in locked_keys]
         )
         backfills = _backfills(backfill for *_rest, backfill in candidates)
-        backfill_counts = active_counts(backfills)
         locked = (
             Run.objects.select_for_update(skip_locked=_can_skip_locked())
             .filter(pk__in=rows, state="queued", schedule__in=schedules, due_at__lte=DatabaseNow())
             .order_by("id")
         )
-        now = database_now()
-        claimed: list[Run] = []
-        decided: list[Run] = []
-        ended: list[int] = []
-        also_skipped = 0
+        batch = _Batch(schedules, counts, backfills)
         for run in locked:
-            schedule = schedules[run.schedule_id or 0]
-            existing = counts[_scope_of(run)]
-            action = overlap_action(
-                schedule, existing, has_begun=run.attempt > 0, was_queued=not run.is_jitter_pending
-            )
-            if run.is_undecided and schedule.state == Schedule.State.PAUSED:
-                _skip(run, Run.Reason.PAUSED, None, now)
-                decided.append(run)
-                continue
-            if run.waits_in_backfill and not backfill_may_start(
-                backfills[run.backfill_id or 0],
-                existing,
-                backfill_counts.get(run.backfill_id or 0, 0),
-            ):
-                continue
-            if run.is_jitter_pending and schedule.overlap == Schedule.Overlap.REPLACE:
-                replaced = replace_runs(
-                    {_scope_of(run): (action, existing)},
-                    with_followers=_with_skip_followers(schedules),
-                )
-                ended += replaced.parent_ids
-                also_skipped += replaced.skipped_count
-            if action == "start":
-                claimed.append(run)
-                _count_as_active(counts, run)
-                backfill_counts[run.backfill_id or 0] = (
-                    backfill_counts.get(run.backfill_id or 0, 0) + 1
-                )
-            elif run.is_jitter_pending and action == "queue":
-                run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": existing.blocked_by}
-                decided.append(run)
-            elif run.is_jitter_pending:
-                _skip(run, Run.Reason.OVERLAP, existing.skip_details, now)
-                decided.append(run)
-        update_instances(decided, ["state", "reason", "details", "finished_at"])
-        skipped = [run for run in decided if run.state == Run.State.SKIPPED]
+            batch.decide(run)
+        return batch.write(owner_tokens, node_id)
+
+
+class _Batch:
+    """The decisions for locked runs, each of which counts against the next."""
+
+    def __init__(
+        self,
+        schedules: Mapping[int, Schedule],
+        counts: dict[Scope, OpenRuns],
+        backfills: dict[int, Backfill],
+    ) -> None:
+        self.schedules, self.counts, self.backfills = schedules, counts, backfills
+        self.backfill_counts = Counter(active_counts(backfills))
+        self.now = database_now()
+        self.claimed: list[Run] = []
+        self.decided: list[Run] = []
+        self.ended: list[int] = []
+        self.also_skipped = 0
+
+    def decide(self, run: Run) -> None:
+        """Claim the run, skip it or leave it queued."""
+        schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
+        backfill_id = run.backfill_id or 0
+        action = overlap_action(
+            schedule, existing, has_begun=run.attempt > 0, was_queued=not run.is_jitter_pending
+        )
+        if run.is_undecided and schedule.state == Schedule.State.PAUSED:
+            self._skip(run, Run.Reason.PAUSED, None)
+            return
+        if run.waits_in_backfill and not backfill_may_start(
+            self.backfills[backfill_id], existing, self.backfill_counts[backfill_id]
+        ):
+            return
+        if run.is_jitter_pending:
+            self._apply_overlap(run, schedule, action, existing)
+        if action == "start":
+            self.claimed.append(run)
+            _count_as_active(self.counts, run)
+            self.backfill_counts[backfill_id] += 1
+
+    def write(self, owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
+        """Store the decisions, and queue the followers of the runs that they ended."""
+        schedules = self.schedules
+        update_instances(self.decided, ["state", "reason", "details", "finished_at"])
+        skipped = [run for run in self.decided if run.state == Run.State.SKIPPED]
         reported = tuple(_to_skipped_run(run, schedules[run.schedule_id or 0]) for run in skipped)
         catching_up.mark_skips(catching_up.blockers_of(reported))
         followed = _with_skip_followers(schedules)
-        also_skipped += queue_followers(
-            [*ended, *(run.pk for run in skipped if run.schedule_id in followed)]
-        )
+        parents = [*self.ended, *(run.pk for run in skipped if run.schedule_id in followed)]
         return Claimed(
-            also_skipped=also_skipped,
-            runs=tuple(_write_queued_claims(claimed, schedules, owner_tokens, node_id)),
+            also_skipped=self.also_skipped + queue_followers(parents),
+            runs=tuple(_write_queued_claims(self.claimed, schedules, owner_tokens, node_id)),
             skipped=reported,
         )
+
+    def _apply_overlap(
+        self, run: Run, schedule: Schedule, action: OverlapAction, existing: OpenRuns
+    ) -> None:
+        if schedule.overlap == Schedule.Overlap.REPLACE:
+            replaced = replace_runs(
+                {_scope_of(run): (action, existing)},
+                with_followers=_with_skip_followers(self.schedules),
+            )
+            self.ended += replaced.parent_ids
+            self.also_skipped += replaced.skipped_count
+        if action == "queue":
+            run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": existing.blocked_by}
+            self.decided.append(run)
+        elif action != "start":
+            self._skip(run, Run.Reason.OVERLAP, existing.skip_details)
+
+    def _skip(self, run: Run, reason: str, details: dict[str, Any] | None) -> None:
+        run.state, run.reason, run.details = Run.State.SKIPPED, reason, details
+        run.finished_at = self.now
+        self.decided.append(run)
 
 
 def _backfills(ids: Iterable[int | None]) -> dict[int, Backfill]:
@@ -145,11 +171,6 @@ def _count_as_active(counts: dict[Scope, OpenRuns], run: Run) -> None:
                 blocked_by=existing.blocked_by or run.pk,
                 waiting=existing.waiting,
             )
-
-
-def _skip(run: Run, reason: str, details: dict[str, Any] | None, now: datetime) -> None:
-    run.state, run.reason, run.details = Run.State.SKIPPED, reason, details
-    run.finished_at = now
 
 
 def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:

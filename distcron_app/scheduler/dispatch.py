@@ -140,14 +140,8 @@ class Dispatcher:
             return Tick(
                 wait_seconds=min(self._config.poll_seconds, self._locked_schedules.wait_seconds)
             )
-        now = self._database_time = rows[0].now
-        due = [row for row in rows if row.next_run_at <= now]
-        upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
-        wait = self._reader.seconds_until(min(upcoming)) if upcoming else self._config.poll_seconds
-        wait = min(wait, self._locked_schedules.wait_seconds)
-        finishing = self._finishing(due)
-        if finishing:
-            due, wait = [row for row in due if row.lock_name not in finishing], 0.0
+        self._database_time = rows[0].now
+        due, wait = self._due_and_wait(rows)
         selected = self._select_due(due, capacity, reserved, shard)
         self._filled_capacity = len(selected) >= capacity
         if preloaded:
@@ -219,6 +213,17 @@ class Dispatcher:
         return self._reader.schedules_when_full(
             self._leases.schedules(), scopes=scopes, urgent=reserved > 0, without=blocked_levels
         )
+
+    def _due_and_wait(self, rows: Sequence[DueSchedule]) -> tuple[list[DueSchedule], float]:
+        """Return the rows that can be decided now, and the seconds until another one can."""
+        now = rows[0].now
+        due = [row for row in rows if row.next_run_at <= now]
+        upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
+        wait = self._reader.seconds_until(min(upcoming)) if upcoming else self._config.poll_seconds
+        wait = min(wait, self._locked_schedules.wait_seconds)
+        if finishing := self._finishing(due):
+            return [row for row in due if row.lock_name not in finishing], 0.0
+        return due, wait
 
     def _finishing(self, due: Sequence[DueSchedule]) -> set[str]:
         """Return the locks of due schedules that an ended job still holds, which is no overlap."""

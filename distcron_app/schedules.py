@@ -333,11 +333,8 @@ def _save(
     mode: Mode = "upsert",
     version: int | None = None,
 ) -> SaveResult:
-    fields = _plain(options)
     with _errors_by_field():
-        return in_transaction(
-            lambda: upsert_schedule(key, fields, mode=mode, version=version, **author)
-        )
+        return upsert_schedule(key, _plain(options), mode=mode, version=version, **author)
 
 
 def _warn_if_state_is_kept(paused: Mapping[str, object]) -> None:

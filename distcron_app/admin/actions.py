@@ -41,8 +41,7 @@ from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
-from distcron_app.queries.selections import count_pause_reasons
-from distcron_app.views.actions.results import show_results, summarize
+from distcron_app.views.actions.results import show_results, summarize, why_unchanged
 from distcron_app.views.actions.schedules import selected_batch
 
 if TYPE_CHECKING:
@@ -62,7 +61,7 @@ def object_tools(request: HttpRequest, schedule: Schedule, site: str) -> list[di
     return [
         {"url": f"{_url(action, site)}?ids={schedule.pk}", "label": str(action.label)}
         for action in allowed_actions(request)
-        if action.name in _OBJECT_TOOLS and action.applies_to(schedule)
+        if action.name in _OBJECT_TOOLS and action.is_offered(request.user, schedule)
     ]
 
 
@@ -110,6 +109,9 @@ def confirm(
     if limit and len(batch.ids) > limit:
         message = _("You selected %(count)d schedules; the maximum for this action is %(limit)d.")
         messages.error(request, message % {"count": batch.total, "limit": limit})
+        return HttpResponseRedirect(_list_url(site))
+    if batch.total == 1 and (refusal := admin_action.action.refusal(request.user, schedules)):
+        messages.error(request, refusal)
         return HttpResponseRedirect(_list_url(site))
     page = _ConfirmationPage(model_admin, request, admin_action, batch, schedules)
     return page.submit() if ids is None and "confirm" in request.POST else page.show()
@@ -184,17 +186,15 @@ class _ConfirmationPage:
             for schedule in self.schedules[:_MAX_LISTED_SCHEDULES]
         ]
         description = "" if preview else self.admin_action.description(self.batch.ids)
-        is_resume = self.admin_action.action is actions.RESUME
         context = {
             "lines": lines,
             "more": len(self.batch.ids) - len(lines),
-            "pause_reasons": count_pause_reasons(self.batch.ids) if is_resume else [],
             "form": form,
             "preview": preview,
             "is_outdated": is_outdated,
             "description": description,
         }
-        return self._render(context)
+        return self._render(context | self.admin_action.context(self.batch.ids))
 
     def _render(self, context: dict[str, Any]) -> HttpResponse:
         common = {
@@ -215,8 +215,8 @@ class _ConfirmationPage:
     def _note(self, schedule: Schedule, preview: ActionPreview | None, now: datetime) -> str:
         if self.admin_action.changes_definition and schedule.is_in_code:
             return _("unchanged: defined in code, in %s") % schedule.defined_in
-        if not self.admin_action.applies_to(schedule):
-            return _("nothing to do")
+        if note := why_unchanged(self.admin_action.action, self.request.user, schedule, self.batch):
+            return note
         return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)
 
     def _back_url(self) -> str:
@@ -235,6 +235,7 @@ def _requested_batch(
         batch = selected_batch(request.GET, database_now())
     else:
         batch = Batch(ids=parse_ids(request.GET["ids"]) if ids is None else list(ids))
+        batch.is_by_filter = request.POST.get("select_across") == "1"
     # A subclass of the admin may hide schedules from this user.
     visible = select_schedules(permitted.filter(pk__in=inline_ids(batch.ids)))
     if not batch.done:

@@ -24,10 +24,10 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
+from distcron_app.queries.selections import count_pause_reasons
 from distcron_app.timetable import span
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.results import (
-    DESCRIPTIONS,
     Message,
     change_schedules,
     describe_exclusions,
@@ -78,11 +78,15 @@ class AdminAction:
     def label(self) -> Promise:
         return self.action.label
 
-    def applies_to(self, schedule: Schedule) -> bool:
-        return self.action.applies_to(schedule)
+    def is_offered(self, user: Any, schedule: Schedule) -> bool:
+        return self.action.applies_to(schedule) and self.action.allows(user, schedule)
 
     def description(self, schedule_ids: Sequence[int]) -> str:
-        return str(DESCRIPTIONS[self.action])
+        return str(self.action.description)
+
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        """Return further context for the confirmation page."""
+        return {}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
         """Return a remark to show next to the schedule on the confirmation page."""
@@ -127,6 +131,9 @@ class Resume(AdminAction):
         warning = describe_dropped_one_offs(schedule_ids)
         return f"{super().description(schedule_ids)} {warning}".rstrip()
 
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        return {"pause_reasons": count_pause_reasons(schedule_ids)}
+
     def note(self, schedule: Schedule, now: datetime) -> str:
         since = schedule.planned_from
         try:
@@ -151,7 +158,8 @@ class StartBackfill(AdminAction):
 
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
         request, zone = options["request"], common_zone(schedules)
-        plans = {schedule.pk: operations.plan_backfill(schedule, request) for schedule in schedules}
+        allowed = (each for each in schedules if self.action.allows(options["user"], each))
+        plans = {schedule.pk: operations.plan_backfill(schedule, request) for schedule in allowed}
         total = sum(plan.count for plan in plans.values())
         text = ngettext("This would queue %s run.", "This would queue %s runs.", total)
         period = " – ".join(
@@ -169,6 +177,7 @@ class StartBackfill(AdminAction):
         counts = {int(pk): int(count) for pk, count in pairs}
 
         def queue(schedule: Schedule) -> Message | None:
+            self.action.check(submission.options["user"], schedule)
             if not counts.get(schedule.pk):
                 return None
             options = {**submission.options, "expected": counts[schedule.pk]}
@@ -207,7 +216,7 @@ class MoveToZone(AdminAction):
         moves = {
             schedule.pk: _describe_move(schedule, zone, now)
             for schedule in schedules
-            if self.applies_to(schedule) and schedule.timezone != zone
+            if self.is_offered(options["user"], schedule) and schedule.timezone != zone
         }
         text = ngettext(
             "%(count)d schedule moves to %(zone)s.",
@@ -235,7 +244,7 @@ class Delete(AdminAction):
             text = _("More than %s runs are recorded.")
         else:
             text = ngettext("%s run is recorded.", "%s runs are recorded.", count)
-        return f"{text % group_digits(min(count, _MAX_COUNTED_RUNS))} {DESCRIPTIONS[self.action]}"
+        return f"{text % group_digits(min(count, _MAX_COUNTED_RUNS))} {self.action.description}"
 
 
 ADMIN_ACTIONS: dict[str, AdminAction] = {

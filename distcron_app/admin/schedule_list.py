@@ -89,7 +89,9 @@ class ScheduleChangeList(OfferedChangeList):
                 last=last_of.get(schedule.pk),
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
-                actions=[action for action in available if action.applies_to(schedule)],
+                actions=[
+                    action for action in available if action.is_offered(request.user, schedule)
+                ],
                 dashboard_url=""
                 if self.is_popup
                 else self.model_admin.dashboard_link(request, schedule),

@@ -31,12 +31,9 @@ def admin_url(name: str, *args: Any) -> str:
 
 
 def daily_runs_urls(days: Iterable[date], schedule: str | int = "") -> dict[date, str]:
-    """Return the run list URL for each UTC day, optionally filtered by schedule."""
-    runs = (
-        f"{page_url('runs')}?schedule={quote(str(schedule))}&"
-        if schedule
-        else f"{page_url('runs')}?"
-    )
+    """Return the run list URL for each UTC day, optionally filtered by a schedule's id or key."""
+    name = "schedule_key" if isinstance(schedule, str) else "schedule_id"
+    runs = f"{page_url('runs')}?" + (f"{name}={quote(str(schedule))}&" if schedule else "")
     return {day: f"{runs}since={day}T00:00:00Z&until={day}T23:59:59.999999Z" for day in days}
 
 

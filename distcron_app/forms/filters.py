@@ -10,7 +10,7 @@ from uuid import UUID
 
 from django import forms
 from django.core.exceptions import ValidationError
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, QuerySet
 from django.db.models.lookups import Exact
 from django.utils import timezone
 from django.utils.translation import gettext, pgettext_lazy
@@ -49,15 +49,30 @@ class SharedFilters(forms.Form):
     owner = forms.CharField(label=_("Owner"), required=False, max_length=150)
     key_prefix = forms.CharField(label=_("Key prefix"), required=False, max_length=100)
     pause_reason = forms.CharField(label=_("Pause reason"), required=False, max_length=500)
+    schedule_id = forms.IntegerField(
+        label=_("Schedule ID"),
+        required=False,
+        min_value=1,
+        max_value=_MAX_ID,
+        widget=forms.TextInput,
+    )
+    schedule_key = forms.CharField(label=_("Schedule key"), required=False, max_length=100)
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        for name in ("schedule_id", "schedule_key", "exact_job"):
+            # Links and programs use these. A page shows them only while they are set.
+            if name in self.fields and not self.data.get(name):
+                self.fields[name].widget = forms.HiddenInput()
 
     def shared(self) -> dict[str, Any]:
         """Return the valid form's shared filters as arguments for ``schedules_matching()``."""
         return {name: self.cleaned_data[name] for name in SHARED_FILTERS}
 
     def applied(self) -> list[tuple[str, str]]:
-        """Return the label and the entered value of each filter that is set."""
+        """Return the label and the value of each filter that is set, with times as understood."""
         return [
-            (str(field.label), ", ".join(self._values(field.name)))
+            (str(field.label), self._describe(field.name))
             for field in self
             if field.name not in self.VIEW_FIELDS and any(self._values(field.name))
         ]
@@ -85,6 +100,13 @@ class SharedFilters(forms.Form):
             return [("", gettext("Set at least one filter, such as the state or the job."))]
         return errors
 
+    def _describe(self, name: str) -> str:
+        value = self.cleaned_data.get(name) if self.is_valid() else None
+        if isinstance(value, datetime):
+            zone = timezone.get_default_timezone()
+            return f"{value.astimezone(zone):%Y-%m-%d %H:%M:%S} {zone}"
+        return ", ".join(self._values(name))
+
     def _values(self, name: str) -> list[str]:
         data: Any = self.data
         return [value.strip() for value in data.getlist(name)]
@@ -94,7 +116,16 @@ class RunFilters(SharedFilters):
     """Run list filters. ``before``, ``after`` and ``top`` are pagination cursors (run ids)."""
 
     field_order = (
-        *("q", "state", "schedule", "job", "target", *SHARED_FILTERS),
+        *(
+            "q",
+            "state",
+            "schedule",
+            "schedule_id",
+            "schedule_key",
+            "job",
+            "target",
+            *SHARED_FILTERS,
+        ),
         *("node", "trigger", "backfill", "queue", "failure", "since", "until"),
     )
 
@@ -171,6 +202,33 @@ class RunFilters(SharedFilters):
     def clean_schedule(self) -> int | None:
         return _schedule_id(self.cleaned_data["schedule"])
 
+    def clean_schedule_key(self) -> int | None:
+        key = self.cleaned_data["schedule_key"]
+        if key and (pk := _id_of_key(key)) is None:
+            raise _unknown_key(key)
+        return pk if key else None
+
+    def clean(self) -> None:
+        names = ("schedule", "schedule_id", "schedule_key")
+        ids = {self.cleaned_data.get(name) for name in names} - {None}
+        if len(ids) > 1:
+            self.add_error("schedule", _("The filters name different schedules."))
+        self._schedule_id = ids.pop() if ids else None
+
+    def selection_errors(
+        self, also_allowed: Collection[str] = (), *, is_filter_required: bool = False
+    ) -> list[tuple[str, str]]:
+        """Also refuse a number that is one schedule's id and another's key. A list takes the id."""
+        errors = super().selection_errors(also_allowed, is_filter_required=is_filter_required)
+        value = self.data.get("schedule", "").strip()
+        if not errors and value and _id_of_key(value) not in (None, self._schedule_id):
+            message = gettext(
+                "“%s” is the ID of one schedule and the key of another. "
+                "Use schedule_id or schedule_key."
+            )
+            return [("schedule", message % value)]
+        return errors
+
     def clean_node(self) -> list[UUID] | None:
         """Resolve a node id or name to ids. A restarted node has the same name but a new id."""
         value = self.cleaned_data["node"]
@@ -193,7 +251,7 @@ class RunFilters(SharedFilters):
         return RunSearch(
             text=data["q"],
             states=data["state"],
-            schedule_id=data["schedule"],
+            schedule_id=self._schedule_id,
             nodes=data["node"],
             trigger=data["trigger"],
             job=data["job"],
@@ -271,9 +329,7 @@ class CalendarFilters(forms.Form):
         value = self.cleaned_data["schedule"]
         if not value:
             return None
-        is_id = value.isascii() and value.isdigit()
-        condition = Q(pk=min(int(value), _MAX_ID)) if is_id else Q(key=value)
-        schedule = Schedule.objects.filter(condition).first()
+        schedule = Schedule.objects.filter(pk=_find_id(value) or 0).first()
         if schedule is None:
             raise ValidationError(_("No schedule has this id or key: “%s”.") % value)
         return schedule
@@ -290,7 +346,8 @@ class ScheduleFilters(SharedFilters):
         ("blocked", pgettext_lazy("state", "blocked")),
         ("never", _("never ran")),
     )
-    FILTER_FIELDS = ("q", "state", "job", *SHARED_FILTERS, "queue", "node")
+    EXACT_FIELDS = ("exact_job", "schedule_id", "schedule_key")
+    FILTER_FIELDS = ("q", "state", "job", *EXACT_FIELDS, *SHARED_FILTERS, "queue", "node")
     field_order = FILTER_FIELDS
     ORDERS: ClassVar[dict[str, tuple[Any, ...]]] = {
         "": ("name", "pk"),
@@ -321,6 +378,7 @@ class ScheduleFilters(SharedFilters):
         max_length=_JOB_LENGTH,
         widget=forms.TextInput(attrs={"placeholder": _("Part of the name")}),
     )
+    exact_job = forms.CharField(label=_("Full job name"), required=False, max_length=_JOB_LENGTH)
     queue = forms.CharField(label=_("Queue"), required=False, max_length=50)
     node = forms.CharField(label=_("Last node"), required=False, max_length=100)
     sort = forms.ChoiceField(
@@ -345,6 +403,7 @@ class ScheduleFilters(SharedFilters):
             node=data["node"],
             now=now,
             **self.shared(),
+            **{name: data[name] for name in self.EXACT_FIELDS},
         )
         if is_blocked:
             schedules = schedules.filter(pk__in=list(find_blocked(read_membership())))
@@ -493,15 +552,24 @@ class NotificationFilters(PagedFilters):
 
 
 def _schedule_id(value: str) -> int | None:
-    """Resolve a schedule id or key. An id is not checked, so a deleted schedule still works."""
-    if not value:
-        return None
-    if value.isascii() and value.isdigit():
-        return min(int(value), _MAX_ID)
-    pk = Schedule.objects.filter(key=value).values_list("pk", flat=True).first()
-    if pk is None:
-        raise ValidationError(
-            _("No schedule has the key “%(key)s”."),
-            params={"key": value},
-        )
-    return int(pk)
+    if value and (pk := _find_id(value)) is None:
+        raise _unknown_key(value)
+    return pk if value else None
+
+
+def _find_id(value: str) -> int | None:
+    """Resolve a schedule id or key. The id comes first, even that of a deleted schedule."""
+    by_key = _id_of_key(value)
+    if not (value.isascii() and value.isdigit()):
+        return by_key
+    pk = min(int(value), _MAX_ID)
+    users = (Schedule.objects.filter(pk=pk), Run.objects.filter(Exact(F("schedule_id"), pk)))
+    return pk if by_key is None or any(rows.exists() for rows in users) else by_key
+
+
+def _id_of_key(key: str) -> int | None:
+    return schedules_matching(schedule_key=key).values_list("pk", flat=True).first()
+
+
+def _unknown_key(key: str) -> ValidationError:
+    return ValidationError(_("No schedule has the key “%(key)s”."), params={"key": key})

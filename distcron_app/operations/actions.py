@@ -2,18 +2,20 @@
 
 The admin, the dashboard, the CLI and the API collect an action's options and call ``perform()``.
 That checks the permissions and calls the operation, which validates the options and writes the
-change together with its audit entry.
+change together with its audit entry. For a selection, they call ``selections.change()``.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Generic, ParamSpec, TypeVar
 
+from django.db.models import QuerySet
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
@@ -33,12 +35,15 @@ from distcron_app.operations import (
     replanning,
     reverts,
     runs,
+    steps,
 )
 from distcron_app.operations.actor import InvalidInput as InvalidInput
+from distcron_app.operations.batches import Batch, with_count
 from distcron_app.operations.permissions import MissingPermission as MissingPermission
 
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
 Options = Mapping[str, Any]
 
 
@@ -46,17 +51,29 @@ Options = Mapping[str, Any]
 class Action(Generic[P, R]):
     """An operation and the rules for offering it to a user.
 
-    The *target* is the operation's first argument: one object or a batch of them.
+    The *target* is the operation's first argument: one object or several. A ``Batch`` stands for
+    a selection, whose objects are checked one by one later.
     """
 
     label: Promise
+    description: Promise | str = ""
     operation: Callable[P, R]
     permission: str
     # Permissions that depend on the target objects or the options.
     extra_permissions: Callable[[Iterable[Any], Options], list[str]] | None = None
+    # Also required for a selection, because its confirmation reveals what a list would.
+    view_permission: str = permissions.VIEW_SCHEDULES
     requires_reason: bool = False
     # False for an object that the action would not change.
     applies_to: Callable[[Any], bool] = lambda _target: True
+
+    def selects(self, target: Any, batch: Batch) -> bool:
+        """Return whether the action would change this object of a selection."""
+        return self.applies_to(target)
+
+    def summarize(self, batch: Batch) -> tuple[str, str]:
+        """Return the messages for the changed and the unchanged objects; either may be blank."""
+        return "", ""
 
     def missing_permission(self, user: Any, target: Any = None, /, **options: Any) -> str | None:
         """Return the first required permission that the user lacks, or None.
@@ -66,7 +83,9 @@ class Action(Generic[P, R]):
         if user is None:
             return None
         required = [self.permission]
-        if self.extra_permissions and target is not None:
+        if isinstance(target, Batch):
+            required.append(self.view_permission)
+        elif self.extra_permissions and target is not None:
             batch = target if isinstance(target, Iterable) else [target]
             required += self.extra_permissions(batch, options)
         return next((name for name in required if not user.has_perm(name)), None)
@@ -80,15 +99,63 @@ class Action(Generic[P, R]):
         if permission := self.missing_permission(user, target, **options):
             raise MissingPermission(user.get_username(), permission)
 
+    def refusal(self, user: Any, target: Any, /, **options: Any) -> str:
+        """Return why the user may not perform the action, or ""."""
+        permission = self.missing_permission(user, target, **options)
+        return str(MissingPermission(user.get_username(), permission)) if permission else ""
+
+    def permitted(self, user: Any, rows: Iterable[T], batch: Batch, /, **options: Any) -> list[T]:
+        """Return the objects that the user may change, and count the others as skipped."""
+        refusals = [(row, self.refusal(user, row, **options)) for row in rows]
+        for _row, refusal in refusals:
+            batch.skip(refusal, bool(refusal))
+        return [row for row, refusal in refusals if not refusal]
+
     def perform(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Check the permissions of the ``user`` argument, then call the operation."""
+        if "user" not in kwargs:
+            raise TypeError("Pass the acting user, or user=None for a trusted caller.")
         call = inspect.signature(self.operation).bind(*args, **kwargs)
         name, target = next(iter(call.arguments.items()))
         if isinstance(target, Iterator):
             # The permission check would exhaust it.
             target = call.arguments[name] = list(target)
-        self.check(kwargs.get("user"), target, **call.arguments)
+        self.check(kwargs["user"], target, **call.arguments)
         return self.operation(*call.args, **call.kwargs)
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
+class BulkAction(Action[P, R]):
+    """An action that changes the objects of a selection together."""
+
+    step: steps.Step
+    # What ``step`` needs of each object. Operations read a schedule again under its lock.
+    rows: Callable[[], QuerySet[Any]] = lambda: Schedule.objects.only("job")
+    # The states in which it changes an object that a filter selected.
+    states: Collection[str] = ()
+    is_newest_first: bool = False
+    # Plural messages, which take a count.
+    question: Any = None
+    changed: Any
+    unchanged: Any = None
+
+    def selects(self, target: Any, batch: Batch) -> bool:
+        is_left = batch.is_by_filter and self.states and target.state not in self.states
+        return not is_left and self.applies_to(target)
+
+    def summarize(self, batch: Batch) -> tuple[str, str]:
+        return (
+            with_count(self.changed, batch.changed) if batch.changed else "",
+            with_count(self.unchanged, batch.unchanged) if batch.unchanged else "",
+        )
+
+
+def _add_jitter(schedules: Iterable[Schedule], seconds: int, **options: Any) -> int:
+    return jitter.spread([schedule.pk for schedule in schedules], seconds, **options)
+
+
+def _runs() -> QuerySet[Run]:
+    return Run.objects.defer("checkpoint", "result")
 
 
 def _job_permissions(targets: Iterable[Schedule | Run], _options: Options) -> list[str]:
@@ -104,10 +171,10 @@ def _backfill_permissions(schedules: Iterable[Schedule], options: Options) -> li
     return permissions.run_permissions(schedules, request and request.arguments)
 
 
-def _catch_up_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
-    if options.get("missed") not in Schedule.CatchUp.values:
-        return []
-    return permissions.catch_up_permissions(schedules)
+def _resume_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
+    if options.get("missed") in Schedule.CatchUp.values:
+        return permissions.catch_up_permissions(schedules)
+    return _job_permissions(schedules, options)
 
 
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
@@ -121,26 +188,42 @@ def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list
 # Schedules
 RUN_NOW = Action(
     label=_("Run now"),
+    description=_("Queues a manual run, which starts when a node has a free slot."),
     operation=runs.run_now,
     permission=permissions.RUN_SCHEDULE,
     extra_permissions=_run_permissions,
 )
-PAUSE = Action(
+PAUSE = BulkAction(
     label=_("Pause"),
+    description=_("No scheduled runs start during the pause. Active runs continue."),
     operation=pauses.pause,
     permission=permissions.PAUSE_SCHEDULE,
     requires_reason=True,
     applies_to=lambda schedule: schedule.state != Schedule.State.PAUSED,
+    step=steps.pause,
+    states=steps.PAUSED_BY_FILTER,
+    question=ngettext_lazy("Pause %d schedule?", "Pause %d schedules?"),
+    changed=ngettext_lazy("%d schedule was paused.", "%d schedules were paused."),
+    unchanged=ngettext_lazy("%d schedule was already paused.", "%d schedules were already paused."),
 )
-RESUME = Action(
+RESUME = BulkAction(
     label=_("Resume"),
+    description=_("Scheduled runs start again. Choose below how to handle missed runs."),
     operation=pauses.resume,
     permission=permissions.PAUSE_SCHEDULE,
-    extra_permissions=_catch_up_permissions,
+    extra_permissions=_resume_permissions,
     applies_to=lambda schedule: schedule.state == Schedule.State.PAUSED,
+    step=steps.resume,
+    states=[Schedule.State.PAUSED],
+    question=ngettext_lazy("Resume %d schedule?", "Resume %d schedules?"),
+    changed=ngettext_lazy("%d schedule was resumed.", "%d schedules were resumed."),
+    unchanged=ngettext_lazy("%d schedule was not paused.", "%d schedules were not paused."),
 )
 BACKFILL = Action(
     label=_("Backfill"),
+    description=_(
+        "Queues a run for each scheduled time in a past period. The next step shows a preview."
+    ),
     operation=backfills.backfill,
     permission=permissions.BACKFILL_SCHEDULE,
     extra_permissions=_backfill_permissions,
@@ -148,22 +231,42 @@ BACKFILL = Action(
 )
 DUPLICATE = Action(
     label=_("Duplicate"),
+    description=_(
+        "Copies start paused, so that nothing runs twice. Links to other schedules are not copied."
+    ),
     operation=edits.duplicate,
     permission=permissions.ADD_SCHEDULES,
     extra_permissions=_job_permissions,
 )
-MOVE_TO_ZONE = Action(
+MOVE_TO_ZONE = BulkAction(
     label=_("Change time zone"),
+    description=_(
+        "Keeps the same local times in another time zone. The next step shows a preview."
+    ),
     operation=edits.move_to_zone,
     permission=permissions.MANAGE_SCHEDULES,
+    extra_permissions=_job_permissions,
     applies_to=lambda schedule: not schedule.is_in_code,
+    step=steps.calling(edits.move_to_zone),
+    changed=ngettext_lazy("%d schedule was changed.", "%d schedules were changed."),
+    unchanged=ngettext_lazy("%d schedule was not changed.", "%d schedules were not changed."),
 )
-DELETE = Action(
+DELETE = BulkAction(
     label=_("Delete"),
+    description=_(
+        "The run history is kept. Queued runs are cancelled and running jobs finish. Links to "
+        "and from other schedules are deleted."
+    ),
     operation=edits.delete_schedules,
     permission=permissions.DELETE_SCHEDULES,
     requires_reason=True,
     applies_to=lambda schedule: not schedule.is_in_code,
+    step=steps.calling(edits.delete_schedules),
+    changed=ngettext_lazy("%d schedule was deleted.", "%d schedules were deleted."),
+    unchanged=ngettext_lazy(
+        "%d schedule is defined in code. Remove it there, or pause it.",
+        "%d schedules are defined in code. Remove them there, or pause them.",
+    ),
 )
 REVERT = Action(
     label=_("Revert change"),
@@ -179,30 +282,41 @@ REPLAN = Action(
 )
 ADD_JITTER = Action(
     label=_("Add start jitter"),
-    operation=jitter.spread,
+    operation=_add_jitter,
     permission=permissions.MANAGE_SCHEDULES,
+    extra_permissions=_job_permissions,
 )
 
 # Runs
-CANCEL_RUN = Action(
+CANCEL_RUN = BulkAction(
     label=_("Cancel run"),
     operation=runs.cancel_run,
     permission=permissions.CANCEL_RUN,
+    view_permission=permissions.VIEW_RUNS,
     requires_reason=True,
     applies_to=lambda run: run.state in Run.OPEN_STATES,
+    step=steps.cancel,
+    rows=_runs,
+    states=Run.OPEN_STATES,
+    # Cancelling the oldest first would start the runs that are queued behind it.
+    is_newest_first=True,
+    question=ngettext_lazy("Cancel %s run?", "Cancel %s runs?"),
+    changed=ngettext_lazy(
+        "%s run was cancelled or asked to stop.", "%s runs were cancelled or asked to stop."
+    ),
 )
-RETRY_RUN = Action(
+RETRY_RUN = BulkAction(
     label=_("Retry"),
     operation=runs.retry_run,
     permission=permissions.RUN_SCHEDULE,
     extra_permissions=_job_permissions,
+    view_permission=permissions.VIEW_RUNS,
     applies_to=lambda run: run.state in Run.RETRYABLE_STATES,
-)
-RETRY_RUNS = Action(
-    label=_("Retry all"),
-    operation=runs.retry_runs,
-    permission=permissions.RUN_SCHEDULE,
-    extra_permissions=_job_permissions,
+    step=steps.retry,
+    rows=_runs,
+    states=Run.RETRYABLE_STATES,
+    question=ngettext_lazy("Retry %s run?", "Retry %s runs?"),
+    changed=ngettext_lazy("%s run is queued for a retry.", "%s runs are queued for a retry."),
 )
 CANCEL_BACKFILL = Action(
     label=_("Cancel backfill"),

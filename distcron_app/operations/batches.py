@@ -92,6 +92,15 @@ class Batch:
         return fields | self.form_fields()
 
     @property
+    def is_by_filter(self) -> bool:
+        """Whether a filter selected the objects. It is a note, so that older releases accept it."""
+        return bool(self.notes.get("by_filter"))
+
+    @is_by_filter.setter
+    def is_by_filter(self, value: bool) -> None:
+        self.notes["by_filter"] = value
+
+    @property
     def done(self) -> int:
         return self.total - len(self.ids)
 
@@ -148,7 +157,8 @@ class Batch:
         while self.ids:
             ids = self.ids[: min(self.step_size, _BATCH_SIZE) if is_set_based else 1]
             started, changed = clock.monotonic(), self.changed
-            if existing := list(rows.filter(pk__in=ids)):
+            found = rows.in_bulk(ids)
+            if existing := [found[pk] for pk in ids if pk in found]:
                 step(existing)
                 self._resize_step(self.changed - changed, clock.monotonic() - started)
             self.skip(_("Deleted in the meantime."), len(ids) - len(existing))
@@ -163,6 +173,11 @@ class Batch:
         else:
             # Unchanged rows are cheap, so they say nothing about the cost of the next ones.
             self.step_size = min(max(self.step_size, int(max(changed, 1) * scale)), _BATCH_SIZE)
+
+
+def with_count(message: Any, count: int) -> str:
+    """Format a lazy plural message, grouping the digits of the count."""
+    return str(message % count).replace(str(count), group_digits(count), 1)
 
 
 def parse_ids(text: str) -> list[int]:

@@ -18,7 +18,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
-from distcron_app.queries.command_search import job_contains, mentions_command
+from distcron_app.queries.command_search import is_job, job_contains, mentions_command
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import zone
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
@@ -48,6 +48,9 @@ def schedules_matching(
     owner: str = "",
     node: str = "",
     job: str = "",
+    exact_job: str = "",
+    schedule_id: int | None = None,
+    schedule_key: str = "",
     key_prefix: str = "",
     pause_reason: str = "",
     now: datetime | None = None,
@@ -56,7 +59,7 @@ def schedules_matching(
 
     ``state`` also accepts the computed states ``overdue``, ``failing``, ``unacknowledged`` (the
     failing ones that the health check counts) and ``never``. ``job`` is a part of the job's name.
-    ``key_prefix`` and the whole ``pause_reason`` are case-sensitive.
+    ``schedule_key``, ``key_prefix`` and the whole ``pause_reason`` are case-sensitive.
     """
     schedules = Schedule.objects.all()
     if text:
@@ -73,6 +76,12 @@ def schedules_matching(
         schedules = schedules.filter(owner__iexact=owner)
     if job:
         schedules = schedules.filter(job_contains(job))
+    if exact_job:
+        schedules = schedules.filter(is_job(exact_job))
+    if schedule_id:
+        schedules = schedules.filter(pk=schedule_id)
+    if schedule_key:
+        schedules = schedules.filter(_equals("key", schedule_key), key=schedule_key)
     if key_prefix:
         # LIKE ignores case on SQLite.
         schedules = schedules.filter(_equals(Left("key", len(key_prefix)), key_prefix))

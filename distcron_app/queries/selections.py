@@ -24,10 +24,10 @@ def count_pause_reasons(ids: Collection[int]) -> Counts:
     return Counter(paused.order_by("pk").values_list("state_reason", flat=True)).most_common()
 
 
-def count_jobs(ids: Collection[int]) -> Counts:
-    """Count these schedules by job, most frequent first."""
-    schedules = Schedule.objects.filter(pk__in=inline_ids(ids))
-    return Counter(schedules.order_by("pk").values_list(job_name(), flat=True)).most_common()
+def count_jobs(ids: Collection[int], model: type[Schedule | Run] = Schedule) -> Counts:
+    """Count these schedules or runs by job, most frequent first."""
+    rows = model.objects.filter(pk__in=inline_ids(ids))
+    return Counter(rows.order_by("pk").values_list(job_name(), flat=True)).most_common()
 
 
 def count_runs(ids: Collection[int]) -> list[tuple[str, str, int]]:

@@ -17,6 +17,7 @@ from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Run
+from distcron_app.operations import actions
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
 from distcron_app.queries.maintenance import maintenance_behind
@@ -106,8 +107,8 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
     """Return which actions could apply to the runs that match a filter."""
     states = set(form.cleaned_data["state"] or Run.State.values) if form.applied() else set()
     return {
-        "retry": not states.isdisjoint(Run.RETRYABLE_STATES),
-        "cancel": not states.isdisjoint(Run.OPEN_STATES),
+        "retry": not states.isdisjoint(actions.RETRY_RUN.states),
+        "cancel": not states.isdisjoint(actions.CANCEL_RUN.states),
     }
 
 
@@ -153,7 +154,7 @@ class RunPage(Page):
             "children": triggered_runs(run),
             "run_zone": zone_name(run.schedule),
             "can_retry": self._can_retry(run),
-            "can_run": run.schedule is not None and self._can_run(run),
+            "can_run": self._can_run(run),
         }
 
     def _lock_report(self, run: Run) -> locks.LockReport | None:
@@ -173,12 +174,10 @@ class RunPage(Page):
         return self.membership.served
 
     def _can_retry(self, run: Run) -> bool:
-        is_possible = run.state in Run.RETRYABLE_STATES and run.schedule is not None
-        return is_possible and self._can_run(run)
+        return actions.RETRY_RUN.applies_to(run) and self._can_run(run)
 
     def _can_run(self, run: Run) -> bool:
-        required = filter(None, (operations.RUN_SCHEDULE, operations.job_permission(run.job)))
-        return all(self.request.user.has_perm(permission) for permission in required)
+        return run.schedule is not None and actions.RETRY_RUN.allows(self.request.user, run)
 
 
 class RunOutputFile(Page):

@@ -81,7 +81,7 @@ def test_the_pages_of_a_group_are_accessible_and_fit(
         OUTAGE._replace(fingerprint="OSError in shop.clean"),
         FailureKey("distcron.management_command", "send_report", "timeout"),
     ):
-        actions.SILENCE_JOB.perform(error, **silence, actor="siti", via="cli")
+        actions.SILENCE_JOB.perform(error, **silence, actor="siti", via="cli", user=None)
     for name, path in {
         "overview": "",
         "failures": "failures/",

@@ -242,6 +242,12 @@ def add_shared_filters(parser: CommandParser) -> None:
         parser.add_argument(flag, type=filter_text, metavar=metavar, help=text)
 
 
+def add_exact_job(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--exact-job", type=filter_text, metavar="NAME", help=_("Filter by full job name.")
+    )
+
+
 def add_selection(parser: CommandParser) -> None:
     parser.add_argument("keys", nargs="*", metavar="KEY", help=_("One or more schedule keys."))
     parser.add_argument(
@@ -251,6 +257,7 @@ def add_selection(parser: CommandParser) -> None:
     parser.add_argument(
         "--job", metavar="TEXT", help=_("With --all: filter by part of the job name.")
     )
+    add_exact_job(parser)
     parser.add_argument("--queue", type=filter_text, metavar="NAME", help=_("Filter by queue."))
     add_shared_filters(parser)
     add_yes(parser)

@@ -24,7 +24,7 @@ from distcron_app.queries.serializers import iso
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
-SCHEDULE_FILTERS = ("state", "job", "queue", *SHARED_FILTERS)
+SCHEDULE_FILTERS = ("state", "job", "exact_job", "queue", *SHARED_FILTERS)
 _MAX_SUGGESTIONS = 3
 
 

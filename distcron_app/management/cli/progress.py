@@ -89,7 +89,7 @@ class Progress:
         return f"{done}  {summary}"
 
 
-def work_through(console: Console, batch: Batch, step: Callable[[], None]) -> None:
+def work_through(console: Console, batch: Batch, step: Callable[[], object]) -> None:
     """Call ``step`` until the batch is empty or Ctrl-C is pressed, and show the progress."""
     progress = Progress(console, batch.total, _("%(count)s of %(goal)s done"))
     with defer_interrupt() as stopped:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Any
 
@@ -11,7 +11,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.management.cli import states
+from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import (
     add_shared_filters,
     add_yes,
@@ -24,7 +24,7 @@ from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_sch
 from distcron_app.management.cli.progress import current_command_line, work_through
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
-from distcron_app.operations.batches import Batch
+from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.json_schema import BOOLEAN, record
 from distcron_app.queries.run_search import RunSearch
 from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
@@ -51,7 +51,7 @@ _FILTERS = (
 
 
 def add_run_filters(
-    parser: CommandParser, run_states: Sequence[str], text: Callable[[str], str] = str
+    parser: CommandParser, run_states: Collection[str], text: Callable[[str], str] = str
 ) -> None:
     """Add the filter flags. ``text`` is the argument type of the free-text ones."""
     parser.add_argument(
@@ -93,7 +93,7 @@ def add_run_filters(
     )
 
 
-def add_run_selection(parser: CommandParser, run_states: Sequence[str]) -> None:
+def add_run_selection(parser: CommandParser, run_states: Collection[str]) -> None:
     """Add a run ID, and ``--all`` with its filters."""
     parser.add_argument("run", nargs="?", type=object_id, metavar="RUN", help=_("Run ID."))
     parser.add_argument(
@@ -138,26 +138,31 @@ def selects_all(options: dict[str, Any]) -> bool:
     return bool(options["all"])
 
 
-def change_all(console: Console, options: dict[str, Any], action: actions.Action[..., Any]) -> None:
+def change_all(
+    console: Console, options: dict[str, Any], action: actions.BulkAction[..., Any]
+) -> None:
     """Count the matching runs, ask for confirmation, and retry or cancel them."""
-    is_retry, user = action is actions.RETRY_RUN, authorize(options, action)
+    user = authorize(options, action)
     search, zone_name = run_search(console, options)
     runs = search.matching()
     if ended_by := since_option(options.get("ended_by"), zone_name, "--ended-by"):
         runs = runs.exclude(finished_at__gt=ended_by)
     batch = selections.select_runs(action, runs)
     _show_matches(console, batch)
+    for flag, at in (("--since", search.since), ("--ended-by", ended_by)):
+        if at:
+            console.info(f"{flag}: {times.format_datetime(at, zone_name)}")
     if batch.ids and not options["dry_run"]:
         hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(_question(is_retry, batch.total), hint, confirmed=options["yes"])
+        console.confirm(with_count(action.question, batch.total), hint, confirmed=options["yes"])
         action_options = {"reason": options["reason"], **actor_kwargs(user)}
         try:
             work_through(
-                console, batch, lambda: selections.change_runs(action, batch, action_options, 0)
+                console, batch, lambda: selections.change(action, batch, action_options, 0)
             )
         finally:
             if batch.ids:
-                command = _continuation(batch.latest if is_retry else None)
+                command = _continuation(batch.latest if "ended_by" in options else None)
                 console.info(_("To continue: %s") % command)
     if console.options.as_json:
         console.json(options["verb"], dry_run=options["dry_run"], **batch.as_json())
@@ -166,7 +171,7 @@ def change_all(console: Console, options: dict[str, Any], action: actions.Action
         text = ngettext("%s run would change.", "%s runs would change.", batch.total)
         console.info(text % group_digits(batch.total))
         return
-    console.info(_summary(is_retry, batch.changed))
+    console.info(with_count(action.changed, batch.changed))
     if batch.ids:
         raise Exit(INTERRUPTED, _("interrupted; the remaining runs were not changed."))
     if batch.skipped:
@@ -199,24 +204,6 @@ def _show_matches(console: Console, batch: Batch) -> None:
             lost,
         )
         console.info(text % {"count": group_digits(lost)}, "yellow")
-
-
-def _question(is_retry: bool, count: int) -> str:
-    if is_retry:
-        return ngettext("Retry %s run?", "Retry %s runs?", count) % group_digits(count)
-    return ngettext("Cancel %s run?", "Cancel %s runs?", count) % group_digits(count)
-
-
-def _summary(is_retry: bool, count: int) -> str:
-    if is_retry:
-        text = ngettext("%s run is queued for a retry.", "%s runs are queued for a retry.", count)
-    else:
-        text = ngettext(
-            "%s run was cancelled or asked to stop.",
-            "%s runs were cancelled or asked to stop.",
-            count,
-        )
-    return text % group_digits(count)
 
 
 def _continuation(ended_by: datetime | None) -> str:

@@ -14,7 +14,7 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.console import Cell, Column, Console
-from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit
+from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     SCHEDULE_FILTERS,
     filter_schedules,
@@ -23,6 +23,7 @@ from distcron_app.management.cli.lookup import (
 from distcron_app.management.cli.progress import current_command_line, work_through
 from distcron_app.models import Schedule
 from distcron_app.operations import actions, selections
+from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     CHANGED_STATE,
@@ -30,6 +31,7 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.selections import count_jobs
 from distcron_app.queries.serializers import serialize_state
 from distcron_app.timetable.text.phrases import group_digits
 
@@ -37,33 +39,45 @@ STATE_CHANGE = record(
     dry_run=BOOLEAN,
     schedules=array(CHANGED_STATE),
 )
-_MAX_REASONS = 20
+_MAX_COUNTS = 20
 # Reading whole rows would take a third of the time.
-_COLUMNS = ("key", "timezone", "state", "state_reason", "state_by", "state_at", "paused_until")
+_COLUMNS = (
+    "key",
+    "job",
+    "timezone",
+    "state",
+    "state_reason",
+    "state_by",
+    "state_at",
+    "paused_until",
+)
 
 
 def change_state(
     console: Console,
     options: dict[str, Any],
-    action: actions.Action[..., operations.StateChange],
-    states_before: Sequence[str],
+    action: actions.BulkAction[..., operations.StateChange],
     **action_options: Any,
 ) -> None:
-    verb, dry_run = "pause" if action is actions.PAUSE else "resume", options["dry_run"]
+    dry_run, refused = options["dry_run"], Batch(ids=[])
     selected = selected_schedules(options)
-    eligible = [schedule for schedule in selected if schedule.state in states_before]
+    eligible = [schedule for schedule in selected if schedule.state in action.states]
+    eligible = action.permitted(action_options["user"], eligible, refused)
     paused = [schedule for schedule in eligible if schedule.state == Schedule.State.PAUSED]
     reasons = Counter(schedule.state_reason for schedule in paused).most_common()
     if options["all"]:
         text = ngettext("%s schedule matches.", "%s schedules match.", len(selected))
         console.info(text % group_digits(len(selected)))
+        _show_counts(console, count_jobs([schedule.pk for schedule in selected]))
+    for text in refused.describe_skipped():
+        console.info(text, "yellow")
     is_interrupted = False
     if dry_run or not eligible:
         changed = {schedule.pk for schedule in eligible}
     elif options["all"]:
         _show_reasons(console, reasons)
         hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(_question(verb, len(eligible)), hint, confirmed=options["yes"])
+        console.confirm(with_count(action.question, len(eligible)), hint, confirmed=options["yes"])
         changed, is_interrupted = _change_all(console, options, action, eligible, action_options)
     else:
         # Explicit keys need no confirmation.
@@ -74,7 +88,7 @@ def change_state(
     count = len(changed)
     if console.options.as_json:
         data = [serialize_state(schedule, schedule.pk in changed) for schedule in after]
-        console.json(verb, dry_run=dry_run, schedules=data)
+        console.json(options["verb"], dry_run=dry_run, schedules=data)
         if dry_run:
             _show_reasons(console, reasons)
     elif dry_run:
@@ -88,6 +102,8 @@ def change_state(
         console.info(ngettext("%d schedule changed.", "%d schedules changed.", count) % count)
     if is_interrupted:
         raise Exit(INTERRUPTED, _("interrupted. To continue: %s") % current_command_line())
+    if refused.skipped and not dry_run:
+        raise Exit(PARTIAL, _("some schedules were skipped."))
 
 
 def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
@@ -109,18 +125,19 @@ def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
 def _change_all(
     console: Console,
     options: dict[str, Any],
-    action: actions.Action[..., operations.StateChange],
+    action: actions.BulkAction[..., operations.StateChange],
     schedules: Sequence[Schedule],
     action_options: dict[str, Any],
 ) -> tuple[set[int], bool]:
     """Return the ids that changed, and whether Ctrl-C stopped the work."""
     rows = [(schedule.pk, schedule.state_at) for schedule in schedules]
     batch = selections.batch_of(rows, options["pause_reason"] or "")
+    batch.is_by_filter = True
     action_options = action_options | {"reason": options["reason"]}
     changed: set[int] = set()
 
     def step() -> None:
-        done = selections.change_schedules(action, batch, action_options, 0, skips_refused=False)
+        done = selections.change(action, batch, action_options, 0, skips_refused=False)
         changed.update(schedule.pk for schedule in done)
 
     work_through(console, batch, step)
@@ -134,19 +151,17 @@ def _show_reasons(console: Console, reasons: Sequence[tuple[str, int]]) -> None:
         "These schedules were paused for different reasons. To select one, add --pause-reason:"
     )
     console.info(text, "yellow")
-    for reason, count in reasons[:_MAX_REASONS]:
-        console.info(f"{group_digits(count):>8}  {reason or _('No reason')}")
-    if more := len(reasons[_MAX_REASONS:]):
+    _show_counts(console, [(reason or _("No reason"), count) for reason, count in reasons])
+
+
+def _show_counts(console: Console, counts: Sequence[tuple[str, int]]) -> None:
+    for text, count in counts[:_MAX_COUNTS]:
+        console.info(f"{group_digits(count):>8}  {text}")
+    if more := len(counts[_MAX_COUNTS:]):
         console.info(
             f"{'':>8}  "
             + ngettext("and %(counter)s more", "and %(counter)s more", more) % {"counter": more}
         )
-
-
-def _question(verb: str, count: int) -> str:
-    if verb == "pause":
-        return ngettext("Pause %d schedule?", "Pause %d schedules?", count) % count
-    return ngettext("Resume %d schedule?", "Resume %d schedules?", count) % count
 
 
 def _show(

@@ -17,7 +17,7 @@ from distcron_app.operations import actions
 from distcron_app.queries.dropped_work import describe_skipping_followers
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView, SingleScheduleActionView
-from distcron_app.views.actions.results import DESCRIPTIONS, describe_exclusions, describe_pace
+from distcron_app.views.actions.results import describe_exclusions, describe_pace
 from distcron_app.views.lookups import backfill_or_404
 from distcron_app.views.page import add_message
 
@@ -30,7 +30,7 @@ class BackfillSchedule(SingleScheduleActionView):
 
     def confirmation_context(self) -> dict[str, Any]:
         return super().confirmation_context() | {
-            "description": DESCRIPTIONS[self.action],
+            "description": self.action.description,
             "limit": group_digits(operations.MAX_BACKFILL),
         }
 

@@ -48,10 +48,6 @@ class BatchView(ActionView[Batch]):
         is_post = self.request.method == "POST"
         return Batch.from_form(self.request.POST) if is_post else self.select()
 
-    def missing_permission(self) -> str | None:
-        # A job's own permission only excludes the objects of that job.
-        return self.action.missing_permission(self.request.user)
-
     def confirmation_context(self) -> dict[str, Any]:
         return {"batch": self.target, "filter_errors": self.filter_errors()}
 

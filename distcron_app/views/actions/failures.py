@@ -70,7 +70,9 @@ class RetryJobFailures(_GroupView, RunBatchView):
 
     def missing_permission(self) -> str | None:
         jobs = self.runs().order_by().values_list("job", named=True).distinct()
-        return self.action.missing_permission(self.request.user, jobs)
+        return super().missing_permission() or self.action.missing_permission(
+            self.request.user, jobs
+        )
 
     def confirmation_context(self) -> dict[str, Any]:
         days = self.filters.cleaned_data["days"]

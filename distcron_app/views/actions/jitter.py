@@ -10,7 +10,9 @@ from django.utils.translation import ngettext
 
 from distcron_app import operations
 from distcron_app.forms.actions import ActionForm
+from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.operations.batches import Batch
 from distcron_app.queries.forecast import Peak, build_forecast
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
@@ -31,19 +33,30 @@ class AddJitter(ActionView[Peak]):
             raise Http404(_("This minute is not within the next 24 hours."))
         return peak
 
+    def missing_permission(self) -> str | None:
+        return self.action.missing_permission(self.request.user)
+
     def confirmation_context(self) -> dict[str, Any]:
-        schedules = operations.spreadable(self.target.schedules)
-        names = list(schedules.values_list("pk", "name")[:_MAX_NAMES])
+        schedules, skipped = self._select()
+        names = [(schedule.pk, schedule.name) for schedule in schedules[:_MAX_NAMES]]
         return {
             "peak": self.target,
             "names": names,
-            "total": schedules.count(),
+            "total": len(schedules),
+            "skipped": skipped,
             "is_possible": bool(names),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        count = actions.ADD_JITTER.perform(self.target.schedules, **options)
+        schedules, skipped = self._select()
+        count = self.action.perform(schedules, **options)
         text = ngettext(
             "Added start jitter to %s schedule.", "Added start jitter to %s schedules.", count
         )
-        return self.finish(text % group_digits(count))
+        return self.finish(" ".join([text % group_digits(count), *skipped]))
+
+    def _select(self) -> tuple[list[Schedule], list[str]]:
+        """Return the schedules that the user may change, and sentences about the others."""
+        batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
+        allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)
+        return allowed, batch.describe_skipped()

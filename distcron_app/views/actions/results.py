@@ -1,4 +1,4 @@
-"""Descriptions and result messages of bulk actions, shared with the admin."""
+"""Result messages of bulk actions, shared with the admin."""
 
 from __future__ import annotations
 
@@ -7,15 +7,13 @@ from typing import Any
 
 from django.contrib import messages
 from django.http import HttpRequest
-from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.safestring import SafeData, SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext_lazy
 
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
 from distcron_app.models import Schedule
-from distcron_app.operations import BackfillPlan, BackfillRequest, StateChange, actions, selections
+from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
 from distcron_app.queries.reasons import translate_reason
@@ -27,65 +25,13 @@ Message = tuple[int, str]
 # Further results are reported as counts.
 _MAX_MESSAGES = 20
 
-DESCRIPTIONS: dict[actions.Action[..., Any], Promise] = {
-    actions.RUN_NOW: gettext_lazy("Queues a manual run, which starts when a node has a free slot."),
-    actions.PAUSE: gettext_lazy("No scheduled runs start during the pause. Active runs continue."),
-    actions.RESUME: gettext_lazy(
-        "Scheduled runs start again. Choose below how to handle missed runs."
-    ),
-    actions.BACKFILL: gettext_lazy(
-        "Queues a run for each scheduled time in a past period. The next step shows a preview."
-    ),
-    actions.DUPLICATE: gettext_lazy(
-        "Copies start paused, so that nothing runs twice. Links to other schedules are not copied."
-    ),
-    actions.MOVE_TO_ZONE: gettext_lazy(
-        "Keeps the same local times in another time zone. The next step shows a preview."
-    ),
-    actions.DELETE: gettext_lazy(
-        "The run history is kept. Queued runs are cancelled and running jobs finish. Links to "
-        "and from other schedules are deleted."
-    ),
-}
-# The messages for changed and for unchanged objects.
-_SUMMARIES: dict[actions.Action[..., Any], tuple[Any, Any]] = {
-    actions.RETRY_RUN: (
-        ngettext_lazy("%s run is queued for a retry.", "%s runs are queued for a retry."),
-        None,
-    ),
-    actions.CANCEL_RUN: (
-        ngettext_lazy(
-            "%s run was cancelled or asked to stop.", "%s runs were cancelled or asked to stop."
-        ),
-        None,
-    ),
-    actions.PAUSE: (
-        ngettext_lazy("%d schedule was paused.", "%d schedules were paused."),
-        ngettext_lazy("%d schedule was already paused.", "%d schedules were already paused."),
-    ),
-    actions.RESUME: (
-        ngettext_lazy("%d schedule was resumed.", "%d schedules were resumed."),
-        ngettext_lazy("%d schedule was not paused.", "%d schedules were not paused."),
-    ),
-    actions.MOVE_TO_ZONE: (
-        ngettext_lazy("%d schedule was changed.", "%d schedules were changed."),
-        ngettext_lazy("%d schedule was not changed.", "%d schedules were not changed."),
-    ),
-    actions.DELETE: (
-        ngettext_lazy("%d schedule was deleted.", "%d schedules were deleted."),
-        ngettext_lazy(
-            "%d schedule is defined in code. Remove it there, or pause it.",
-            "%d schedules are defined in code. Remove them there, or pause them.",
-        ),
-    ),
-}
-
 
 def change_schedules(
-    action: actions.Action[..., StateChange], batch: Batch, options: Mapping[str, Any]
+    action: actions.Action[..., Any], batch: Batch, options: Mapping[str, Any]
 ) -> None:
-    """Perform a set-based action on the batch's next schedules. A single one raises its error."""
-    changed = selections.change_schedules(action, batch, options, skips_refused=batch.total > 1)
+    """Perform a bulk action on the batch's next schedules. A single one raises its error."""
+    assert isinstance(action, actions.BulkAction)  # noqa: S101 - the others have their own function
+    changed = selections.change(action, batch, options, skips_refused=batch.total > 1)
     stopped = (Schedule.State.INVALID, Schedule.State.EXHAUSTED)
     warnings = [
         (messages.WARNING, f"{schedule}: {translate_reason(schedule.state_reason)}")
@@ -133,14 +79,17 @@ def perform_each(batch: Batch, perform: Callable[[Schedule], Message | None]) ->
     batch.process(Schedule.objects.select_related("calendar"), step)
 
 
+def why_unchanged(
+    action: actions.Action[..., Any], user: Any, schedule: Schedule, batch: Batch
+) -> str:
+    """Return the note for a selected schedule that the action will leave, or ""."""
+    return action.refusal(user, schedule) if action.selects(schedule, batch) else _("nothing to do")
+
+
 def summarize(action: actions.Action[..., Any], batch: Batch) -> list[Message]:
     """Return the results of all of the batch's requests so far."""
-    changed, unchanged = _SUMMARIES.get(action, (None, None))
-    results: list[Message] = []
-    if batch.changed:
-        results.append((messages.SUCCESS, changed % batch.changed))
-    if batch.unchanged:
-        results.append((messages.INFO, unchanged % batch.unchanged))
+    counts = zip((messages.SUCCESS, messages.INFO), action.summarize(batch), strict=True)
+    results: list[Message] = [(level, text) for level, text in counts if text]
     results += [(messages.WARNING, text) for text in batch.describe_skipped()]
     results += [
         (level, SafeString(text) if is_html else text)

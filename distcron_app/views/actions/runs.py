@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from typing import Any
+from typing import Any, ClassVar
 
 from django.db.models import QuerySet
 from django.http import HttpResponse
@@ -65,7 +65,7 @@ class RunBatchView(BatchView):
     """Retry or cancel many runs. A subclass sets ``action`` and implements ``runs()``."""
 
     section = "runs"
-    template = "distcron_app/actions/runs.html"
+    action: ClassVar[actions.BulkAction[..., Any]]
 
     def runs(self) -> QuerySet[Run]:
         """Return the runs that the URL describes, in any state."""
@@ -78,7 +78,6 @@ class RunBatchView(BatchView):
         total, counts = len(self.target.ids), count_runs(self.target.ids)
         return super().confirmation_context() | {
             "subject": ngettext("%s run", "%s runs", total) % group_digits(total),
-            "is_retry": self.action is actions.RETRY_RUN,
             "is_possible": bool(total),
             "has_more": total == selections.MAX_RUNS,
             "counts": [(job, Run.State(state), count) for job, state, count in counts],
@@ -86,7 +85,7 @@ class RunBatchView(BatchView):
         }
 
     def perform_batch(self, options: dict[str, Any]) -> None:
-        selections.change_runs(self.action, self.target, options)
+        selections.change(self.action, self.target, options)
 
 
 class _MatchingRunsView(RunBatchView):
@@ -95,11 +94,6 @@ class _MatchingRunsView(RunBatchView):
     @functools.cached_property
     def filters(self) -> RunFilters:
         return RunFilters(self.request.GET)
-
-    def missing_permission(self) -> str | None:
-        # The count reveals what a search would.
-        can_view = self.request.user.has_perm("distcron.view_run")
-        return super().missing_permission() if can_view else "distcron.view_run"
 
     def filter_errors(self) -> list[tuple[str, str]]:
         return self.filters.selection_errors(is_filter_required=True)
@@ -117,10 +111,12 @@ class _MatchingRunsView(RunBatchView):
 
 class RetryMatchingRuns(_MatchingRunsView):
     action = actions.RETRY_RUN
+    template = "distcron_app/actions/retry_runs.html"
 
 
 class CancelMatchingRuns(_MatchingRunsView):
     action = actions.CANCEL_RUN
+    template = "distcron_app/actions/cancel_runs.html"
     is_destructive = True
 
     def heading(self) -> str:

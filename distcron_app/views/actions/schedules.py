@@ -26,7 +26,7 @@ from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.batches import BatchView
-from distcron_app.views.actions.results import DESCRIPTIONS, change_schedules, run_schedules
+from distcron_app.views.actions.results import change_schedules, run_schedules, why_unchanged
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import add_message
 
@@ -45,7 +45,8 @@ def selected_schedules(query: QueryDict, now: datetime) -> ScheduleQuerySet:
 def selected_batch(query: QueryDict, now: datetime) -> Batch:
     """Return the selected schedules, ordered by name."""
     schedules = selected_schedules(query, now).order_by("name", "pk")
-    return select_schedules(schedules, query.get("pause_reason", "").strip())
+    reason = query.get("pause_reason", "").strip()
+    return select_schedules(schedules, reason, is_by_filter=bool(query.get("all")))
 
 
 def _filter_errors(filters: ScheduleFilters) -> list[tuple[str, str]]:
@@ -82,21 +83,23 @@ class BatchActionView(BatchView):
         return _filter_errors(ScheduleFilters(self.request.GET))
 
     def missing_permission(self) -> str | None:
-        # In a selection, a job's permission only excludes the schedules of that job.
-        return self.action.missing_permission(self.request.user, self.schedule)
+        return self.action.missing_permission(self.request.user, self.schedule or self.target)
 
     def form_kwargs(self) -> dict[str, Any]:
         return {"schedules": self.listed}
 
     def confirmation_context(self) -> dict[str, Any]:
         ids = self.target.ids
-        rows = [(schedule, self.action.applies_to(schedule)) for schedule in self.listed]
+        rows = [
+            (each, why_unchanged(self.action, self.request.user, each, self.target))
+            for each in self.listed
+        ]
         count = ngettext("%s schedule", "%s schedules", len(ids)) % group_digits(len(ids))
         more = len(ids) - len(rows) if rows else 0
         is_all = self.schedule is None and bool(self.request.GET.get("all"))
         return super().confirmation_context() | {
             "subject": self.schedule.name if self.schedule else count,
-            "description": DESCRIPTIONS[self.action],
+            "description": self.action.description,
             "schedule": self.schedule,
             "pause_policy": self.schedule and run_explanations.describe_pause_policy(self.schedule),
             "rows": rows,
@@ -104,7 +107,7 @@ class BatchActionView(BatchView):
             "is_all": is_all,
             "filters": ScheduleFilters(self.request.GET).applied() if is_all else [],
             "jobs": count_jobs(ids) if is_all else [],
-            "is_possible": bool(more) or any(applies for _schedule, applies in rows),
+            "is_possible": bool(more) or not all(note for _schedule, note in rows),
             "query": self._list_query(),
         }
 

@@ -17,40 +17,42 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import database_now
 from distcron_app.forms.actions import action_form
 from distcron_app.forms.filters import RunFilters, ScheduleFilters
+from distcron_app.models import Run
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
-from distcron_app.queries.selections import count_pause_reasons
+from distcron_app.queries.selections import Counts, count_jobs, count_pause_reasons
+from distcron_app.queries.serializers import iso
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import Problem, invalid_input, json_response
 
 
 class _BulkEndpoint(ActionEndpoint):
     is_atomic = False
+    action: ClassVar[actions.BulkAction[..., Any]]
     verb: ClassVar[str]
     filters: ClassVar[type[RunFilters | ScheduleFilters]]
 
     def post(self, request: HttpRequest) -> HttpResponse:
-        is_of_runs = self.filters is RunFilters
-        self.require("distcron.view_run" if is_of_runs else "distcron.view_schedule")
+        self.require(self.action.view_permission)
         given, cursor = self.body.pop("filter", None), self.body.pop("cursor", None)
         options = self.valid_options(partial(action_form, self.action), ())
         extra: dict[str, Any] = {}
         if cursor is None:
-            batch = self._select(given)
-            batch.notes = {"filter": given, "key": uuid.uuid4().hex}
-            if self.action is actions.RESUME:
-                counts = count_pause_reasons(batch.ids)
-                extra["pause_reasons"] = [{"reason": text, "count": n} for text, n in counts]
+            batch, extra = self.select(self._valid_filters(given))
+            batch.notes |= {"filter": given, "key": uuid.uuid4().hex}
         else:
             batch = self._read_cursor(cursor, given)
-            change = selections.change_runs if is_of_runs else selections.change_schedules
-            change(self.action, batch, options | {"idempotency_key": batch.notes["key"]})
+            selections.change(self.action, batch, options | {"idempotency_key": batch.notes["key"]})
         rest = signing.dumps(batch.form_fields(), salt=self._salt(), compress=True)
         return json_response(
             f"bulk_{self.verb}", **batch.as_json(), **extra, cursor=rest if batch.ids else None
         )
 
-    def _select(self, given: Any) -> Batch:
+    def select(self, form: Any) -> tuple[Batch, dict[str, Any]]:
+        """Return the matches, and the keys of the response that describe them."""
+        raise NotImplementedError
+
+    def _valid_filters(self, given: Any) -> RunFilters | ScheduleFilters:
         form = self.filters(_as_query(given))
         if errors := form.selection_errors(is_filter_required=True):
             raise invalid_input(
@@ -61,10 +63,7 @@ class _BulkEndpoint(ActionEndpoint):
                     for name, text in errors
                 ]
             )
-        if isinstance(form, RunFilters):
-            return selections.select_runs(self.action, form.runs())
-        schedules = form.schedules(database_now())
-        return selections.select_schedules(schedules, form.cleaned_data["pause_reason"])
+        return form
 
     def _read_cursor(self, cursor: Any, given: Any) -> Batch:
         try:
@@ -80,20 +79,46 @@ class _BulkEndpoint(ActionEndpoint):
         return f"distcron.bulk.{self.verb}.{self.request.user.pk}"
 
 
-class RetryRuns(_BulkEndpoint):
-    action, verb, filters = actions.RETRY_RUN, "retry", RunFilters
+class _RunsEndpoint(_BulkEndpoint):
+    filters = RunFilters
+
+    def select(self, form: RunFilters) -> tuple[Batch, dict[str, Any]]:
+        batch = selections.select_runs(self.action, form.runs())
+        period = {name: iso(form.cleaned_data[name]) for name in ("since", "until")}
+        return batch, {"jobs": _counts("job", count_jobs(batch.ids, Run)), "period": period}
 
 
-class CancelRuns(_BulkEndpoint):
-    action, verb, filters = actions.CANCEL_RUN, "cancel", RunFilters
+class _SchedulesEndpoint(_BulkEndpoint):
+    filters = ScheduleFilters
+
+    def select(self, form: ScheduleFilters) -> tuple[Batch, dict[str, Any]]:
+        schedules = form.schedules(database_now())
+        batch = selections.select_schedules(schedules, form.cleaned_data["pause_reason"])
+        return batch, {"jobs": _counts("job", count_jobs(batch.ids))}
 
 
-class PauseSchedules(_BulkEndpoint):
-    action, verb, filters = actions.PAUSE, "pause", ScheduleFilters
+class RetryRuns(_RunsEndpoint):
+    action, verb = actions.RETRY_RUN, "retry"
 
 
-class ResumeSchedules(_BulkEndpoint):
-    action, verb, filters = actions.RESUME, "resume", ScheduleFilters
+class CancelRuns(_RunsEndpoint):
+    action, verb = actions.CANCEL_RUN, "cancel"
+
+
+class PauseSchedules(_SchedulesEndpoint):
+    action, verb = actions.PAUSE, "pause"
+
+
+class ResumeSchedules(_SchedulesEndpoint):
+    action, verb = actions.RESUME, "resume"
+
+    def select(self, form: ScheduleFilters) -> tuple[Batch, dict[str, Any]]:
+        batch, extra = super().select(form)
+        return batch, extra | {"pause_reasons": _counts("reason", count_pause_reasons(batch.ids))}
+
+
+def _counts(name: str, counts: Counts) -> list[dict[str, Any]]:
+    return [{name: value, "count": count} for value, count in counts]
 
 
 def _as_query(given: Any) -> QueryDict:

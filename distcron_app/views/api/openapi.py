@@ -202,7 +202,10 @@ def _action_paths() -> _Paths:
 
 def _bulk_paths() -> _Paths:
     result = optional(
-        record(BATCH["properties"], cursor=nullable(STRING)), pause_reasons=REASON_COUNTS
+        record(BATCH["properties"], cursor=nullable(STRING)),
+        pause_reasons=REASON_COUNTS,
+        jobs=array(record(job=STRING, count=shared.COUNT)),
+        period=record(since=nullable(shared.DATETIME), until=nullable(shared.DATETIME)),
     )
     missed = enum(*Schedule.OnResume.values, *Schedule.CatchUp.values)
     bodies = {

@@ -10,6 +10,7 @@ from django.db.models.signals import post_save
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations import batches
 from tests.factories import make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 
@@ -50,7 +51,9 @@ def test_matching_runs_are_cancelled_by_a_permitted_user(customers: list[Schedul
     assert Run.objects.get(state="cancelled").schedule == customers[1]
 
 
-def test_an_interrupted_retry_continues_without_repeating_a_run() -> None:
+def test_an_interrupted_retry_continues_without_repeating_a_run(monkeypatch) -> None:
+    monkeypatch.setattr(batches, "_BATCH_SIZE", 1)
+
     def interrupt(**_kwargs: Any) -> None:
         signal.raise_signal(signal.SIGINT)
 

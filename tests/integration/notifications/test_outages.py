@@ -197,11 +197,11 @@ def test_silencing_the_job_covers_held_and_later_failures_until_it_ends(after):
     fail(1)
     after(2)
     until = database_now() + timedelta(days=1)
-    actions.SILENCE_JOB.perform(error, until=until, reason="known", **author)
+    actions.SILENCE_JOB.perform(error, until=until, reason="known", user=None, **author)
     fail(1)
     assert after(70) == []
     after()
-    actions.END_JOB_SILENCE.perform(error, **author)
+    actions.END_JOB_SILENCE.perform(error, user=None, **author)
     fail(1, name="Later")
     assert after() == ["Later failed"]
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-
 import pytest
 from django.contrib.messages import get_messages
 
@@ -14,61 +12,10 @@ from tests.factories import make_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
-ALL = [action for action in vars(actions).values() if isinstance(action, actions.Action)]
+BY = {"actor": "siti", "via": "cli"}
 RESTRICTED = {"job": "tests.call_api", "arguments": {"api_key": "secret"}}
 KEY = {"idempotency_key": "0123456789"}
 TEST_ALERT = "/cron/notifications/test/"
-
-
-def perform(action, **given):
-    """Perform an action with None for each required argument that is not given."""
-    parameters = inspect.signature(action.operation).parameters.values()
-    required = [p.name for p in parameters if p.default is p.empty and p.kind != p.VAR_KEYWORD]
-    return action.perform(**dict.fromkeys(required) | {"actor": "siti", "via": "cli"} | given)
-
-
-def test_every_action_checks_its_permission():
-    user = make_user()
-    for action in ALL:
-        with pytest.raises(actions.MissingPermission) as raised:
-            perform(action, user=user)
-        assert raised.value.permission == action.permission
-
-
-@pytest.mark.parametrize(
-    ("name", "parameter"),
-    [
-        ("RUN_NOW", "schedule"),
-        ("BACKFILL", "schedule"),
-        ("DUPLICATE", "schedule"),
-        ("REPLAN", "schedules"),
-        ("RETRY_RUN", "run"),
-        ("RETRY_RUNS", "runs"),
-    ],
-)
-def test_an_action_that_can_start_a_job_needs_the_jobs_permission(name, parameter):
-    action = getattr(actions, name)
-    schedule = make_schedule(**RESTRICTED)
-    run = make_run(schedule=schedule, state="failed")
-    # In a batch, the restricted job is not the first.
-    targets = {
-        "schedule": schedule,
-        "schedules": [make_schedule(), schedule],
-        "run": run,
-        "runs": [make_run(state="failed"), run],
-    }
-
-    with pytest.raises(actions.MissingPermission) as raised:
-        perform(action, user=make_user(action.permission), **{parameter: targets[parameter]})
-
-    assert raised.value.permission == "auth.view_group"
-
-
-def test_required_reasons_are_enforced_without_a_form():
-    for action in (action for action in ALL if action.requires_reason):
-        with pytest.raises(actions.InvalidInput) as raised:
-            perform(action, reason=" ")
-        assert raised.value.field == "reason"
 
 
 def test_catching_up_needs_the_backfill_and_job_permissions():
@@ -76,17 +23,16 @@ def test_catching_up_needs_the_backfill_and_job_permissions():
     pauser = make_user("distcron.pause_schedule")
     backfiller = make_user("distcron.pause_schedule", "distcron.backfill_schedule")
 
-    assert actions.RESUME.allows(pauser, batch)
     for user, missing in ((pauser, "distcron.backfill_schedule"), (backfiller, "auth.view_group")):
         with pytest.raises(actions.MissingPermission) as raised:
-            perform(actions.RESUME, schedules=batch, missed="all", user=user)
+            actions.RESUME.perform(batch, missed="all", user=user, **BY)
         assert raised.value.permission == missing
 
 
 def test_the_permission_check_does_not_exhaust_an_iterator(admin_user):
-    run = make_run(state="failed")
+    schedule = make_schedule(state="paused")
 
-    assert perform(actions.RETRY_RUNS, runs=iter([run]), user=admin_user).queued == (run,)
+    assert actions.RESUME.perform(iter([schedule]), user=admin_user, **BY).changed == (schedule,)
 
 
 def test_deleting_from_the_dashboard_needs_permission_and_a_reason(client):

@@ -132,6 +132,7 @@ def test_a_row_leads_to_its_runs_and_through_all_its_schedules(admin_client, mon
 @pytest.mark.slow
 def test_a_group_is_retried_in_batches_that_can_be_repeated(admin_client, monkeypatch):
     monkeypatch.setattr(batches, "_REQUEST_SECONDS", 0)
+    monkeypatch.setattr(batches, "_BATCH_SIZE", 1)
     fail(fingerprint="KeyError in shop.read")
     runs = fail(3)
     url = link(admin_client.get("/cron/failures/"), "Retry all…")
@@ -171,7 +172,7 @@ def test_a_silence_covers_later_schedules_of_its_command_until_it_is_ended(admin
 
 
 def test_a_silence_without_failures_is_listed_until_it_expires(admin_client):
-    actions.SILENCE_JOB.perform(ERROR, until=FAR, reason="known", **AUTHOR)
+    actions.SILENCE_JOB.perform(ERROR, until=FAR, reason="known", user=None, **AUTHOR)
     assert "End for all schedules…" in admin_client.get("/cron/failures/").text
     JobSilence.objects.update(until=database_now() - timedelta(seconds=1))
     assert "End for all schedules…" not in admin_client.get("/cron/failures/").text
@@ -196,7 +197,7 @@ def test_each_action_needs_its_permission_and_a_group(client, path, permission):
     url = f"/cron/failures/{path}/?{ERROR.query}"
     client.force_login(make_user(*VIEWS))
     assert (client.get(url).status_code, client.post(url, SILENCE).status_code) == (403, 403)
-    client.force_login(make_user(permission))
+    client.force_login(make_user(permission, *["view_run"] * (path == "retry")))
     assert client.get(url).status_code == 200
     for query in ("", f"job={ERROR.job}", f"{ERROR.query}%00", f"{ERROR.query}&days=2"):
         assert client.get(f"/cron/failures/{path}/?{query}").status_code == 404
@@ -204,7 +205,7 @@ def test_each_action_needs_its_permission_and_a_group(client, path, permission):
 
 def test_retrying_needs_the_permission_of_the_job(client):
     fail(job="tests.call_api")
-    client.force_login(make_user("run_schedule"))
+    client.force_login(make_user("run_schedule", "view_run"))
     query = ERROR._replace(job="tests.call_api").query
     assert client.get(f"/cron/failures/retry/?{query}").status_code == 403
 

@@ -24,7 +24,7 @@ from tests.factories import make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
 
-BY = {"actor": "ops", "via": "cli", "reason": "outage"}
+BY = {"actor": "ops", "via": "cli", "reason": "outage", "user": None}
 
 
 def pause(schedule: Schedule, reason: str) -> None:
@@ -85,7 +85,7 @@ def test_resume_leaves_a_pause_that_changed_after_the_count(reason: str) -> None
     since = {} if reason else {"state_at": database_now() + timedelta(seconds=1)}
     Schedule.objects.filter(pk=changed.pk).update(state_reason="on holiday", **since)
     while batch.ids:
-        selections.change_schedules(actions.RESUME, batch, BY)
+        selections.change(actions.RESUME, batch, BY)
     assert keys(state="paused") == ["changed"]
     assert (batch.changed, batch.unchanged, [*batch.skipped.values()]) == (1, 0, [1])
 
@@ -102,8 +102,8 @@ def test_runs_that_cannot_be_retried_are_counted_and_do_not_stop_the_others() ->
     operations.delete_schedules([deleted], **BY)
     pruned.delete()
     while batch.ids:
-        selections.change_runs(actions.RETRY_RUN, batch, BY | {"user": user})
-    assert (batch.total, batch.changed, [*batch.skipped.values()]) == (7, 1, [2, 1, 1, 1, 1])
+        selections.change(actions.RETRY_RUN, batch, BY | {"user": user})
+    assert (batch.total, batch.changed, sorted(batch.skipped.values())) == (7, 1, [1, 1, 1, 1, 2])
     assert list(Run.objects.filter(state="queued")) == [good]
     assert AuditEntry.objects.get(verb="run_again").user_id == user.pk
 
@@ -121,16 +121,16 @@ def test_a_validator_that_crashes_only_skips_its_run(monkeypatch: pytest.MonkeyP
         )
     batch = selections.select_runs(actions.RETRY_RUN, Run.objects.all())
     while batch.ids:
-        selections.change_runs(actions.RETRY_RUN, batch, BY)
+        selections.change(actions.RETRY_RUN, batch, BY)
     assert (batch.changed, batch.skipped) == (1, {"Unexpected KeyError; see the log.": 1})
 
 
 def test_a_run_that_failed_again_after_the_count_is_not_retried() -> None:
     run = make_past_run(make_schedule(), "failed")
     first, second = (selections.select_runs(actions.RETRY_RUN, Run.objects.all()) for _ in "12")
-    selections.change_runs(actions.RETRY_RUN, first, BY)
+    selections.change(actions.RETRY_RUN, first, BY)
     Run.objects.filter(pk=run.pk).update(state="failed", finished_at=database_now())
-    selections.change_runs(actions.RETRY_RUN, second, BY)
+    selections.change(actions.RETRY_RUN, second, BY)
     assert (first.changed, second.changed, Run.objects.get().state) == (1, 0, "failed")
 
 
@@ -148,15 +148,14 @@ def test_a_request_is_short_on_a_slow_database(name: str, slow_database: Clock) 
     if name.endswith("RUN"):
         for schedule in schedules:
             make_past_run(schedule, "failed" if name == "RETRY_RUN" else "queued")
-        batch, change = selections.select_runs(action, Run.objects.all()), selections.change_runs
+        batch = selections.select_runs(action, Run.objects.all())
     else:
         if name == "RESUME":
             operations.pause(schedules, **BY)
         batch = selections.select_schedules(Schedule.objects.all())
-        change = selections.change_schedules
     while batch.ids:
         started = slow_database.monotonic()
-        change(action, batch, BY | {"user": user, "idempotency_key": "12345678"})
+        selections.change(action, batch, BY | {"user": user, "idempotency_key": "12345678"})
         assert slow_database.monotonic() - started < 15
         batch = Batch.from_form(batch.form_fields())
     assert batch.changed == 40

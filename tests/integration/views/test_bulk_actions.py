@@ -13,7 +13,7 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
-from tests.factories import make_past_run, make_schedule, make_user
+from tests.factories import make_past_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -156,16 +156,6 @@ def test_runs_are_not_selected_without_a_filter(admin_client: Client) -> None:
 @pytest.mark.parametrize("query", ["health=typo", "paused=reason:", "node=gone"])
 def test_a_bad_filter_of_the_admin_matches_nothing(admin_client: Client, query: str) -> None:
     assert not admin_client.get(f"{ADMIN}?{query}").context["cl"].result_list
-
-
-@pytest.mark.parametrize("permission", ["view_run", "run_schedule"])
-def test_retrying_matches_needs_both_permissions(client: Client, api: Any, permission: str) -> None:
-    user = make_user(permission)
-    client.force_login(user)
-    form = {"ids": Run.objects.first().pk, "idempotency_key": "12345678"}
-    assert client.get(f"{RETRY}?tag=mail").status_code == 403
-    assert client.post(f"{RETRY}?tag=mail", form).status_code == 403
-    api("bulk/retry", {"filter": {"tag": "mail"}}, 403, user)
 
 
 @pytest.mark.slow

@@ -101,7 +101,8 @@ def test_page_needs_a_login_and_exactly_its_own_permission(
     assert f"distcron.{permission}" in refused.text
     assert_strict_headers(refused)
 
-    client.force_login(make_user(permission, is_staff=False))
+    to_select = ["view_schedule"] if name.endswith("_chosen") else []
+    client.force_login(make_user(permission, *to_select, is_staff=False))
     assert client.get(path).status_code == 200
 
 

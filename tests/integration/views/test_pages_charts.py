@@ -194,7 +194,7 @@ def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> N
     make_past_run(make_schedule("beta"), "failed")
     html = admin_client.get("/cron/calendar/?schedule=alpha").text
     assert "1 run, 1 failed" in html
-    assert "/cron/runs/?schedule=alpha&amp;since=" in html
+    assert "/cron/runs/?schedule_key=alpha&amp;since=" in html
     assert admin_client.get("/cron/calendar/?schedule=nope").status_code == 400
 
 

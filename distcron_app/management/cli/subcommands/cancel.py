@@ -19,7 +19,6 @@ from distcron_app.management.cli.run_selection import (
     change_all,
     selects_all,
 )
-from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, enum, record
 
@@ -38,7 +37,7 @@ SCHEMAS: Schemas = {
 
 
 def add_arguments(parser: CommandParser) -> None:
-    add_run_selection(parser, Run.OPEN_STATES)
+    add_run_selection(parser, actions.CANCEL_RUN.states)
     add_dry_run(parser)
     add_reason(parser, required=True)
     add_user(parser)

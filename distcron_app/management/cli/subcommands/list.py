@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy, pgettext
 from distcron_app.formatting import format_duration, format_relative
 from distcron_app.jobs.command_names import shown_name
 from distcron_app.management.cli import states, times
-from distcron_app.management.cli.arguments import add_shared_filters, schedule_state
+from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
 from distcron_app.models import Schedule
@@ -56,6 +56,7 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Filter by state: active, paused, finished or invalid."),
     )
     parser.add_argument("--job", metavar="TEXT", help=_("Filter by part of the job name."))
+    add_exact_job(parser)
     parser.add_argument("--queue", metavar="NAME", help=_("Filter by queue."))
     add_shared_filters(parser)
     parser.add_argument(

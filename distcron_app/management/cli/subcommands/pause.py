@@ -26,8 +26,6 @@ EXAMPLES = (
 
 SCHEMAS: Schemas = {"pause": [STATE_CHANGE]}
 
-_PAUSABLE = (Schedule.State.ACTIVE, Schedule.State.INVALID)
-
 
 def add_arguments(parser: CommandParser) -> None:
     add_reason(parser, required=True)
@@ -41,7 +39,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["until"]:
         zone_name = console.options.zone or _common_zone(selected_schedules(options))
         until = until_option(options["until"], zone_name)
-    change_state(console, options, actions.PAUSE, _PAUSABLE, until=until, **actor_kwargs(user))
+    change_state(console, options, actions.PAUSE, until=until, **actor_kwargs(user))
 
 
 def _common_zone(schedules: Sequence[Schedule]) -> str:

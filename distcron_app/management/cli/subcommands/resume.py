@@ -26,7 +26,6 @@ EXAMPLES = (
 
 SCHEMAS: Schemas = {"resume": [STATE_CHANGE]}
 
-_RESUMABLE = (Schedule.State.PAUSED,)
 # --missed values that the operation names differently.
 _MISSED = {"skip": Schedule.OnResume.FROM_NOW, "policy": Schedule.OnResume.MISFIRE}
 
@@ -46,13 +45,16 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     missed = _MISSED.get(options["missed"], options["missed"] or "")
-    paused = [schedule for schedule in selected_schedules(options) if schedule.state in _RESUMABLE]
-    user = authorize(options, actions.RESUME, paused, missed=missed)
-    if missed in Schedule.CatchUp.values:
+    paused = [each for each in selected_schedules(options) if actions.RESUME.applies_to(each)]
+    is_catch_up = missed in Schedule.CatchUp.values
+    # A catch-up is refused as a whole. Otherwise --all skips what the user may not resume.
+    required = paused if is_catch_up or not options["all"] else None
+    user = authorize(options, actions.RESUME, required, missed=missed)
+    if is_catch_up:
         _announce_catch_up(console, paused, missed)
     if warning := describe_dropped_one_offs([schedule.pk for schedule in paused], missed):
         console.info(f"{warning} {_advice(options)}", "yellow")
-    change_state(console, options, actions.RESUME, _RESUMABLE, missed=missed, **actor_kwargs(user))
+    change_state(console, options, actions.RESUME, missed=missed, **actor_kwargs(user))
 
 
 def _advice(options: dict[str, Any]) -> str:

@@ -19,7 +19,6 @@ from distcron_app.management.cli.run_selection import (
     change_all,
     selects_all,
 )
-from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, record
 
@@ -35,7 +34,7 @@ SCHEMAS: Schemas = {
 
 
 def add_arguments(parser: CommandParser) -> None:
-    add_run_selection(parser, Run.RETRYABLE_STATES)
+    add_run_selection(parser, actions.RETRY_RUN.states)
     parser.add_argument(
         "--ended-by",
         type=filter_text,

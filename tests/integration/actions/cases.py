@@ -1,0 +1,288 @@
+"""Each action, and how to request it in each interface that offers it.
+
+The requests concern the schedule "close", whose job has a permission of its own. Those with a
+selection also concern "open", whose job has none.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+
+from distcron_app import operations, schedules
+from distcron_app.models import AuditEntry, FailureKey, Schedule
+from distcron_app.operations import actions, failures
+from tests.factories import make_node, make_past_run
+
+SETUP = {"actor": "setup", "via": "cli", "reason": "setup"}
+LATER = "2090-01-01T00:00:00Z"
+ERROR = "OSError in shop.send"
+JOB_ERROR = {"job": "tests.call_api", "failure": ERROR}
+JOB_QUERY = f"job=tests.call_api&failure={ERROR}"
+PERIOD = {"first_at": "2025-06-01", "last_at": "2025-06-02"}
+BACKFILL = PERIOD | {"overlap": "one_by_one", "repeat": "none"}
+
+# Actions that take a schedule or its runs, but only stop or quieten a job.
+WITHOUT_JOB_PERMISSION = {
+    *(actions.PAUSE, actions.DELETE, actions.CANCEL_RUN, actions.CANCEL_BACKFILL),
+    *(actions.SILENCE, actions.END_SILENCE, actions.SILENCE_JOB, actions.END_JOB_SILENCE),
+    # These concern no job.
+    *(actions.DRAIN_NODE, actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
+    *(actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
+    *(actions.SEND_TEST_ALERT, actions.RELEASE_LOCK),
+}
+# Actions without a case, and the tests that cover them instead.
+EXEMPT = {
+    actions.PRUNE: "management/test_schedulerctl_prune.py",
+    actions.PRUNE_ONE_OFFS: "management/test_schedulerctl_prune.py",
+    actions.CHANGE_PARTITIONS: "management/test_schedulerctl_partitions.py",
+    actions.SEND_TEST_ALERT: "operations/test_actions.py",
+    actions.RELEASE_LOCK: "views/test_pages_locks.py",
+}
+
+
+@dataclasses.dataclass(frozen=True)
+class Case:
+    """``prepare`` gets each schedule and may return an object. The requests are format strings,
+    with ``s`` for "close" and ``o`` for its object.
+
+    ``differs`` has the released differences: by interface, the role that it treats as another.
+    """
+
+    name: str
+    action: actions.Action
+    verb: str
+    requests: dict
+    fields: dict = dataclasses.field(default_factory=dict)
+    prepare: Callable = lambda schedule: None
+    is_selection: bool = False
+    differs: dict = dataclasses.field(default_factory=dict)
+
+
+def case(name, action, verb, *, admin=None, dashboard=None, api=None, cli=None, python=None, **kw):
+    requests = {"admin": admin, "dashboard": dashboard, "api": api, "cli": cli, "python": python}
+    return Case(name, action, verb, {key: value for key, value in requests.items() if value}, **kw)
+
+
+def selection(*args, differs=None, **kwargs):
+    # A shell user can list everything, so the CLI needs no view permission.
+    differs = {"cli": ("blind", "owner")} | (differs or {})
+    return case(*args, is_selection=True, differs=differs, **kwargs)
+
+
+def paused(schedule):
+    operations.pause([schedule], **SETUP)
+
+
+def failed(schedule):
+    return make_past_run(schedule, "failed", fingerprint=ERROR)
+
+
+def queued(schedule):
+    return make_past_run(schedule, "queued")
+
+
+def backfilled(schedule):
+    first, last = (datetime(2025, 6, day, tzinfo=UTC) for day in (1, 3))
+    request = operations.BackfillRequest(first_at=first, last_at=last)
+    return operations.backfill(schedule, request, **SETUP)
+
+
+def silenced(schedule):
+    operations.silence_failure(schedule, ERROR, until=datetime.fromisoformat(LATER), **SETUP)
+    return failed(schedule)
+
+
+def job_silenced(schedule):
+    error = FailureKey(schedule.job, "", ERROR)
+    failures.silence_job_error(error, until=datetime.fromisoformat(LATER), **SETUP)
+    return failed(schedule)
+
+
+def edited(schedule):
+    schedules.update(schedule.key, max_attempts=3)
+    return AuditEntry.objects.filter(**audit_of(schedule)).latest("pk")
+
+
+def audit_of(schedule):
+    return {"object_type": "schedule", "object_id": str(schedule.pk)}
+
+
+def planned_ahead(schedule):
+    ahead = datetime.fromisoformat(LATER)
+    Schedule.objects.filter(pk=schedule.pk).update(next_run_at=ahead, planned_from=ahead)
+
+
+def next_start(schedule):
+    return int(schedule.next_run_at.timestamp())
+
+
+def in_maintenance(schedule):
+    if schedule.key == "close":
+        operations.begin_maintenance(**SETUP)
+
+
+CASES = [
+    case(
+        "run", actions.RUN_NOW, "run_now",
+        admin="run/?ids={s.pk}",
+        dashboard="schedules/{s.pk}/run/",
+        api="POST schedules/close/run",
+        cli="run close",
+        python=partial(schedules.run_now, "close"),
+    ),
+    selection(
+        "run all", actions.RUN_NOW, "run_now",
+        admin="run/?all=1&tag=both",
+        dashboard="schedules/chosen/run/?all=1&tag=both",
+    ),
+    case(
+        "pause", actions.PAUSE, "pause",
+        admin="pause/?ids={s.pk}",
+        dashboard="schedules/{s.pk}/pause/",
+        api="POST schedules/close/pause",
+        cli="pause close",
+        python=partial(schedules.pause, "close"),
+    ),
+    selection(
+        "pause all", actions.PAUSE, "pause",
+        admin="pause/?all=1&tag=both",
+        dashboard="schedules/chosen/pause/?all=1&tag=both",
+        api="POST bulk/pause?tag=both",
+        cli="pause --all --tag both --yes",
+    ),
+    case(
+        "resume", actions.RESUME, "resume", prepare=paused,
+        admin="resume/?ids={s.pk}",
+        dashboard="schedules/{s.pk}/resume/",
+        api="POST schedules/close/resume",
+        cli="resume close",
+        python=partial(schedules.resume, "close"),
+    ),
+    selection(
+        "resume all", actions.RESUME, "resume", prepare=paused,
+        admin="resume/?all=1&tag=both",
+        dashboard="schedules/chosen/resume/?all=1&tag=both",
+        api="POST bulk/resume?tag=both",
+        cli="resume --all --tag both --yes",
+    ),
+    case(
+        "backfill", actions.BACKFILL, "backfill", fields=BACKFILL,
+        admin="backfill/?ids={s.pk}",
+        dashboard="schedules/{s.pk}/backfill/",
+        api="POST schedules/close/backfill",
+        cli="backfill close --from 2025-06-01 --to 2025-06-02 --yes",
+    ),
+    selection(
+        "backfill all", actions.BACKFILL, "backfill", fields=BACKFILL,
+        admin="backfill/?all=1&tag=both",
+    ),
+    case("duplicate", actions.DUPLICATE, "add", admin="duplicate/?ids={s.pk}"),
+    selection("duplicate all", actions.DUPLICATE, "add", admin="duplicate/?all=1&tag=both"),
+    case(
+        "zone", actions.MOVE_TO_ZONE, "change", fields={"timezone": "Europe/Riga"},
+        admin="zone/?ids={s.pk}",
+        api="PATCH schedules/close",
+        cli="edit close --timezone Europe/Riga",
+        python=partial(schedules.update, "close", timezone="Europe/Riga"),
+        # As documented, the edit subcommand does not check a job's permission.
+        differs={"cli": ("operator", "owner")},
+    ),
+    selection(
+        "zone all", actions.MOVE_TO_ZONE, "change", fields={"timezone": "Europe/Riga"},
+        admin="zone/?all=1&tag=both",
+        # As in every admin, the permission to change includes viewing.
+        differs={"admin": ("blind", "owner")},
+    ),
+    selection(
+        "jitter", actions.ADD_JITTER, "change", prepare=next_start, fields={"seconds": 300},
+        dashboard="forecast/{o}/spread/",
+        # The page shows only names, which the admin shows to every editor.
+        differs={"dashboard": ("blind", "owner")},
+    ),
+    case(
+        "delete", actions.DELETE, "delete",
+        admin="delete/?ids={s.pk}",
+        dashboard="schedules/{s.pk}/delete/",
+        api="DELETE schedules/close",
+        cli="delete close --yes",
+        python=partial(schedules.delete, "close"),
+    ),
+    selection("delete all", actions.DELETE, "delete", admin="delete/?all=1&tag=both"),
+    case(
+        "revert", actions.REVERT, "change", prepare=edited,
+        dashboard="schedules/{s.pk}/changes/{o.pk}/revert/",
+    ),
+    case("replan", actions.REPLAN, "change", prepare=planned_ahead, cli="replan close"),
+    case(
+        "retry", actions.RETRY_RUN, "run_again", prepare=failed,
+        dashboard="runs/{o.pk}/again/",
+        api="POST runs/{o.pk}/retry",
+        cli="retry {o.pk}",
+    ),
+    selection(
+        "retry all", actions.RETRY_RUN, "run_again", prepare=failed,
+        dashboard="runs/matching/retry/?tag=both",
+        api="POST bulk/retry?tag=both",
+        cli="retry --all --tag both --yes",
+    ),
+    case(
+        "cancel", actions.CANCEL_RUN, "cancel", prepare=queued,
+        dashboard="runs/{o.pk}/cancel/",
+        api="POST runs/{o.pk}/cancel",
+        cli="cancel {o.pk}",
+    ),
+    selection(
+        "cancel all", actions.CANCEL_RUN, "cancel", prepare=queued,
+        dashboard="runs/matching/cancel/?tag=both",
+        api="POST bulk/cancel?tag=both",
+        cli="cancel --all --tag both --yes",
+    ),
+    case(
+        "cancel backfill", actions.CANCEL_BACKFILL, "cancel_backfill", prepare=backfilled,
+        dashboard="backfills/{o.pk}/cancel/",
+        api="POST backfills/{o.pk}/cancel",
+        cli="backfills cancel {o.pk} --yes",
+    ),
+    case(
+        "silence", actions.SILENCE, "silence", prepare=failed, fields={"until": LATER},
+        dashboard=f"schedules/{{s.pk}}/failures/silence/?failure={ERROR}",
+        cli=f"silence {{o.pk}} --until {LATER}",
+    ),
+    case(
+        "end silence", actions.END_SILENCE, "end_silence", prepare=silenced,
+        dashboard=f"schedules/{{s.pk}}/failures/end-silence/?failure={ERROR}",
+        cli="end-silence {o.pk}",
+    ),
+    case(
+        "silence job", actions.SILENCE_JOB, "silence", prepare=failed,
+        fields={"until": LATER, **JOB_ERROR},
+        dashboard=f"failures/silence/?{JOB_QUERY}",
+        api="POST failures/silence",
+        cli=f"silence {{o.pk}} --by-job --until {LATER}",
+    ),
+    case(
+        "end job silence", actions.END_JOB_SILENCE, "end_silence", prepare=job_silenced,
+        fields=JOB_ERROR,
+        dashboard=f"failures/end-silence/?{JOB_QUERY}",
+        api="POST failures/end-silence",
+        cli="end-silence {o.pk} --by-job",
+    ),
+    case(
+        "drain", actions.DRAIN_NODE, "drain_node", prepare=lambda schedule: make_node(schedule.key),
+        dashboard="nodes/{o.pk}/drain/",
+        cli="drain close --yes",
+    ),
+    case(
+        "begin maintenance", actions.BEGIN_MAINTENANCE, "maintenance_on",
+        dashboard="maintenance/begin/",
+        cli="maintenance on",
+    ),
+    case(
+        "end maintenance", actions.END_MAINTENANCE, "maintenance_off", prepare=in_maintenance,
+        dashboard="maintenance/end/",
+        cli="maintenance off",
+    ),
+]  # fmt: skip

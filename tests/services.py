@@ -345,6 +345,11 @@ threading.Event().wait()
     def __init__(self) -> None:
         super().__init__("kafka")
 
+    def pause(self) -> None:
+        """Also wait for its threads, which otherwise may still acknowledge a message."""
+        super().pause()
+        os.waitid(os.P_PID, self.pid, os.WSTOPPED)
+
     @property
     def url(self) -> str:
         """Return the URL for Celery."""

@@ -109,9 +109,10 @@ def _clean(key: str, value: Any) -> Any:
         raise ConfigurationError(key, _("is not a known setting."), fix)
     if key in ("REDIS_ALIAS", "QUORUM_ALIASES"):
         reject_url_as_alias(key, value)
-    default = _FIELDS[key].default
-    clean = _CLEANERS.get(key, clean_strings if isinstance(default, tuple) else _clean_scalar)
-    return clean(key, value)
+    if key in _CLEANERS:
+        return _CLEANERS[key](key, value)
+    is_list = isinstance(_FIELDS[key].default, tuple)
+    return clean_strings(key, value) if is_list else _clean_scalar(key, value)
 
 
 def _clean_scalar(key: str, value: Any) -> Any:

@@ -43,7 +43,7 @@ def same_value(one: Any, other: Any) -> bool:
     """
     if not isinstance(one, dict | list):
         return bool(one == other)
-    pairs = [(one, other)]
+    pairs: list[tuple[Any, Any]] = [(one, other)]
     for a, b in pairs:
         if isinstance(a, dict) and isinstance(b, dict) and a.keys() == b.keys():
             pairs += [(a[key], b[key]) for key in a]

@@ -371,7 +371,7 @@ def _fill(
     """Assign the entry's values to the schedule, and return the errors in reading them."""
     values, problems = _convert_values(entry, row)
     given = {"kind": COLUMNS["kind"].get_default(), **values} if entry.is_replacement else values
-    values |= one_off_skips.implied_limit(given, stored and vars(stored))
+    values |= one_off_skips.implied_limit(given, vars(stored) if stored else None)
     if entry.is_replacement:
         # Keep the stored anchor, so that an import does not restart the interval.
         kept = {"interval_anchor"} if stored else set()

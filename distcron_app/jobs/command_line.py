@@ -95,13 +95,21 @@ def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
                 next(remaining, None)
             continue
         meant = [each for each in _IGNORED_OPTIONS if len(option) > 2 and each.startswith(option)]
-        if meant and option not in _own_options(command, name):
+        if meant and not _is_own_option(option, command, name, kept):
             message = _(
                 "%(given)s may stand for %(option)s, which is not supported. Use the full name."
             )
             raise CommandError(message % {"given": option, "option": meant[0]})
         kept.append(arg)
     return kept
+
+
+def _is_own_option(option: str, command: Any, name: str, before: Sequence[str]) -> bool:
+    """A wrapper may pass ``--set`` on to the command that is named before it."""
+    wrapped = filter(get_commands().__contains__, before if option.startswith("--s") else ())
+    return option in _own_options(command, name) or any(
+        option in _own_options(load_command(each), each) for each in wrapped
+    )
 
 
 def _own_options(command: Any, name: str) -> set[str]:

@@ -70,6 +70,26 @@ def test_arguments_cannot_extend_the_import_path(command):
     assert (sys.path, command.seen) == (before, ("all", None))
 
 
+def test_a_wrapped_command_keeps_an_option_that_resembles_settings(monkeypatch):
+    class Report(BaseCommand):
+        def add_arguments(self, parser):
+            parser.add_argument("--set")
+
+        def run_from_argv(self, argv):
+            self.seen = argv[2:]
+
+    class Wrapper(BaseCommand):
+        def run_from_argv(self, argv):
+            get_commands()[argv[2]].run_from_argv([argv[0], *argv[2:]])
+
+    monkeypatch.setitem(get_commands(), "report", Report())
+    monkeypatch.setitem(get_commands(), "in_region", Wrapper())
+    management_command("in_region", ["report", "--set", "a"])
+    assert get_commands()["report"].seen == ["--set", "a"]
+    with pytest.raises(CommandError, match="--settings"):
+        management_command("in_region", ["--set", "a", "report"])
+
+
 def test_arguments_cannot_choose_the_settings_of_child_processes(monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.settings")
     management_command("in_region", ["--settings", "a", "tidy", "--settings=b"])

@@ -11,7 +11,7 @@ from django.core.management import call_command
 from django.db import OperationalError, connection, transaction
 from django.db.models.signals import post_save
 
-from distcron_app import cron, schedules
+from distcron_app import cron, operations, schedules
 from distcron_app.database.rowlocks import locked_keys
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from distcron_app.schedules import Changes, Entry
@@ -237,6 +237,18 @@ def test_deadlock_is_retried_in_our_own_transaction_only(creator):
         creator()
 
     assert AuditEntry.objects.filter(verb="add").count() == Schedule.objects.count() > 0
+
+
+def test_the_http_api_retries_a_deadlock(client, admin_user):
+    _token, text = operations.create_token(admin_user, "test", actor="test", via="cli")
+    headers = {"Authorization": f"Bearer {text}", "Idempotency-Key": "12345678"}
+    body = {"key": "d-x", "job": JOB, "cron": "0 8 * * *", "reason": "why"}
+    with deadlocks(2):
+        answer = client.post("/cron/api/schedules", body, "application/json", headers=headers)
+    assert (answer.status_code, AuditEntry.objects.get(object_type="schedule").reason) == (
+        201,
+        "why",
+    )
 
 
 def test_retries_end():

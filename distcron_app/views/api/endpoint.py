@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
 from functools import partial
 from typing import Any, ClassVar
 
@@ -20,6 +19,7 @@ from distcron_app import operations
 from distcron_app.forms.actions import ActionForm, action_form
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.transfer.by_key import in_transaction
 from distcron_app.views.access import sessionless
 from distcron_app.views.api import idempotency
 from distcron_app.views.api.responses import ApiError, error_response, invalid_input
@@ -94,10 +94,14 @@ class Endpoint(PublicEndpoint):
         self.require(self.permission_for(request.method or ""))
         if request.method not in _WRITE_METHODS or request.method not in self.methods():
             return super().handle(request, *args, **kwargs)
-        self.body = self._write_parameters()
-        scope = idempotency.atomic(request, self.body) if self.is_atomic else nullcontext(False)
-        with scope as self.is_replay:
-            response = super().handle(request, *args, **kwargs)
+        body, call_handler = self._write_parameters(), super().handle
+
+        def write() -> HttpResponseBase:
+            self.body = dict(body)  # A deadlock repeats this, and handlers remove keys.
+            self.is_replay = self.is_atomic and idempotency.register(request, body)
+            return call_handler(request, *args, **kwargs)
+
+        response = in_transaction(write) if self.is_atomic else write()
         clear_caches()
         if self.is_replay:
             response["Idempotent-Replayed"] = "true"

@@ -7,28 +7,23 @@ update or delete.
 
 from __future__ import annotations
 
-import contextlib
 import hmac
 import json
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-from django.db import OperationalError, connection, transaction
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
-from distcron_app.database.failures import is_deadlock
-from distcron_app.database.rowlocks import reserve_write
-from distcron_app.models import AuditEntry, IdempotencyKey, Schedule
+from distcron_app.models import AuditEntry, IdempotencyKey
 from distcron_app.views.api.responses import ApiError
 
 MIN_LENGTH, MAX_LENGTH = 8, 64
 # Bounds on the search for the audit entry of a key's first request.
 _AUDIT_WINDOW = timedelta(minutes=5)
 _MAX_AUDIT_ENTRIES = 100
-_MAX_DEADLOCKS = 10
 
 
 def request_key(request: HttpRequest) -> str | None:
@@ -42,28 +37,6 @@ def request_key(request: HttpRequest) -> str | None:
         raise ApiError("invalid_idempotency_key", message % params)
     # Stored audit entries depend on this formula.
     return uuid.uuid5(uuid.NAMESPACE_OID, f"{request.user.pk}:{text}").hex
-
-
-@contextlib.contextmanager
-def atomic(request: HttpRequest, body: Mapping[str, Any]) -> Iterator[bool]:
-    """Open the transaction of a write request, and yield the result of ``register()``.
-
-    On MySQL and MariaDB, requests that wait for the same key deadlock if the first one rolls back
-    or inserts its second row next to the first. Nothing else has happened yet, so they start again.
-    """
-    retries = 0 if connection.in_atomic_block else _MAX_DEADLOCKS
-    while True:
-        try:
-            with transaction.atomic():
-                reserve_write(Schedule)
-                is_replay = register(request, body)
-                retries = 0
-                yield is_replay
-            return
-        except OperationalError as error:
-            if not (retries and is_deadlock(error)):
-                raise
-            retries -= 1
 
 
 def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:

@@ -39,12 +39,12 @@ from distcron_app.jobs.definitions import Definition, ScheduleOptions, default_k
 from distcron_app.jobs.references import JobReference, name_to_save
 from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.models import Run, Schedule
+from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing import parse_instant
 from distcron_app.queries.cron_preview import Preview, preview
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
-from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.documents import pause_reason
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.upserts import (

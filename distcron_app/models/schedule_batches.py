@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import NamedTuple, TypeVar
 
-from django.db import transaction
+from django.db import OperationalError, transaction
 from django.db.models import prefetch_related_objects
 
 from distcron_app.database import instances
 from distcron_app.database.bulk import batches, inline_ids
+from distcron_app.database.failures import is_deadlock
 from distcron_app.database.instants import database_now
+from distcron_app.database.rowlocks import reserve_write
 from distcron_app.locks import wakeup
 from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
 
 # Nodes wait for locked rows, and give up after a second.
 ROWS_PER_TRANSACTION = 200
+_MAX_DEADLOCKS = 10
+R = TypeVar("R")
 
 
 class Save(NamedTuple):
@@ -25,6 +29,23 @@ class Save(NamedTuple):
     schedule: Schedule
     stored: Schedule | None
     fields: Collection[str] | None
+
+
+def in_transaction(write: Callable[[], R]) -> R:
+    """Call ``write`` atomically, and again after a deadlock unless the transaction is the caller's.
+
+    On MySQL and MariaDB, those who wait to create a key deadlock if its first creator rolls back.
+    """
+    retries = _MAX_DEADLOCKS if transaction.get_autocommit() else 0
+    while True:
+        try:
+            with transaction.atomic():
+                reserve_write(Schedule)
+                return write()
+        except OperationalError as error:
+            if not (retries and is_deadlock(error)):
+                raise
+            retries -= 1
 
 
 def lock_schedules(ids: Iterable[int]) -> list[Schedule]:

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from django.core.exceptions import PermissionDenied
-from django.db import IntegrityError, InterfaceError, OperationalError, connection, transaction
+from django.db import IntegrityError, InterfaceError, OperationalError, transaction
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
-from distcron_app.database.failures import is_deadlock
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
 from distcron_app.lifecycle.manual_runs import queue_retries
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
 
 if TYPE_CHECKING:
@@ -31,7 +32,6 @@ _Keys = Mapping[int, str | None]
 
 # The next run would fail in the same way.
 _GENERAL_ERRORS = (InterfaceError, OperationalError, InvalidInput, PermissionDenied)
-_MAX_DEADLOCKS = 3
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -293,23 +293,17 @@ def _once_each(
         keys = {run.pk: audit_key(verb, run.pk, idempotency_key) for run in batch}
         done = previous(keys.values())
         results: Mapping[int, T | Exception] = {}
-        retries = 0 if connection.in_atomic_block else _MAX_DEADLOCKS
         while pending := [run for run in batch if run.pk not in done]:
             try:
-                with transaction.atomic():
-                    results = change(pending, keys)
-                    if not all(isinstance(each, Exception) for each in results.values()):
-                        transaction.on_commit(wakeup.wake_nodes)
+                # The "replace" policy locks a scope's runs by state, so it can deadlock with this.
+                results = in_transaction(functools.partial(change, pending, keys))
                 break
             except IntegrityError:
                 known, done = done, previous(keys.values())
                 if done.keys() <= known.keys():
                     raise
-            except OperationalError as error:
-                # The "replace" policy locks a scope's runs by state, not by id.
-                if not (retries and is_deadlock(error)):
-                    raise
-                retries -= 1
+        if not all(isinstance(each, Exception) for each in results.values()):
+            transaction.on_commit(wakeup.wake_nodes)
         lost = [pk for pk, each in results.items() if isinstance(each, RunMovedOn | ScheduleBusy)]
         results = {**results, **done, **previous(keys[pk] for pk in lost)}
         yield from ((pk, results[pk]) for pk in keys)

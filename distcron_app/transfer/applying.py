@@ -22,9 +22,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_numbers, reserve_write
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
+from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
 from distcron_app.operations.actor import Actor
-from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.importer import (
     FieldError,
     ImportEntry,

@@ -6,35 +6,15 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, IntegrityError, OperationalError, transaction
+from django.db import DatabaseError, IntegrityError
 
-from distcron_app.database.failures import is_deadlock, is_rejection
-from distcron_app.database.rowlocks import reserve_write
+from distcron_app.database.failures import is_rejection
 from distcron_app.models import Schedule
-from distcron_app.models.schedule_batches import load_calendars, lock_schedules
+from distcron_app.models.schedule_batches import in_transaction, load_calendars, lock_schedules
 from distcron_app.transfer.values import comparable
 
 T = TypeVar("T")
 R = TypeVar("R")
-
-_MAX_DEADLOCKS = 10
-
-
-def in_transaction(write: Callable[[], R]) -> R:
-    """Call ``write`` atomically, and again after a deadlock unless the transaction is the caller's.
-
-    On MySQL and MariaDB, those who wait to create a key deadlock if its first creator rolls back.
-    """
-    retries = _MAX_DEADLOCKS if transaction.get_autocommit() else 0
-    while True:
-        try:
-            with transaction.atomic():
-                reserve_write(Schedule)
-                return write()
-        except OperationalError as error:
-            if not (retries and is_deadlock(error)):
-                raise
-            retries -= 1
 
 
 def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:

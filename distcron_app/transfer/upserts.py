@@ -15,10 +15,10 @@ from distcron_app.errors import StaleVersion
 from distcron_app.jobs.command_names import stored_job
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule
+from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor, InvalidInput
 from distcron_app.operations.saving import save_permissions
-from distcron_app.transfer.by_key import in_transaction
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
     COLUMNS,

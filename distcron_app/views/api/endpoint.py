@@ -18,8 +18,8 @@ from django.views.decorators.csrf import csrf_exempt
 from distcron_app import operations
 from distcron_app.forms.actions import ActionForm, action_form
 from distcron_app.models import Schedule
+from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
-from distcron_app.transfer.by_key import in_transaction
 from distcron_app.views.access import sessionless
 from distcron_app.views.api import idempotency
 from distcron_app.views.api.responses import ApiError, error_response, invalid_input

@@ -94,8 +94,7 @@ def move_to_zone(
 ) -> StateChange:
     """Change the time zone of schedules, effective from their next run.
 
-    Schedules defined in code are left unchanged. Raise TimetableError for an unknown zone, or
-    MissingPermission.
+    Schedules defined in code are left unchanged. Raise TimetableError for an unknown zone.
     """
     check_timezone(timezone)
     author = Actor(actor, user, via, reason)
@@ -113,11 +112,16 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
         if getattr(row, name) != value and not row.is_in_code:
             stored, before = copy.copy(row), audit.snapshot(row)
             setattr(row, name, value)
-            writes.append(
-                prepare_write(
-                    row, before, author, stored=stored, fields=[name], idempotency_key=key
-                )
+            write = prepare_write(
+                row,
+                before,
+                author,
+                stored=stored,
+                trusted=True,  # Its action checks the permissions.
+                fields=[name],
+                idempotency_key=key,
             )
+            writes.append(write)
     save_with_audit(writes)
     return [write.schedule for write in writes]
 

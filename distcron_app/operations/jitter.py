@@ -33,7 +33,7 @@ def spread(
 ) -> int:
     """Set the start jitter of the ``spreadable()`` schedules and return how many changed.
 
-    Their scheduled times and jitter mode stay the same. Raise MissingPermission.
+    Their scheduled times and jitter mode stay the same.
     """
     author = Actor(actor, user, via, reason)
 

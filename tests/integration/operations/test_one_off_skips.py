@@ -9,8 +9,8 @@ from distcron_app import schedules
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, url
+from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import FAR, ctl
-from tests.integration.views.test_api_writes import client_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 

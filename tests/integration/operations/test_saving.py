@@ -54,11 +54,10 @@ def test_the_model_and_the_former_job_need_permission(permissions, missing):
         lambda row, **who: operations.spread([row.pk], 300, **who),
     ],
 )
-def test_operations_need_the_permission_of_the_job(change):
-    schedule, user = make_schedule(**RESTRICTED), make_user("add_schedule", "change_schedule")
-    with pytest.raises(MissingPermission, match="view_group"):
-        change(schedule, actor="ops", user=user, via="admin")
-    assert (Schedule.objects.get().version, AuditEntry.objects.count()) == (1, 0)
+def test_a_released_operation_only_records_its_user(change):
+    user = make_user()
+    change(make_schedule(), actor="ops", user=user, via="admin")
+    assert AuditEntry.objects.get().user_id == user.pk
 
 
 def test_jitter_takes_a_fixed_number_of_statements(django_assert_max_num_queries):

@@ -68,7 +68,7 @@ def make_mix(clock, change, copies=1):
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_batch_equals_single_changes(frozen_clock, change, observe):
     rows = make_mix(frozen_clock, change)
-    options = {"user": make_user("change_schedule", "auth.view_group"), "idempotency_key": "click"}
+    options = {"user": make_user(), "idempotency_key": "click"}
 
     together = observe(lambda: change(rows, **options))
 
@@ -79,7 +79,7 @@ def test_batch_equals_single_changes(frozen_clock, change, observe):
 @pytest.mark.slow
 @every_change
 def test_statements_do_not_grow_with_the_batch(frozen_clock, change):
-    options = {"user": make_user("change_schedule", "auth.view_group"), "idempotency_key": "click"}
+    options = {"user": make_user(), "idempotency_key": "click"}
     change(make_mix(frozen_clock, change)[:1], **options)  # caches the content type
     few, many = make_mix(frozen_clock, change), make_mix(frozen_clock, change, copies=4)
 

@@ -17,6 +17,7 @@ from django.urls import include, path
 from distcron_app import operations
 from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
+from tests.integration.api_client import client_for
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
@@ -30,26 +31,6 @@ urlpatterns = [
     path("", include("distcron_app.urls")),
     path("api/orders/", lambda request: HttpResponse("orders")),
 ]
-
-
-def client_for(owner):
-    _token, text = operations.create_token(owner, "test", actor="ops", via="cli")
-
-    def send(line, body=None, status=200, headers=None, environ=None):
-        method, url = line.split()
-        client = Client(enforce_csrf_checks=True, raise_request_exception=status != 500)
-        response = client.generic(
-            method,
-            f"/cron/api/{url}",
-            body if isinstance(body, str) else json.dumps(body or {}),
-            "application/json",
-            headers={"Authorization": f"Bearer {text}", **(headers or {})},
-            **(environ or {}),
-        )
-        assert status in (None, response.status_code), response.text
-        return response.json()
-
-    return send
 
 
 @pytest.fixture

@@ -328,8 +328,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             trusted=True,  # A ModelAdmin decides who may add and change.
             exclude=DEFINED_FIELDS - form.fields.keys(),
             idempotency_key=_save_key(request),
-            # Saving reactivates these, even without a change.
-            skip_unchanged=obj.state not in (Schedule.State.INVALID, Schedule.State.EXHAUSTED),
+            skip_unchanged=not _may_reactivate(obj),
         )
         saving.save_with_audit([write])
 
@@ -467,6 +466,13 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not schedule.may_view_runs:
             return state
         return display.link(run, state, site=self.admin_site.name)
+
+
+def _may_reactivate(schedule: Schedule) -> bool:
+    """Return whether saving could reactivate the schedule, even without a change."""
+    if schedule.state == Schedule.State.EXHAUSTED:
+        return schedule.first_after(database_now()) is not None
+    return schedule.state == Schedule.State.INVALID
 
 
 def _author(request: HttpRequest) -> actors.Actor:

@@ -212,7 +212,8 @@ class RunFilters(SharedFilters):
         names = ("schedule", "schedule_id", "schedule_key")
         ids = {self.cleaned_data.get(name) for name in names} - {None}
         if len(ids) > 1:
-            self.add_error("schedule", _("The filters name different schedules."))
+            name = "schedule_key" if self.cleaned_data.get("schedule_key") else "schedule_id"
+            self.add_error(name, _("The filters name different schedules."))
         self._schedule_id = ids.pop() if ids else None
 
     def selection_errors(

@@ -98,6 +98,7 @@ _DEFAULTED = (
     "kill_grace_seconds",
     "isolation",
 )
+_FREE_TEXT = {"name", "notes", "owner", "cron", "retry_on", "give_up_on"}
 # The form counts as blank while all of these fields of the selected type are empty.
 _FIELDS_BY_KIND = {
     DAILY: PLAIN_FIELDS,
@@ -216,6 +217,11 @@ class TimingForm(PartialModelForm):
         for name in _DEFAULTED:
             if name in cleaned and cleaned[name] in (None, ""):
                 cleaned[name] = self._default(name)
+        for name in cleaned.keys() & _FREE_TEXT:
+            # Browsers change line breaks, and Django strips spaces. Neither is an edit.
+            stored = getattr(self.instance, name)
+            if cleaned[name].replace("\r\n", "\n") == stored.replace("\r\n", "\n").strip():
+                cleaned[name] = stored
         if cleaned.get("kind") == DAILY:
             cleaned["kind"] = Schedule.Kind.CRON.value
             if cleaned.get("plain_at") is None and "plain_at" not in self.errors:
@@ -247,6 +253,9 @@ class TimingForm(PartialModelForm):
         if self.instance.pk:
             stored = {name: getattr(self.instance, name) for name in ("kind", "cron")}
             self.initial.update(to_form_values(stored))
+            for name, field in self.fields.items():
+                if name in INSTANT_FIELDS and isinstance(field, parsed.DateTimeField):
+                    field.stored = getattr(self.instance, name)
         self._localize_initial()
         for name in self.fields.keys() & set(_DEFAULTED):
             self.fields[name].required = False

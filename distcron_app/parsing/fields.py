@@ -53,7 +53,13 @@ class TimeField(forms.TimeField):
 class DateTimeField(forms.DateTimeField):
     """A date and time; without an offset it is in the current time zone."""
 
+    # An input has no microseconds or offset, so its text for this time stands for all of it.
+    stored: datetime | None = None
+
     def to_python(self, value: Any) -> datetime | None:
+        shown = self.stored and timezone.make_naive(self.stored).replace(microsecond=0)
+        if shown and _parsed(parse_datetime, value) == shown:
+            return self.stored
         return _parsed(_in_current_zone, value)
 
 

@@ -34,7 +34,7 @@ class AddJitter(ActionView[Peak]):
         return peak
 
     def missing_permission(self) -> str | None:
-        return self.action.missing_permission(self.request.user)
+        return self.action.missing_permission(self.request.user, Batch(ids=[]))
 
     def confirmation_context(self) -> dict[str, Any]:
         schedules, skipped = self._select()

@@ -199,8 +199,6 @@ CASES = [
     selection(
         "jitter", actions.ADD_JITTER, "change", prepare=next_start, fields={"seconds": 300},
         dashboard="forecast/{o}/spread/",
-        # The page shows only names, which the admin shows to every editor.
-        differs={"dashboard": ("blind", "owner")},
     ),
     case(
         "delete", actions.DELETE, "delete",

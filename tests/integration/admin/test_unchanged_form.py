@@ -23,7 +23,8 @@ def save(client, schedule, **values):
     shown = inputs(client.get(url(schedule)).text)
     # Browsers send line breaks as CR LF.
     sent = {name: [each.replace("\n", "\r\n") for each in shown[name]] for name in shown}
-    assert client.post(url(schedule), sent | values).status_code == 302
+    answer = client.post(url(schedule), sent | values)
+    assert answer.status_code == 302, answer.context["errors"]
 
 
 @pytest.mark.parametrize(
@@ -34,7 +35,7 @@ def save(client, schedule, **values):
         NEW_YORK | {"starts_at": REPEATED},
         {"starts_at": EXACT, "ends_at": EXACT + timedelta(days=9)},
         {"kind": "interval", "cron": "", "interval_seconds": 60, "interval_anchor": EXACT},
-        {"cron": "0 2 * * *\n0 3 * * 1", "retry_on": "OSError\nKeyError"},
+        {"cron": "0 2 * * *\n0 3 * * 1", "retry_on": "builtins.OSError\nbuiltins.KeyError"},
         {"name": " Close ", "notes": "one\ntwo\n"},
     ],
 )

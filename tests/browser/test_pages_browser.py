@@ -53,9 +53,11 @@ def test_name_columns_keep_a_readable_width(
     page = sign_in(viewport={"width": 1280, "height": 800}, locale=locale).new_page()
     for name in ("nodes", "runs", "schedules"):
         page.goto(reverse(f"distcron:{name}"))
-        names = page.locator(".dc-table tbody th")
-        # Read them in one step, because a poll may replace them.
-        widths = names.evaluate_all("all => all.map(each => each.getBoundingClientRect().width)")
+        # Find and measure them in one step, because a poll may replace them.
+        widths = page.evaluate(
+            "[...document.querySelectorAll('.dc-table tbody th')]"
+            ".map(each => each.getBoundingClientRect().width)"
+        )
         assert widths
         assert min(widths) >= 110
 

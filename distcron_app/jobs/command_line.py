@@ -86,7 +86,7 @@ def _run(command: Any, argv: list[str]) -> None:
 
 def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
     """Drop the options that ``call_command()`` ignores too."""
-    kept = []
+    kept: list[str] = []
     remaining = iter(args)
     for arg in remaining:
         option, equals, _value = arg.partition("=")

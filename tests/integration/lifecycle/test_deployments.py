@@ -146,7 +146,7 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     marked = [head for head in heads if "▲" in head]
     assert f"/runs/{newer.pk}/" in marked[0] and f"▲ {shown}<" in marked[0]
     assert not any(f"/runs/{older.pk}/" in head for head in marked)
-    assert "?schedule=" in marked[1]  # the day, which leads to its runs
+    assert "?schedule_id=" in marked[1]  # the day, which leads to its runs
     changes = html[html.index('<h2 class="dc-card__title">Change history') :]
     assert changes.index("2 releases, most recently <b>&lt;b&gt;2.4.2") < changes.index(
         "Bank holiday"

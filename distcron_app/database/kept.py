@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextvars import ContextVar
 
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from distcron_app.database.deadline import response_deadline
@@ -41,6 +42,12 @@ class KeptConnection:
         if self._lock.acquire(blocking=False):
             try:
                 self._close()
+            except SynchronousOnlyOperation:
+                # Garbage collection can call this in an event loop, where Django refuses to close.
+                driver, self._connection.connection = self._connection.connection, None
+                if driver is not None:
+                    with contextlib.suppress(Error), self._connection.wrap_database_errors:
+                        driver.close()
             finally:
                 self._lock.release()
 

@@ -11,9 +11,15 @@ import json
 import math
 import re
 from decimal import Decimal
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from django.db import connection
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    from django import db
+else:
+    # The job registry imports this module, and must not load the database layer.
+    db = deferred("django.db")
 
 _WRAPPER = "distcron:json"
 # PostgreSQL refuses NUL in text, and a lone surrogate has no UTF-8 form.
@@ -61,7 +67,8 @@ def _same_number(one: float, other: float) -> bool:
     if type(one) is not type(other) and abs(one) < _LARGE:
         return False
     a, b = (Decimal(repr(each) if isinstance(each, float) else each) for each in (one, other))
-    rounds = connection.vendor == "mysql" and not connection.mysql_is_mariadb  # type: ignore[attr-defined]
+    connection: Any = db.connection
+    rounds = connection.vendor == "mysql" and not connection.mysql_is_mariadb
     return math.isclose(a, b, rel_tol=1e-15) if rounds else a == b
 
 

@@ -29,7 +29,7 @@ def outcome_of(action: Callable[[], object]) -> dict[str, list[dict[str, Any]]]:
         action()
         tables = {
             "schedules": Schedule.objects.order_by("key").values(),
-            "runs": Run.objects.order_by("schedule_name", "scheduled_at").values(),
+            "runs": Run.objects.order_by("schedule_name", "scheduled_at", "id").values(),
             "audit": AuditEntry.objects.order_by("object_label", "id").values(),
             "log": LogEntry.objects.order_by("object_repr", "id").values(),
             "links": ChainLink.objects.values("schedule__key", "event", "follower__key"),

@@ -26,7 +26,7 @@ def test_the_schedule_page_and_its_links_work(admin_client, key):
     make_run(schedule=schedule)
     page = admin_client.get(schedule.get_absolute_url())
     assert page.status_code == 200
-    links = set(re.findall(r'/cron/(?:badge/|feed/|\w+/\?schedule=)[^"<\s)]*', page.text))
+    links = set(re.findall(r'/cron/(?:badge/|feed/|\w+/\?schedule(?:_id)?=)[^"<\s)]*', page.text))
     by_page = {urlsplit(link).path.split("/")[2]: html.unescape(link) for link in sorted(links)}
     assert by_page.keys() >= {"badge", "feed", "calendar", "runs"}
     for link in [*by_page.values(), url(schedule)]:

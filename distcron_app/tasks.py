@@ -6,6 +6,7 @@ every installed app, so this module must be importable without Celery.
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 import threading
@@ -19,10 +20,16 @@ from distcron_app.errors import NotYet
 from distcron_app.lazy import preload
 from distcron_app.scheduler.celery.broker import TASK_NAME
 from distcron_app.scheduler.celery.consumer import Consumer
+from distcron_app.scheduler.celery.sender import Sender
 
 __all__: list[str] = []
 
+logger = logging.getLogger("distcron.consumer")
+
 _DATABASE_RETRY_SECONDS = 5.0
+# Another deployment's message returns to its queue quickly this many times, and then slowly.
+_QUICK_RETURNS, _QUICK_SECONDS, _SLOW_SECONDS = 20, 0.1, 2.0
+_SHARED_QUEUE_FIX = "Give each deployment its own broker or queue."
 
 _lock = threading.Lock()
 # By process id, because each fork registers as a separate node.
@@ -31,12 +38,30 @@ _consumers: dict[int, Consumer] = {}
 
 def _execute(task: Any, run_id: int, owner_token: str) -> str:
     """Execute a run and return its state, or "" for a duplicate or outdated message."""
+    sender = Sender.from_headers(task.request.headers)
     try:
-        return _get_consumer().execute(run_id, owner_token)
+        consumer = _get_consumer()
+        if state := consumer.execute(run_id, owner_token, sender):
+            return state
+        is_foreign = consumer.is_foreign(run_id, owner_token, sender)
     except NotYet as error:
         return _retry(task, error, error.seconds)
     except (DatabaseError, InterfaceError) as error:
         return _retry(task, error, _DATABASE_RETRY_SECONDS)
+    return "" if is_foreign is False else _return(task, run_id, is_certain=bool(is_foreign))
+
+
+def _return(task: Any, run_id: int, *, is_certain: bool) -> str:
+    """Put a message back for the workers of another deployment, a limited number of times."""
+    returns, queue = task.request.retries, (task.request.delivery_info or {}).get("routing_key")
+    if is_certain and returns % _QUICK_RETURNS == 0:
+        logger.warning("foreign_message run=%s queue=%s fix=%s", run_id, queue, _SHARED_QUEUE_FIX)
+    is_quick = returns < _QUICK_RETURNS
+    if is_quick or is_certain:
+        seconds = _QUICK_SECONDS if is_quick else _SLOW_SECONDS
+        _retry(task, NotYet(run_id, "it is not this deployment's run", seconds), seconds)
+    logger.warning("unknown_message_dropped run=%s queue=%s", run_id, queue)
+    return ""
 
 
 def _retry(task: Any, error: Exception, seconds: float) -> str:

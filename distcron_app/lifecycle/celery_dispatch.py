@@ -73,6 +73,12 @@ def read_dispatched(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | N
     return to_claimed_runs([run])[0], run
 
 
+def is_waiting_elsewhere(run_id: int, owner_token: str) -> bool:
+    """Return whether the run waits for this message, but is another environment's to execute."""
+    run = Run.objects.filter(pk=run_id, owner_token=owner_token, state=Run.State.CLAIMED)
+    return run.exclude(pk__in=run.here().values("pk")).exists()
+
+
 def start_dispatched(run: ClaimedRun, node_id: UUID, owner_token: str) -> bool:
     """Start a dispatched run and replace its owner token; return False if the start is refused.
 

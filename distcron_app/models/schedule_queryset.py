@@ -12,11 +12,11 @@ from django.db.models import F, Q
 from django.db.models.functions import Coalesce, Concat
 
 from distcron_app import compat
-from distcron_app.conf import Environment
+from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import PrimaryQuerySet
-from distcron_app.models.environments import runs_elsewhere, runs_here
+from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS, runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
 from distcron_app.models.replanning import TICK
 from distcron_app.models.replanning_queryset import ReplanningQuerySet
@@ -35,6 +35,18 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules for which ``Schedule.runs_here`` is true."""
         return self.filter(runs_here(environment))
+
+    def binding_environment(self) -> str | None:
+        """Return this process's environment if it has a name and the project restricts schedules.
+
+        Otherwise ENVIRONMENT is only a label, which may differ between the servers of one site.
+        """
+        environment = current_environment()
+        if environment.name and (
+            environment.defaults or self.filter(HAS_OWN_ENVIRONMENTS).exists()
+        ):
+            return environment.name
+        return None
 
     def elsewhere(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules that are limited to other environments."""

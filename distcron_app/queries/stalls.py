@@ -73,6 +73,8 @@ class Stall(NamedTuple):
     node_alert: tuple[str, str] | None = None
     # The schedule's run that waits for a sent task, if it has one.
     waiting_run_id: int | None = None
+    # The queue in which the run waits for a Celery worker, if it does.
+    celery_queue: str = ""
 
     @property
     def problem(self) -> Incident.Problem:
@@ -91,6 +93,12 @@ class Stall(NamedTuple):
                 "that run. To limit the wait, give the schedule a timeout."
             )
             text = f"{text} {remedy % {'run': self.waiting_run_id}}"
+        if self.celery_queue:
+            remedy = _(
+                "A run is waiting in the Celery queue %s. If another environment or project "
+                "shares that queue, give each its own broker or queue."
+            )
+            text = f"{text} {remedy % self.celery_queue}"
         if self.node_alert is None:
             return text
         report = _("The schedule is still running on node %(node)s, which reports: %(alert)s.")
@@ -117,6 +125,7 @@ def find_stalls(members: Membership, config: Config) -> dict[int, Stall]:
                 stalls.setdefault(pk, Stall(pk, cause, run_id or None))
     _add_node_alerts(stalls, members)
     _add_waiting_runs(stalls)
+    _add_celery_queues(stalls)
     return stalls
 
 
@@ -143,6 +152,15 @@ def _add_waiting_runs(stalls: dict[int, Stall]) -> None:
         for pk, run_id in waiting.values_list("schedule", "pk"):
             if pk in held:
                 stalls[pk] = stalls[pk]._replace(waiting_run_id=run_id)
+
+
+def _add_celery_queues(stalls: dict[int, Stall]) -> None:
+    causes = (Cause.NOT_STARTED, Cause.SKIPPED)
+    if held := {pk for pk, stall in stalls.items() if stall.cause in causes}:
+        sent = Run.objects.filter(state=Run.State.CLAIMED, node=None).order_by()
+        for pk, queue in sent.values_list("schedule", "queue"):
+            if pk in held:
+                stalls[pk] = stalls[pk]._replace(celery_queue=queue)
 
 
 def _candidates(served: frozenset[str] | None, now: datetime, config: Config) -> Any:

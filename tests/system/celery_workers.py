@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import signal
 import subprocess
@@ -14,6 +15,9 @@ from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster
 
 QUEUE = "handed"
+
+# Workers on one broker need different names.
+_numbers = itertools.count(1)
 
 
 class CeleryWorker:
@@ -68,7 +72,7 @@ def workers(cluster: Cluster) -> Iterator[StartWorker]:
     started: list[CeleryWorker] = []
 
     def start(*options: str, **env: str) -> CeleryWorker:
-        started.append(CeleryWorker(cluster, len(started) + 1, *options, **env))
+        started.append(CeleryWorker(cluster, next(_numbers), *options, **env))
         started[-1].wait_until_ready()
         return started[-1]
 

@@ -1,14 +1,14 @@
 """Send runs to the broker of the project's Celery app.
 
-A message holds only the run's id and owner token. The consumer reads the job from the database, and
-checks there that the run is still waiting.
+A message holds only the run's id, its owner token and the sender. The consumer reads the job from
+the database, and checks there that the run is still waiting.
 """
 
 from __future__ import annotations
 
 import contextlib
 import importlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -41,7 +41,9 @@ class Broker:
     def __str__(self) -> str:
         return broker_address(self._app) or "amqp://localhost"
 
-    def send(self, messages: Iterable[tuple[int, str, str]]) -> Iterator[int]:
+    def send(
+        self, messages: Iterable[tuple[int, str, str]], headers: Mapping[str, str] | None = None
+    ) -> Iterator[int]:
         """Send (run id, owner token, queue) messages in order; yield the ids that the broker took.
 
         Then raise BrokerAway if sending broke off, or MessagesRefused if only some were not taken.
@@ -58,6 +60,7 @@ class Broker:
                     args=[run_id, owner_token],
                     queue=queue,
                     task_id=task_id,
+                    headers=dict(headers or {}),
                     ignore_result=True,
                     producer=producer,
                     retry_policy=_RETRY_POLICY,

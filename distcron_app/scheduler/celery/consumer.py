@@ -30,6 +30,7 @@ from distcron_app.errors import ConfigurationError, LockUnavailable, NotYet
 from distcron_app.jobs import capture, registry
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
 from distcron_app.locks import close_backends, get_level, new_owner_token
 from distcron_app.models import Run, is_exclusive
 from distcron_app.scheduler.attempts import (
@@ -38,6 +39,7 @@ from distcron_app.scheduler.attempts import (
     transaction_lock_name,
 )
 from distcron_app.scheduler.celery.jobs import CeleryJobs
+from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.console import EventLog, TextConsole
 from distcron_app.scheduler.due.types import run_lock_name
 from distcron_app.scheduler.leases import Grant
@@ -135,12 +137,27 @@ class Consumer:
         self._db_executor.shutdown()
         close_backends()
 
-    def execute(self, run_id: int, owner_token: str) -> str:
-        """Execute a run and return its state, or "" if it was already started or was requeued.
+    def is_foreign(self, run_id: int, owner_token: str, sender: Sender | None) -> bool | None:
+        """Return whether a message that was not executed here is another deployment's.
+
+        Return None if it has no sender, and could as well be a duplicate.
+        """
+
+        def decide() -> bool | None:
+            if is_waiting_elsewhere(run_id, owner_token):
+                return True
+            return sender and not (sender.is_in_this_environment() and sender.is_in_this_database())
+
+        return self._retry_on_db_error(decide)
+
+    def execute(self, run_id: int, owner_token: str, sender: Sender | None = None) -> str:
+        """Execute a run and return its state, or "" if no run waits here for this message.
 
         Blocks until the outcome is stored, however long the database is unavailable. Raise NotYet
         if the run cannot start now, for example because its lock is held.
         """
+        if sender and not self._retry_on_db_error(sender.is_in_this_environment):
+            return ""
         found = self._retry_on_db_error(lambda: lifecycle.read_dispatched(run_id, owner_token))
         if found is None:
             return ""

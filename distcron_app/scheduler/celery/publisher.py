@@ -25,6 +25,7 @@ from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import mark_not_resent
 from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
+from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.dispatch import Dispatcher
 from distcron_app.scheduler.event_fields import skip_fields
@@ -202,8 +203,9 @@ class CeleryPublisher:
         """Return the ids of the runs that the broker accepted."""
         sent: set[int] = set()
         assert self._broker is not None  # noqa: S101 - or there would be no thread
+        headers = Sender.of(self._heartbeat.node_id).headers()
         try:
-            for run_id in self._broker.send(messages):
+            for run_id in self._broker.send(messages, headers):
                 sent.add(run_id)
         except BrokerAway as error:
             if isinstance(error, MessagesRefused):

@@ -8,15 +8,17 @@ from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from celery import Celery
+from celery.exceptions import Retry
 from django.contrib.auth.models import Group
 from django.core.exceptions import ValidationError
 from django.db import connection
 from django.test import Client
 
-from distcron_app import job, lifecycle
+from distcron_app import job, lifecycle, tasks
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
@@ -26,9 +28,12 @@ from distcron_app.jobs import capture, registry
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks import get_level, schedule_lock_name
 from distcron_app.models import Node, Run, RunOutput, Schedule
-from distcron_app.scheduler.celery.broker import Broker
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.stalls import find_stalls
+from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
 from distcron_app.scheduler.celery.consumer import Consumer
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
+from distcron_app.scheduler.celery.sender import Sender
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import valkey_server, wait_for
@@ -400,3 +405,112 @@ def test_missing_transport_is_reported_as_a_broker_problem(monkeypatch: pytest.M
     missing.conf.broker_transport = "not_installed:Transport"
     with pytest.raises(BrokerAway, match="No module named 'not_installed'"):
         list(Broker().send([(1, "token", QUEUE)]))
+
+
+# A queue that is shared with another deployment
+
+
+@pytest.fixture
+def deliver(app: Celery, consumer: Consumer, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Hand a message to the task. Return its result, or "returned" if it is in the queue again."""
+    monkeypatch.setattr(tasks, "_get_consumer", lambda: consumer)
+    task = app.tasks[TASK_NAME]
+
+    def receive(run: Run, sender: Sender | None, retries: int = 0) -> str:
+        arguments, headers = [run.pk, run.owner_token], sender and sender.headers()
+        task.push_request(
+            id="message",
+            args=arguments,
+            headers=headers,
+            retries=retries,
+            called_directly=False,
+            delivery_info={"exchange": "", "routing_key": QUEUE},
+        )
+        try:
+            return task.run(*arguments)
+        except Retry:
+            with app.connection_for_read() as broker:
+                returned = broker.SimpleQueue(QUEUE).get(block=False)
+                returned.ack()
+            assert returned.payload[0] == arguments
+            assert Sender.from_headers(returned.headers) == sender
+            return "returned"
+        finally:
+            task.pop_request()
+
+    return receive
+
+
+def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
+    publisher: CeleryPublisher, app: Celery
+) -> None:
+    due()
+    publisher._run_once()
+    with app.connection_for_read() as broker:
+        sent = broker.SimpleQueue(QUEUE).get(block=False)
+        sent.ack()
+    run = Run.objects.get()
+    assert sent.payload[:2] == [[run.pk, run.owner_token], {}]
+    sender = Sender.from_headers(sent.headers)
+    assert sender.is_in_this_environment()
+    assert sender.is_in_this_database()
+
+
+@pytest.mark.parametrize(
+    ("name", "environments", "sent_from", "expected"),
+    [
+        ("production", "production", {}, "succeeded"),
+        ("production", "production", {"database": "another host name"}, "succeeded"),
+        ("", "", {"database": "another host name"}, "succeeded"),
+        # The name is only a label.
+        ("worker", "", {"environment": "web"}, "succeeded"),
+        ("", "*", {"environment": "production"}, "succeeded"),
+        # Another environment on the same database.
+        ("staging", "production", {"environment": "production"}, "returned"),
+        ("staging", "*", {"environment": "production"}, "returned"),
+        ("", "production", {"environment": "production"}, "returned"),
+        # A restored copy that has the same claimed run.
+        ("staging", "", {"environment": "production", "database": "original"}, "returned"),
+        ("staging", "", {"environment": "", "database": "original"}, "returned"),
+        ("", "", {"environment": "production", "database": "original"}, "returned"),
+    ],
+)
+def test_only_its_own_deployment_executes_a_message(
+    deliver: Any, settings: Any, name: str, environments: str, sent_from: Any, expected: str
+) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": name}
+    run = dispatched(environments=environments)
+    sender = Sender.of(make_node().pk)._replace(**sent_from)
+    assert deliver(run, sender) == expected
+    assert Run.objects.get().attempt == (expected == "succeeded")
+    assert deliver(run, sender) == ("" if expected == "succeeded" else "returned")
+
+
+@pytest.mark.parametrize("neighbour", ["project", "copy"])
+def test_a_message_of_another_database_returns_for_a_limited_time(
+    deliver: Any, caplog: pytest.LogCaptureFixture, neighbour: str
+) -> None:
+    run = dispatched()
+    run.owner_token = "of another run with this id"
+    copied = make_node(expires_at=database_now() - timedelta(minutes=1))
+    sender = Sender.of(copied.pk if neighbour == "copy" else uuid4())
+    assert deliver(run, sender) == "returned"
+    assert f"foreign_message run={run.pk} queue={QUEUE}" in caplog.text
+    assert deliver(run, sender, retries=449) == "returned"
+    assert deliver(run, sender, retries=450) == ""
+    assert "unknown_message_dropped" in caplog.text
+
+
+def test_a_message_without_a_sender_is_executed_or_briefly_returned(deliver: Any) -> None:
+    run = dispatched()
+    assert deliver(run, None) == "succeeded"
+    assert deliver(run, None) == "returned"
+    assert deliver(run, None, retries=20) == ""
+    assert deliver(dispatched(environments="production"), None, retries=20) == "returned"
+
+
+def test_the_alert_for_a_run_that_no_worker_starts_names_the_queue() -> None:
+    run = dispatched()
+    Run.objects.filter(pk=run.pk).update(due_at=database_now() - timedelta(hours=1))
+    (stall,) = find_stalls(read_membership(), get_config()).values()
+    assert f"Celery queue {QUEUE}." in stall.describe(run.schedule)

@@ -1,0 +1,65 @@
+"""Tell this deployment's messages from those of another one that uses the same Celery queue.
+
+The sender is a header, because workers of earlier releases accept no further argument.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import datetime
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from django.db import connection
+
+from distcron_app.conf import current_environment
+from distcron_app.database.instants import database_now
+from distcron_app.models import Node, Schedule
+
+_HEADER = "distcron_sender"
+
+
+class Sender(NamedTuple):
+    """The node that sent a message. ``database`` is a digest of the address that it connects to."""
+
+    environment: str
+    database: str
+    node_id: UUID
+    sent_at: datetime
+
+    @classmethod
+    def of(cls, node_id: UUID) -> Sender:
+        """Return the sender of a message that this process sends now. One query."""
+        return cls(current_environment().name, _database(), node_id, database_now())
+
+    @classmethod
+    def from_headers(cls, headers: Any) -> Sender | None:
+        """Return None for a message of an earlier release."""
+        try:
+            environment, database, node_id, sent_at = headers[_HEADER].split(",")[:4]
+            return cls(environment, database, UUID(node_id), datetime.fromisoformat(sent_at))
+        except (AttributeError, KeyError, TypeError, ValueError):
+            return None
+
+    def headers(self) -> dict[str, str]:
+        return {_HEADER: ",".join(map(str, self))}
+
+    def is_in_this_environment(self) -> bool:
+        """Return whether a worker here may start the run, if its database has it.
+
+        A restored copy can have the very run, with the same token.
+        """
+        if self.environment == current_environment().name:
+            return True
+        # Where the name is only a label, the nodes and workers of one database may differ in it.
+        is_binding = self.environment and Schedule.objects.binding_environment()
+        return self.database == _database() and not is_binding
+
+    def is_in_this_database(self) -> bool:
+        """Return whether the node held a lease here, under whatever address. One query."""
+        return Node.objects.filter(pk=self.node_id, expires_at__gte=self.sent_at).exists()
+
+
+def _database() -> str:
+    address = [str(connection.settings_dict[name]) for name in ("HOST", "PORT", "NAME")]
+    return hashlib.sha256(repr(address).encode()).hexdigest()[:16]

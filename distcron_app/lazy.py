@@ -23,6 +23,8 @@ _WAIT_SECONDS = 5.0
 _NOT_FOR_NODES = tuple(
     f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")
 )
+# Jobs reach this one through ``schedules``. It imports the rest of what that needs.
+_FOR_JOBS = "distcron_app.transfer.upserts"
 
 # Threads that enter a package through different modules could otherwise see it half initialized.
 _first_use = threading.RLock()
@@ -108,7 +110,7 @@ def preload(**_signal_arguments: object) -> None:
     while pending := sorted(_declared - seen):
         seen.update(pending)
         for name in pending:
-            if not f"{name}.".startswith(_NOT_FOR_NODES):
+            if name == _FOR_JOBS or not f"{name}.".startswith(_NOT_FOR_NODES):
                 _import(name)
 
 

@@ -38,25 +38,43 @@ from distcron_app.jobs.conversion import short_repr, to_json
 from distcron_app.jobs.definitions import Definition, ScheduleOptions, default_key, option_values
 from distcron_app.jobs.references import JobReference, name_to_save
 from distcron_app.jobs.registry import NAME_LENGTH
+from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
-from distcron_app.models.schedule_batches import in_transaction
-from distcron_app.operations import actions
-from distcron_app.operations.actor import Actor
-from distcron_app.parsing import parse_instant
-from distcron_app.queries.cron_preview import Preview, preview
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
-from distcron_app.transfer.documents import pause_reason
-from distcron_app.transfer.importer import ImportEntry
-from distcron_app.transfer.upserts import (
-    Mode,
-    SaveResult,
-    read_entry,
-    upsert_schedule,
-)
-from distcron_app.transfer.values import as_text
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
+
+    from distcron_app import parsing
+    from distcron_app.models import schedule_batches
+    from distcron_app.operations import actions
+    from distcron_app.operations.actor import Actor
+    from distcron_app.queries import cron_preview
+    from distcron_app.queries.cron_preview import Preview, preview
+    from distcron_app.transfer import upserts
+    from distcron_app.transfer.documents import pause_reason
+    from distcron_app.transfer.importer import ImportEntry
+    from distcron_app.transfer.upserts import Mode, SaveResult
+    from distcron_app.transfer.values import as_text
+else:
+    # Projects import this module in models.py, and so in every process.
+    Actor = deferred("distcron_app.operations.actor:Actor")
+    actions = deferred("distcron_app.operations.actions")
+    as_text = deferred("distcron_app.transfer.values:as_text")
+    parsing = deferred("distcron_app.parsing")
+    pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
+    schedule_batches = deferred("distcron_app.models.schedule_batches")
+    upserts = deferred("distcron_app.transfer.upserts")
+    cron_preview = deferred("distcron_app.queries.cron_preview")
+
+    def __getattr__(name: str) -> Any:
+        if name in ("Preview", "preview"):
+            return getattr(cron_preview, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "Changes",
@@ -227,7 +245,7 @@ def run_once(
             raise _error("run_at", message % run_at, "never_runs")
         return saved.schedule
 
-    schedule = in_transaction(save)
+    schedule = schedule_batches.in_transaction(save)
     _warn_if_state_is_kept({schedule.key: options.get("paused")})
     return schedule
 
@@ -334,7 +352,7 @@ def _save(
     version: int | None = None,
 ) -> SaveResult:
     with _errors_by_field():
-        return upsert_schedule(key, _plain(options), mode=mode, version=version, **author)
+        return upserts.upsert_schedule(key, _plain(options), mode=mode, version=version, **author)
 
 
 def _warn_if_state_is_kept(paused: Mapping[str, object]) -> None:
@@ -362,7 +380,7 @@ def _read(entry: object, job_names: _JobNames) -> tuple[str, ImportEntry | Valid
     try:
         if "starts" in entry.options:
             raise _error("starts", _("%s: unknown field.") % "starts", "unknown_field")
-        read = read_entry(entry.key, _plain(_fields(entry, job_names)))
+        read = upserts.read_entry(entry.key, _plain(_fields(entry, job_names)))
     except ValidationError as error:
         return str(entry.key), error
     return read.key, read
@@ -428,7 +446,7 @@ def _after_delay(at: datetime | timedelta) -> datetime:
 
 
 def _instant(at: datetime | timedelta) -> datetime:
-    return parse_instant(_after_delay(at), timezone.get_default_timezone())
+    return parsing.parse_instant(_after_delay(at), timezone.get_default_timezone())
 
 
 def _clean(field: str, value: object, convert: Callable[[Any], Any]) -> Any:

@@ -12,6 +12,7 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from django.core.exceptions import ValidationError
 from django.db import connection
@@ -20,20 +21,22 @@ from django.utils.translation import gettext as _
 from distcron_app.database.bulk import batches, lock_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_numbers, reserve_write
+from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
-from distcron_app.models.schedule_batches import in_transaction
-from distcron_app.operations import actions
-from distcron_app.operations.actor import Actor
-from distcron_app.transfer.importer import (
-    FieldError,
-    ImportEntry,
-    ImportResult,
-    Outcome,
-    import_batch,
-)
-from distcron_app.transfer.upserts import admission, validation_error
-from distcron_app.transfer.values import comparable
+
+if TYPE_CHECKING:
+    from distcron_app.models.schedule_batches import in_transaction
+    from distcron_app.operations import actions
+    from distcron_app.operations.actor import Actor
+    from distcron_app.transfer import importer, upserts, values
+    from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
+else:
+    actions = deferred("distcron_app.operations.actions")
+    importer = deferred("distcron_app.transfer.importer")
+    in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")
+    upserts = deferred("distcron_app.transfer.upserts")
+    values = deferred("distcron_app.transfer.values")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +91,9 @@ def apply_entries(
     given = list(given)
     errors = {key: each for key, each in given if isinstance(each, ValidationError)}
     errors |= _duplicates([key for key, _entry in given])
-    entries = {key: e for key, e in given if isinstance(e, ImportEntry) and key not in errors}
+    entries = {
+        key: e for key, e in given if not isinstance(e, ValidationError) and key not in errors
+    }
     call = _Call(entries, author, prefix, earlier)
     plan = call.plan(entries, errors)
     outcomes, removed = plan.outcomes, [key for key in earlier.values() if key not in entries]
@@ -149,7 +154,7 @@ class _Call:
         self, entries: Iterable[ImportEntry], errors: dict[str, ValidationError], *, dry_run: bool
     ) -> Iterator[ImportResult]:
         """Yield the accepted entries. Then raise InvalidEntries for ``errors``, old or new."""
-        check = admission(self.author)
+        check = upserts.admission(self.author)
 
         def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
             entry = check(entry, stored)
@@ -159,14 +164,14 @@ class _Call:
             return entry
 
         for batch in batches(entries):
-            results = import_batch(
+            results = importer.import_batch(
                 batch, self.author, admit=admit, describe=lambda _row: "", dry_run=dry_run
             )
             for result in results:
                 if result.is_accepted:
                     yield result
                 else:
-                    errors[result.wanted.key] = validation_error(result.errors)
+                    errors[result.wanted.key] = upserts.validation_error(result.errors)
         if errors:
             raise InvalidEntries(errors)
 
@@ -208,12 +213,12 @@ def _has_expired(result: ImportResult, now: Callable[[], datetime]) -> bool:
 
 
 def _duplicates(keys: Sequence[str]) -> dict[str, ValidationError]:
-    uses = Counter(map(comparable, keys))
+    uses = Counter(map(values.comparable, keys))
     message = _("The key %r appears twice. Give each schedule a unique key.")
     return {
         key: ValidationError({"key": ValidationError(message % key, code="duplicate")})
         for key in keys
-        if uses[comparable(key)] > 1
+        if uses[values.comparable(key)] > 1
     }
 
 
@@ -249,5 +254,5 @@ def _keys_with(outcomes: Mapping[str, Outcome], outcome: Outcome) -> tuple[str, 
 def _with_field_names(error: ValidationError) -> Iterator[ValidationError]:
     for field, errors in error.error_dict.items():
         for each in errors:
-            named = FieldError(field, each.code or "", " ".join(each.messages))
+            named = importer.FieldError(field, each.code or "", " ".join(each.messages))
             yield ValidationError(str(named), code=each.code)

@@ -79,6 +79,35 @@ def test_a_web_process_imports_only_definitions(tmp_path: Path) -> None:
     assert modules & LIBRARIES == set()
 
 
+def test_importing_schedules_in_models_stays_light(tmp_path: Path) -> None:
+    names = "Changes, Entry, InvalidEntries, apply, run_once"
+    modules = imported(f"{WEB_PROCESS}\nfrom distcron_app.schedules import {names}", tmp_path)
+    assert outside(modules, START_UP) == [
+        "schedules",
+        "timetable.crontab",
+        "transfer",
+        "transfer.applying",
+    ]
+    assert modules & LIBRARIES == set()
+
+
+def test_preload_imports_all_that_schedules_uses_in_a_job(tmp_path: Path) -> None:
+    job = """
+from distcron_app import cron, lazy, schedules
+from distcron_app.models import Schedule
+lazy.preload()
+before = set(sys.modules)
+schedules.apply([schedules.Entry("a", Schedule.objects.first().job, cron("0 8 * * *"))])
+schedules.pause("a", reason="Test")
+schedules.delete("a", reason="Test")
+schedules.preview("0 8 * * *")
+late = [name for name in sys.modules.keys() - before if name.startswith("distcron_app")]
+assert not late, late
+"""
+    imported(command("migrate"), tmp_path)
+    assert "transfer.upserts" in own(imported(WEB_PROCESS + job, tmp_path))
+
+
 def test_system_checks_import_no_pages_importers_or_redis(tmp_path: Path) -> None:
     modules = imported(command("check"), tmp_path)
     assert outside(modules, CHECKS) == []

@@ -16,10 +16,11 @@ from django.contrib.admindocs.views import extract_views_from_urlpatterns
 from django.urls import URLPattern, get_resolver, resolve, reverse
 
 import distcron_app
-from distcron_app import lazy, operations, urls
+from distcron_app import lazy, operations, schedules, urls
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.forms import ScheduleForm
 from distcron_app.models import Schedule
+from distcron_app.queries import cron_preview
 from distcron_app.views import probes
 from distcron_app.views.api import RunList
 
@@ -99,3 +100,9 @@ def test_every_route_names_its_view_as_django_would() -> None:
 def test_admindocs_finds_the_views() -> None:
     views = extract_views_from_urlpatterns(get_resolver().url_patterns)
     assert RunList in {getattr(view, "view_class", None) for view, *_ in views}
+
+
+def test_schedules_exports_the_real_preview() -> None:
+    assert (schedules.preview, schedules.Preview) == (cron_preview.preview, cron_preview.Preview)
+    assert set(schedules.__all__) <= set(dir(schedules))
+    assert not hasattr(schedules, "missing")

@@ -14,6 +14,7 @@ from distcron_app.conf.channels import Channel
 from distcron_app.conf.platforms import user_id
 from distcron_app.conf.validators import (
     STANDARD,
+    STRICT_PARTS,
 )
 
 
@@ -177,6 +178,11 @@ class Config:
             levels["quorum"] = ("redlock",)
         levels["critical"] = ("database",) if gate == "none" else (gate, "database")
         return levels | dict(self.lock_levels)
+
+    @property
+    def strict_levels(self) -> list[str]:
+        """Return the levels at which nothing starts without its lock."""
+        return [name for name, parts in self.levels.items() if not STRICT_PARTS.isdisjoint(parts)]
 
     @property
     def slots(self) -> int:

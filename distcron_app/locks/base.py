@@ -53,6 +53,13 @@ class LockInfo:
     age_ms: int | None = None
     renewals: int | None = None
 
+    @property
+    def is_renewed(self) -> bool:
+        """Return False if the holder has missed a renewal, due every third of the TTL."""
+        if self.granted_ms is None or self.ttl_ms is None:
+            return True
+        return self.ttl_ms >= self.granted_ms / 2
+
 
 class LockBackend(abc.ABC):
     """Mutual exclusion between nodes, by name. Implementations must be thread-safe.
@@ -156,6 +163,18 @@ def scope_lock_name(concurrency_key: str) -> str:
     'scope:1475bbde093a02e8f8540036e6598252'
     """
     return f"{_SCOPE_PREFIX}{hashlib.sha256(concurrency_key.encode()).hexdigest()[:32]}"
+
+
+def run_lock_name(schedule_id: int, due_at: datetime, key: str, *, is_exclusive: bool) -> str:
+    """Return the name of the lock for a stored run. ``key`` is its concurrency key, or ""."""
+    if is_exclusive:
+        return scope_lock_name(key) if key else schedule_lock_name(schedule_id)
+    return occurrence_lock_name(schedule_id, due_at)
+
+
+def is_run_lock(name: str) -> bool:
+    """Return True if ``name`` is the lock of a schedule, an occurrence or a concurrency key."""
+    return is_scope_lock(name) or schedule_id_of(name) is not None
 
 
 def is_scope_lock(name: str) -> bool:

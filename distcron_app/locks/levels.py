@@ -18,6 +18,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import STANDARD, Config, get_config
 from distcron_app.conf.platforms import after_fork
+from distcron_app.conf.validators import STRICT_PARTS
 from distcron_app.errors import ConfigurationError
 from distcron_app.lazy import deferred
 from distcron_app.locks.base import LockBackend
@@ -35,8 +36,6 @@ else:
     redis = deferred("distcron_app.locks.redis")
     redlock = deferred("distcron_app.locks.redlock")
 
-# A level that includes one of these backends is strict.
-_STRICT_PARTS = frozenset({"redlock", "database"})
 # Databases with session-level locks.
 _LOCKING_DATABASES = ("postgresql", "mysql")
 
@@ -57,7 +56,7 @@ class Level:
     @property
     def is_strict(self) -> bool:
         """Return True if nothing may start while the backend is unavailable."""
-        return not _STRICT_PARTS.isdisjoint(self.parts)
+        return not STRICT_PARTS.isdisjoint(self.parts)
 
 
 def get_level(name: str = STANDARD, *, note: str = "", config: Config | None = None) -> Level:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.db.models import BigIntegerField, Exists, F, OuterRef, Q, Subquery, Value
 from django.db.models.functions import Least
@@ -15,10 +15,16 @@ from django.utils.translation import gettext_lazy
 from distcron_app.conf import Config, get_config
 from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
+from distcron_app.lazy import deferred
 from distcron_app.lifecycle.sent_tasks import timeout_at
 from distcron_app.models import Incident, Run, Schedule
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.reasons import translate_reason
+
+if TYPE_CHECKING:
+    from distcron_app.queries.locks import foreign
+else:
+    foreign = deferred("distcron_app.queries.locks.foreign")
 
 Problem = Incident.Problem
 
@@ -26,6 +32,7 @@ Problem = Incident.Problem
 CLOCK_TOLERANCE = timedelta(minutes=1)
 # Celery queues are shared with other tasks, so a run may wait there for more grace periods.
 _CELERY_GRACE_PERIODS = 10
+_LOCK_WAIT_SECONDS = 2
 
 
 class Cause(enum.IntEnum):
@@ -33,6 +40,7 @@ class Cause(enum.IntEnum):
 
     INVALID = enum.auto()
     UNSERVED_QUEUE = enum.auto()
+    FOREIGN_LOCK = enum.auto()
     UNCLAIMED = enum.auto()
     TIMEOUT = enum.auto()
     NOT_STARTED = enum.auto()
@@ -41,9 +49,18 @@ class Cause(enum.IntEnum):
 
 
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
-_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.UNCLAIMED, Cause.NOT_STARTED)
+_EXPECTED_IN_MAINTENANCE = (
+    Cause.UNSERVED_QUEUE,
+    Cause.FOREIGN_LOCK,
+    Cause.UNCLAIMED,
+    Cause.NOT_STARTED,
+)
 _DESCRIPTIONS = {
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
+    Cause.FOREIGN_LOCK: gettext_lazy(
+        "The run waits for a lock that is held for a run in another database. Give each project "
+        "and environment that shares the Redis server or lock directory its own NAMESPACE."
+    ),
     Cause.UNCLAIMED: gettext_lazy(
         "No node has claimed the scheduled run. Check that a node has the job %(job)s, a free "
         "slot and access to the locks."
@@ -115,6 +132,8 @@ def find_stalls(members: Membership, config: Config) -> dict[int, Stall]:
     for cause, pk, run_id in sorted(rows):
         suspects[cause].setdefault(pk, run_id)
     suspects[Cause.CLOCK_STEP] = dict.fromkeys(_delayed(list(suspects[Cause.CLOCK_STEP]), now), 0)
+    if waiting := suspects[Cause.FOREIGN_LOCK]:
+        suspects[Cause.FOREIGN_LOCK] = {pk: waiting[pk] for pk in foreign.held_up(waiting)}
     suspects[Cause.SKIPPED] = _skipping(
         list(suspects[Cause.SKIPPED]), config.blocked_after_skips, now - grace
     )
@@ -180,7 +199,23 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     # Only these can be held up; reading the history of every schedule would be slow.
     busy = Run.objects.active().monitored()
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
+    # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
+    locked_out = now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS))
+    strict = active.filter(lock_level__in=config.strict_levels, next_run_at__lt=locked_out)
+    strict_runs = (
+        Run.objects.here()
+        .monitored()
+        .begun_or_due()
+        .filter(
+            state__in=[Run.State.QUEUED, Run.State.CLAIMED],
+            node=None,
+            due_at__lt=locked_out,
+            schedule__lock_level__in=config.strict_levels,
+        )
+    )
     parts = [
+        _rows(Cause.FOREIGN_LOCK, strict),
+        _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
         _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),

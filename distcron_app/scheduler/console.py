@@ -232,7 +232,7 @@ def _is_debug(event: str) -> bool:
 def _style(event: str, fields: Fields) -> tuple[str, str]:
     if event == "run_finished":
         return {"succeeded": _SUCCESS, "failed": _ERROR}.get(fields["state"], _WARNING)
-    if event == "locks_away" and fields["waits"]:
+    if event in ("locks_away", "locks_shared") and fields["waits"]:
         return _ERROR
     if event == "log":
         return _ERROR if fields["severity"] == "error" else _WARNING

@@ -348,7 +348,13 @@ class Dispatcher:
             gate.request_for_schedule(rows[decision.schedule_id], decision.owner_token)
             for decision in decisions
         ]
-        acquired = gate.acquire([request for request in requests if request.name not in held])
+        acquired = self._acquire(
+            [
+                (request, decision.seen_next_run_at)
+                for decision, request in zip(decisions, requests, strict=True)
+                if request.name not in held
+            ]
+        )
         admitted: list[Decision] = []
         lost_races: list[str] = []
         for decision, request in zip(decisions, requests, strict=True):
@@ -382,7 +388,7 @@ class Dispatcher:
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
-        acquired = self.gate.acquire(requests.values())
+        acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
         tokens: dict[int, str] = {}
         for row, request in requests.items():
             grant = acquired.get(request.owner_token)
@@ -405,6 +411,17 @@ class Dispatcher:
         ):
             self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
         return self._confirm(parts)
+
+    def _acquire(self, wanted: Sequence[tuple[Grant, datetime]]) -> dict[str, Grant]:
+        """Acquire locks, each given with its run's due time; return them by owner token."""
+        acquired = self.gate.acquire(request for request, _due_at in wanted)
+        if len(acquired) < len(wanted):
+            # First, so that they are released if the database fails.
+            self._unconfirmed |= acquired
+            self.gate.record_refusals(
+                each for each in wanted if each[0].owner_token not in acquired
+            )
+        return acquired
 
     def _confirm(self, parts: Sequence[Claimed], active_here: Collection[int] = ()) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""

@@ -24,6 +24,20 @@ def describe_lock_outage(level: str, cause: str, *, waits: bool) -> str:
     return _("locks unavailable, falling back to the database: %(cause)s") % values
 
 
+def describe_shared_locks(level: str, holder: str, *, waits: bool) -> str:
+    if waits:
+        text = _(
+            "runs at lock level %(level)s wait for node %(holder)s of another database; give each "
+            "database its own NAMESPACE"
+        )
+    else:
+        text = _(
+            "node %(holder)s of another database uses the same locks; give each database its own "
+            "NAMESPACE"
+        )
+    return text % {"level": level, "holder": holder or "?"}
+
+
 def describe_broker_outage(cause: str) -> str:
     return _("Celery broker unavailable, its runs are waiting: %s") % cause
 
@@ -91,6 +105,26 @@ class EventFormatter:
 
     def _on_time_limit(self, fields: Fields) -> str:
         return _("reached the time limit of %g s") % float(fields["seconds"])
+
+    def _on_work_left(self, fields: Fields) -> str:
+        causes = {
+            "time_limit": _("the time limit was reached"),
+            "stopped": _("the node was asked to stop"),
+            "maintenance": _("maintenance mode is on"),
+            "shared_locks": _(
+                "a node of another database holds the lock; give each database its own NAMESPACE"
+            ),
+            "blocked": _("a lock or a row is held by another process"),
+        }
+        count: int = fields["count"]
+        text = ngettext(
+            "due runs of %(count)d schedule are left for the next start (%(keys)s): %(cause)s",
+            "due runs of %(count)d schedules are left for the next start (%(keys)s): %(cause)s",
+            count,
+        )
+        keys = ", ".join(fields["schedules"]) + (" …" if count > len(fields["schedules"]) else "")
+        cause = fields["cause"] or causes[fields["reason"]]
+        return text % {"count": count, "keys": keys, "cause": cause}
 
     def _on_no_trigger_interval(self, fields: Fields) -> str:
         return _(
@@ -215,6 +249,9 @@ class EventFormatter:
 
     def _on_locks_back(self, fields: Fields) -> str:
         return _("lock level %(level)s available again") % fields
+
+    def _on_locks_shared(self, fields: Fields) -> str:
+        return str(fields["cause"])
 
     def _on_handed_over(self, fields: Fields) -> str:
         count: int = fields["count"]

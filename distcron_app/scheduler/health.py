@@ -15,8 +15,9 @@ from distcron_app.database.failures import describe_failure, is_contention, is_o
 from distcron_app.database.rejections import escaped
 from distcron_app.errors import ConfigurationError
 from distcron_app.scheduler.console import EventLog
-from distcron_app.scheduler.event_text import describe_lock_outage
+from distcron_app.scheduler.event_text import describe_lock_outage, describe_shared_locks
 from distcron_app.scheduler.leases import FindLevel
+from distcron_app.scheduler.refused_locks import REMEMBER_SECONDS, Sharing
 
 logger = logging.getLogger("distcron.scheduler")
 
@@ -46,6 +47,8 @@ class NodeHealth:
         self._failure_count = 0
         self._is_unreachable = False
         self._unavailable_locks: dict[str, str] = {}
+        # The latest foreign lock of each lock level.
+        self._sharing: dict[str, Sharing] = {}
         self.database_error = ""
 
     def database_succeeded(self, *, has_swept: bool, rejected_count: int) -> None:
@@ -101,11 +104,25 @@ class NodeHealth:
         for name in before.keys() - unavailable.keys():
             self._log("locks_back", level=name)
 
+    def update_sharing(self, *sightings: Sharing | None) -> None:
+        """Record the foreign locks that were last in the way. They are reported for a minute."""
+        oldest, before = self._clock.monotonic() - REMEMBER_SECONDS, self._sharing
+        latest = [*before.values(), *filter(None, sightings)]
+        self._sharing = {each.level.name: each for each in latest if each.seen_at > oldest}
+        for name in self._sharing.keys() - before.keys():
+            holder, waits = self._sharing[name].holder, self._waits(name)
+            cause = describe_shared_locks(name, holder, waits=waits)
+            self._log("locks_shared", lock_level=name, holder=holder, waits=waits, cause=cause)
+
     def alert(self, *, clock_offset_ms: int, broker_error: str, connection_error: str = "") -> str:
         """Return the node's problems as one line, or "" if it has none."""
         problems = [
             describe_lock_outage(name, cause, waits=self._waits(name))
             for name, cause in self._unavailable_locks.items()
+        ]
+        problems += [
+            escaped(describe_shared_locks(name, each.holder, waits=each.level.is_strict))
+            for name, each in self._sharing.items()
         ]
         if self._last_error:
             # Escaped, because the heartbeat stores this line.

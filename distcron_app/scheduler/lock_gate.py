@@ -18,6 +18,7 @@ from distcron_app.locks import Lease, Level, new_owner_token
 from distcron_app.models import is_exclusive
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 from distcron_app.scheduler.leases import FindLevel, Grant
+from distcron_app.scheduler.refused_locks import RefusedLocks
 
 logger = logging.getLogger("distcron.dispatch")
 
@@ -49,6 +50,7 @@ class LockGate:
         self._open_breakers: set[str] = set()
         # By schedule id: the scheduled time that was lost, and the monotonic time to retry.
         self._lost_races: dict[int, tuple[datetime, float]] = {}
+        self.refused = RefusedLocks(clock)
 
     def level(self, name: str) -> Level:
         """Return a lock level, cached. Raise ConfigurationError."""
@@ -85,10 +87,17 @@ class LockGate:
             logger.debug("locks level=%s wanted=%d won=%d", name, len(batch), len(leases))
         return acquired
 
+    def record_refusals(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
+        """Find out which of these locks, each with its run's due time, are foreign."""
+        self.refused.record(each for each in refused if each[0].level.name not in self.unavailable)
+
     def may_bypass(self, request: Grant, late_seconds: float) -> bool:
         """Return True if a run may be claimed although its lock was not acquired."""
-        is_stuck = late_seconds > self._stuck_seconds
-        return not request.level.is_strict and (request.level.name in self.unavailable or is_stuck)
+        return not request.level.is_strict and (
+            request.level.name in self.unavailable
+            or late_seconds > self._stuck_seconds
+            or self.refused.is_foreign(request)
+        )
 
     def blocked_levels(self) -> list[str]:
         """Return the strict levels that are known to be unavailable.

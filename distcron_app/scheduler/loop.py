@@ -208,6 +208,7 @@ class Scheduler:
         running, claimed = self._pool.in_flight, len(self._supervisor.waiting)
         if not self._health.is_stalled:
             self._liveness.alive(f"{running} running, {claimed} claimed")
+        self._health.update_sharing(self._gate.refused.sharing, self._publisher.lock_sharing)
         alert = self._health.alert(
             clock_offset_ms=self._heartbeat.clock_offset_ms,
             broker_error=self._publisher.error,

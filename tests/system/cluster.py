@@ -99,7 +99,7 @@ class Node:
         with open(self._log, "wb") as log, open(self._errors, "wb") as errors:
             self._process = subprocess.Popen(
                 [sys.executable, "manage.py", "runscheduler", "--name", name, *options],
-                cwd=ROOT,
+                cwd=env.get("DISTCRON_SYSTEM_CHECKOUT", ROOT),
                 env={**env, "DISTCRON_SYSTEM_NODE": str(self._log)},
                 stdin=subprocess.DEVNULL,
                 stdout=log,

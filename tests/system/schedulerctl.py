@@ -10,7 +10,7 @@ from typing import Any
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster
 
 
-def ctl(cluster: Cluster, *words: str) -> dict[str, Any]:
+def ctl(cluster: Cluster, *words: str, codes: tuple[int, ...] = (0,)) -> dict[str, Any]:
     """Run a schedulerctl subcommand and return its JSON."""
     done = subprocess.run(
         [sys.executable, "manage.py", "schedulerctl", *words, "--json"],
@@ -20,6 +20,6 @@ def ctl(cluster: Cluster, *words: str) -> dict[str, Any]:
         text=True,
         timeout=PATIENCE_SECONDS,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode in codes, done.stdout + done.stderr
     answer: dict[str, Any] = json.loads(done.stdout)
     return answer

@@ -19,6 +19,7 @@ from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, evaluate_
 from distcron_app.checks.doctor.notifications import check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
 from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
+from distcron_app.checks.doctor.shared_locks import check_shared_locks
 from distcron_app.checks.doctor.shutdown import check_shutdown
 from distcron_app.checks.doctor.system_checks import run_system_checks
 from distcron_app.checks.doctor.timing import evaluate_timing
@@ -56,7 +57,7 @@ def diagnose(
         progress=progress,
         clock=clock,
     )
-    tables = [] if info is None or offset is None else _check_tables(config, info, offset)
+    tables = [] if info is None or offset is None else _check_tables(config, info, offset, clock)
     return [
         *run_system_checks(),
         *database,
@@ -81,9 +82,10 @@ def _database_offset(clock: Clock) -> float | None:
     return (database_time - (before + (after - before) / 2)).total_seconds()
 
 
-def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Finding]:
+def _check_tables(config: Config, info: DatabaseInfo, offset: float, clock: Clock) -> list[Finding]:
     return [
         *_run_or_warn("nodes", lambda: _check_live_nodes(config, info, round(offset * 1000))),
+        *_run_or_warn("nodes", lambda: check_shared_locks(config, clock)),
         *_run_or_warn("schedules", lambda: _check_schedules_and_alerts(config)),
         *_run_or_warn("imports", check_imports),
         *_run_or_warn("groups", lambda: check_groups(config)),

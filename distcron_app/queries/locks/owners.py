@@ -17,8 +17,9 @@ from distcron_app.locks import (
     schedule_lock_name,
     scope_lock_name,
 )
-from distcron_app.locks.base import is_liveness_lock
+from distcron_app.locks.base import is_liveness_lock, is_run_lock
 from distcron_app.models import Node, Run, Schedule
+from distcron_app.queries.locks.foreign import is_in_use
 from distcron_app.queries.locks.types import (
     EXPIRES,
     HEALTHY,
@@ -48,6 +49,8 @@ class LockOwners:
     # The concurrency key for each lock name, or "" if it has none.
     keys: Mapping[str, str]
     nodes: Mapping[str, Node]
+    # The owner tokens of the active runs.
+    tokens: Collection[str]
     now: datetime
 
     @classmethod
@@ -85,7 +88,12 @@ class LockOwners:
             if not any(_is_held_by(run, info) for run in runs.get(name, ()))
         }
         return cls(
-            schedules=schedules, runs=runs, keys=keys, nodes=_newest_nodes(notes, now), now=now
+            schedules=schedules,
+            runs=runs,
+            keys=keys,
+            nodes=_newest_nodes(notes, now),
+            tokens={run.owner_token for run in active},
+            now=now,
         )
 
     def level_of(self, name: str) -> str:
@@ -109,7 +117,14 @@ class LockOwners:
             node_state=computed_state(node, self.now) if node else "",
             in_session=not SESSION_BACKENDS.isdisjoint(infos),
         )
-        verdict, why = _verdict(lock, info, infos)
+        # Only once renewed: this report reads the runs before the locks, and does not read twice.
+        is_foreign = (
+            is_run_lock(name)
+            and bool(info.renewals)
+            and is_in_use(info)
+            and info.owner_token not in self.tokens
+        )
+        verdict, why = _verdict(lock, info, infos, is_foreign=is_foreign)
         return dataclasses.replace(lock, verdict=verdict, why=why)
 
     def _run(self, name: str, info: LockInfo) -> Run | None:
@@ -146,7 +161,9 @@ def _is_held_by(run: Run, info: LockInfo) -> bool:
     return info.owner_token in (None, run.owner_token)
 
 
-def _verdict(lock: HeldLock, info: LockInfo, infos: Mapping[str, LockInfo]) -> tuple[str, str]:
+def _verdict(
+    lock: HeldLock, info: LockInfo, infos: Mapping[str, LockInfo], *, is_foreign: bool
+) -> tuple[str, str]:
     expiring = [
         backend_info for part, backend_info in infos.items() if part not in SESSION_BACKENDS
     ]
@@ -162,19 +179,17 @@ def _verdict(lock: HeldLock, info: LockInfo, infos: Mapping[str, LockInfo]) -> t
                 "The run is active, but the heartbeat of node %(node)s is late."
             ) % params
         return HEALTHY, _("The run is active and its node is alive.")
-    if lock.name.startswith(NAMED_LOCK_PREFIX) and (lock.in_session or _is_renewed(info)):
+    if lock.name.startswith(NAMED_LOCK_PREFIX) and (lock.in_session or info.is_renewed):
         return HEALTHY, _("The holder is renewing the lock.")
-    if is_liveness_lock(lock.name) and _is_renewed(info):
+    if is_liveness_lock(lock.name) and info.is_renewed:
         return HEALTHY, _("The job is still running on a node that cannot reach the database.")
+    if is_foreign:
+        return EXPIRES, _(
+            "The lock is held for a run in another database. Give each project and environment "
+            "its own NAMESPACE."
+        )
     why = _expiry_reason(lock, info) % params
     return EXPIRES, f"{why} {_expiry_text(info)}"
-
-
-def _is_renewed(info: LockInfo) -> bool:
-    """Return False if the holder has missed a renewal, due every third of the TTL."""
-    if info.granted_ms is None or info.ttl_ms is None:
-        return True
-    return info.ttl_ms >= info.granted_ms / 2
 
 
 def _expiry_reason(lock: HeldLock, info: LockInfo) -> str:

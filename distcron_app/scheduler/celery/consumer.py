@@ -32,6 +32,7 @@ from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
 from distcron_app.locks import close_backends, get_level, new_owner_token
+from distcron_app.locks.base import run_lock_name
 from distcron_app.models import Run, is_exclusive
 from distcron_app.scheduler.attempts import (
     build_assignment,
@@ -41,7 +42,6 @@ from distcron_app.scheduler.attempts import (
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.console import EventLog, TextConsole
-from distcron_app.scheduler.due.types import run_lock_name
 from distcron_app.scheduler.leases import Grant
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import ProgressReporter, decode_event

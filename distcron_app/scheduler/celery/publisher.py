@@ -32,6 +32,7 @@ from distcron_app.scheduler.event_fields import skip_fields
 from distcron_app.scheduler.event_text import describe_broker_outage
 from distcron_app.scheduler.heartbeat import Heartbeat
 from distcron_app.scheduler.leases import FindLevel, LeaseRegistry
+from distcron_app.scheduler.refused_locks import Sharing
 
 logger = logging.getLogger("distcron.courier")
 
@@ -103,6 +104,10 @@ class CeleryPublisher:
         if self._thread is None:
             return False
         return not self._has_polled or bool(self.in_flight and not self.error)
+
+    @property
+    def lock_sharing(self) -> Sharing | None:
+        return self._dispatcher.gate.refused.sharing
 
     def set_paused(self, is_paused: bool) -> None:
         self._is_paused = is_paused

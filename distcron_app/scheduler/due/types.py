@@ -11,7 +11,7 @@ from uuid import UUID
 
 from distcron_app.clock import EPOCH
 from distcron_app.lifecycle import ScheduleSnapshot
-from distcron_app.locks import occurrence_lock_name, schedule_lock_name, scope_lock_name
+from distcron_app.locks.base import occurrence_lock_name, run_lock_name
 from distcron_app.models import (
     Schedule,
     exclusions_of,
@@ -194,10 +194,3 @@ class QueuedRun(NamedTuple):
 
 def from_microseconds(microseconds: int) -> datetime:
     return EPOCH + _MICROSECOND * microseconds
-
-
-def run_lock_name(schedule_id: int, due_at: datetime, key: str, *, is_exclusive: bool) -> str:
-    """Return the name of the lock for a stored run. ``key`` is its concurrency key, or ""."""
-    if is_exclusive:
-        return scope_lock_name(key) if key else schedule_lock_name(schedule_id)
-    return occurrence_lock_name(schedule_id, due_at)

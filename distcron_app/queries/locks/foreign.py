@@ -1,0 +1,67 @@
+"""Find foreign locks: those that another database's nodes hold under the same names.
+
+Lock names cannot identify the database. A restored copy has the ids of its original, and one
+database has several addresses. The holder's owner token can: every run stores its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterable, Mapping
+
+from distcron_app.database.bulk import MAX_ROWS
+from distcron_app.errors import ConfigurationError, LockUnavailable
+from distcron_app.locks import LockBackend, LockInfo, get_level
+from distcron_app.locks.base import run_lock_name
+from distcron_app.models import Run, Schedule, is_exclusive
+
+# A node of this database holds a lock without a run only while it claims or finishes one.
+CERTAIN_MS = 2000
+
+
+def without_run(infos: Iterable[LockInfo]) -> dict[str, LockInfo]:
+    """Return, by name, the locks that a node took and no active run of this database holds."""
+    # A database lock cannot be shared, and no node sets a key without a TTL.
+    taken = [info for info in infos if info.owner_token and info.ttl_ms is not None]
+    tokens = [info.owner_token for info in taken]
+    runs = Run.objects.filter(state__in=Run.ACTIVE_STATES, owner_token__in=tokens).order_by()
+    own = set(runs.values_list("owner_token", flat=True))
+    return {info.name: info for info in taken if info.owner_token not in own}
+
+
+def is_in_use(info: LockInfo) -> bool:
+    """Return whether a lock without a run is too old to be a claim, and its holder is alive."""
+    return (info.age_ms or 0) >= CERTAIN_MS and info.is_renewed
+
+
+def foreign_locks(backend: LockBackend, names: Collection[str]) -> list[LockInfo]:
+    """Return those of the locks that are foreign. Raise LockUnavailable."""
+    suspects = without_run(filter(is_in_use, backend.inspect(names).values()))
+    # Again, because a run may have ended and released its lock between the two reads.
+    held = backend.inspect(suspects).values() if suspects else ()
+    return [info for info in held if info.owner_token == suspects[info.name].owner_token]
+
+
+def held_up(waiting: Mapping[int, int]) -> set[int]:
+    """Return the ids of the schedules that wait for a foreign lock.
+
+    ``waiting`` maps schedule ids to the id of a due run, or to 0 for the next scheduled run.
+    """
+    schedules = Schedule.objects.in_bulk(list(waiting)[:MAX_ROWS])
+    runs = Run.objects.in_bulk([waiting[pk] for pk in schedules if waiting[pk]])
+    names: dict[str, dict[int, str]] = {}
+    for pk, schedule in schedules.items():
+        run = runs.get(waiting[pk])
+        if due_at := run.due_at if run else schedule.next_run_at:
+            key = run.concurrency_key if run else schedule.scope()
+            exclusive = is_exclusive(schedule.overlap, schedule.max_active)
+            name = run_lock_name(pk, due_at, key, is_exclusive=exclusive)
+            names.setdefault(schedule.lock_level, {})[pk] = name
+    found: set[int] = set()
+    for level, wanted in names.items():
+        with contextlib.suppress(ConfigurationError, LockUnavailable):
+            backend = get_level(level).backend
+            held = {info.name for info in foreign_locks(backend, set(wanted.values()))}
+            backend.disconnect_if_idle()
+            found |= {pk for pk, name in wanted.items() if name in held}
+    return found

@@ -1,0 +1,96 @@
+"""Tell a lost lock race from a lock that belongs to another database.
+
+A lost race costs no further call. Only a lock that is refused again for the same run is looked up,
+and it is foreign if two lookups in a row find no run of this database that holds it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from datetime import datetime
+
+from distcron_app.clock import Clock
+from distcron_app.errors import LockUnavailable
+from distcron_app.locks import Level, LockInfo
+from distcron_app.queries.locks.foreign import CERTAIN_MS, is_in_use, without_run
+from distcron_app.scheduler.leases import Grant
+
+# Between two lookups of a lock. It is below the shortest backoff after a lost race.
+_LOOKUP_SECONDS = 0.2
+# How long a lock stays known as foreign, and is reported, after it was last seen.
+REMEMBER_SECONDS = 60.0
+_MAX_REFUSALS = 10_000
+
+
+@dataclasses.dataclass(slots=True)
+class _Refusal:
+    due_at: datetime
+    checked_at: float
+    # Since when every lookup for this run has found no holder in this database.
+    unowned_since: float | None = None
+    # Outlasts the run, so that the next runs of a frequent schedule do not wait at all.
+    is_foreign: bool = False
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Sharing:
+    """A foreign lock that was in the way at the monotonic time ``seen_at``."""
+
+    level: Level
+    holder: str
+    seen_at: float
+
+
+class RefusedLocks:
+    """For one thread, except that any may read ``sharing``."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._refusals: dict[tuple[str, str], _Refusal] = {}
+        self.sharing: Sharing | None = None
+
+    def is_foreign(self, request: Grant) -> bool:
+        refusal = self._refusals.get((request.level.name, request.name))
+        return refusal is not None and refusal.is_foreign
+
+    def record(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
+        """Take note of refused locks, each with its run's due time. Raise DatabaseError."""
+        now = self._clock.monotonic()
+        if len(self._refusals) > _MAX_REFUSALS:
+            self._refusals.clear()
+        suspects: dict[Level, dict[str, _Refusal]] = {}
+        for request, due_at in refused:
+            key = (request.level.name, request.name)
+            refusal = self._refusals.get(key)
+            if refusal is None or not self._continues(refusal, due_at, now):
+                self._refusals[key] = _Refusal(due_at, now)
+            elif now - refusal.checked_at >= _LOOKUP_SECONDS:
+                if refusal.due_at != due_at:
+                    refusal.due_at, refusal.unowned_since = due_at, None
+                suspects.setdefault(request.level, {})[request.name] = refusal
+        for level, refusals in suspects.items():
+            try:
+                unowned = without_run(level.backend.inspect(refusals).values())
+            except LockUnavailable:
+                continue
+            for name, refusal in refusals.items():
+                self._judge(refusal, level, unowned.get(name), now)
+
+    def _continues(self, refusal: _Refusal, due_at: datetime, now: float) -> bool:
+        is_recent = now - refusal.checked_at < REMEMBER_SECONDS
+        return is_recent and (refusal.is_foreign or refusal.due_at == due_at)
+
+    def _judge(self, refusal: _Refusal, level: Level, info: LockInfo | None, now: float) -> None:
+        refusal.checked_at = now
+        if info is None:
+            refusal.unowned_since, refusal.is_foreign = None, False
+        elif refusal.unowned_since is None:
+            refusal.unowned_since = now
+        else:
+            refusal.is_foreign = True
+        if info is not None and refusal.is_foreign:
+            # A neighbour's short runs may also follow each other without a gap.
+            waited_ms = (now - (refusal.unowned_since or now)) * 1000
+            if is_in_use(info) or (waited_ms >= CERTAIN_MS and info.is_renewed):
+                self.sharing = Sharing(level, info.note, now)

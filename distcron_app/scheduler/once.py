@@ -5,7 +5,8 @@ No other node may be running between two triggers, so the order of its work matt
 1. Recover the runs of dead nodes and read the outcomes of sent tasks. Until then, such a run looks
    active, and its schedule's next run would be skipped as an overlap.
 2. Claim and execute like any node, until nothing is due or the time limit is reached. Then drain.
-3. Send alerts and pings, and prune. A continuous node does that on timers that would not fire here.
+3. Report the due work that is left, send alerts and pings, and prune. A continuous node sends and
+   prunes on timers that would not fire here.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Hashable
+from datetime import datetime
 from typing import Any
 
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app.database.rowlocks import first_unlocked
 from distcron_app.lifecycle import nodes
-from distcron_app.models import Node, Run
-from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.queries.locks.foreign import held_up
+from distcron_app.scheduler.due.pending import has_upcoming_retry, left_behind, pending_work
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.pruner import Pruner
@@ -37,6 +40,7 @@ RETRY_WAIT_SECONDS = 5.0
 _PATIENCE_SECONDS = 2.0
 _PATIENCE_POLLS = 3
 _POLL_SECONDS = 0.2
+_MAX_NAMED = 5
 # The limits on the time after the drain. The minimum applies even beyond the time limit.
 _MIN_FINISH_SECONDS = 10.0
 _MAX_FINISH_SECONDS = 120.0
@@ -56,6 +60,9 @@ class OneShotScheduler(Scheduler):
         # None until the node begins to claim.
         self._deadline: float | None = None
         self._is_finished = False
+        # The database's time when the drain began, unless nothing was due any more.
+        self._stopped_at: datetime | None = None
+        self._is_all_done = False
         self._has_given_up = False
         self._has_executed = False
         self._ended_at_last_sweep = 0
@@ -68,6 +75,7 @@ class OneShotScheduler(Scheduler):
         if self._has_given_up:
             return EXIT_DEPENDENCY_DOWN
         if watchdog.stop_signals < 2 and not self._health.database_error:
+            self._report_work_left(watchdog)
             self._finish(watchdog)
         return code
 
@@ -124,6 +132,7 @@ class OneShotScheduler(Scheduler):
             self._record_progress()
             return True
         work = pending_work(self._config)
+        self._is_all_done = work is None
         if work is None:
             return False
         if work not in self._seen_work:
@@ -145,6 +154,35 @@ class OneShotScheduler(Scheduler):
             self._log("time_limit", seconds=self._time_limit_seconds)
             return True
         return self._is_finished or self._has_given_up or super()._should_drain()
+
+    def _on_drain(self) -> None:
+        super()._on_drain()
+        if not (self._is_finished and self._is_all_done):
+            self._stopped_at = self._heartbeat.database_time()
+
+    def _report_work_left(self, watchdog: Watchdog) -> None:
+        """Log a warning, because the exit code does not tell that runs have to wait."""
+        if self._stopped_at is None:
+            return
+        try:
+            if not (left := left_behind(self._config, self._stopped_at)):
+                return
+            named = Schedule.objects.filter(pk__in=sorted(left)[:_MAX_NAMED]).order_by("key")
+            keys = list(named.values_list("key", flat=True))
+            reason, cause = self._stop_reason(watchdog), ""
+            if reason == "blocked":
+                cause = self._health.lock_errors or self._publisher.error
+                reason = "shared_locks" if not cause and held_up(left) else reason
+        except (DatabaseError, InterfaceError) as error:
+            logger.warning("cleanup_failed error=%s", error)
+        else:
+            self._log("work_left", count=len(left), schedules=keys, reason=reason, cause=cause)
+
+    def _stop_reason(self, watchdog: Watchdog) -> str:
+        if self._is_finished:
+            return "maintenance" if self._in_maintenance else "blocked"
+        is_late = self._deadline is not None and self._clock.monotonic() >= self._deadline
+        return "time_limit" if is_late and not watchdog.stop_signals else "stopped"
 
     def _finish(self, watchdog: Watchdog) -> None:
         """Do the remaining housekeeping in threads, so that signals and limits are noticed."""

@@ -185,6 +185,34 @@ def test_time_limit_drains_and_the_interrupted_run_is_alerted(make_cluster, defa
     assert node.events("time_limit", seconds=2.0)
 
 
+def test_time_limit_names_the_work_that_is_left_even_when_quiet(make_cluster, default_lease):
+    cluster = make_cluster(config=TRIGGER | {"THREADS": 1})
+    for key in ("a", "b"):
+        cluster.add(key, "nap", every=HOUR, first=ago(5), arguments={"seconds": 3})
+    text = trigger(cluster, "--log", "text", "-v", "0", "--time-limit", "1").text
+    (left,) = {"a", "b"} - {run["key"] for run in cluster.runs(state="succeeded")}
+    (line,) = text.splitlines()
+    assert f"1 schedule are left for the next start ({left}): the time limit was reached" in line
+    assert trigger(cluster, "--log", "text", "-v", "0").text == ""
+    assert len(cluster.runs(state="succeeded")) == 2
+
+
+def test_another_projects_lock_is_bypassed_or_named(make_cluster, default_lease, tmp_path):
+    config = TRIGGER | {"LOCK_DIRECTORY": str(tmp_path / "locks")}
+    own, other = (make_cluster(redis=False, config=config) for _ in range(2))
+    for level in ("standard", "critical"):
+        options = {"every": HOUR, "first": ago(5), "lock_level": level}
+        own.add(level, "touch", **options)
+        other.add(level, "hold", arguments={"gate": str(other.gate())}, **options)
+    launch(other)
+    other.wait_for_run(count=2, state="running")
+    node = trigger(own, "--log", "json", "-v", "0")
+    assert [(run["key"], run["state"]) for run in own.runs()] == [("standard", "succeeded")]
+    (event,) = node.events("work_left")
+    assert (event["schedules"], event["reason"]) == (["critical"], "shared_locks")
+    assert "NAMESPACE" in trigger(own, "--log", "text", "-v", "0").text
+
+
 def test_idle_node_gives_up_when_the_database_goes_away(cluster, postgres):
     (node_id,) = trigger(cluster).ids()
     # The next node then waits to declare this one dead.

@@ -22,6 +22,7 @@ from distcron_app.parsing.dates import (
     implied_order,
     split_date,
 )
+from distcron_app.parsing.flag_columns import BadFlag, holiday_flags, refuse_unknown_flags
 from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, MAX_DATES, Event, Listing
 from distcron_app.timetable.typography import plain_text
 
@@ -72,6 +73,14 @@ class _Row(NamedTuple):
     def text(self) -> str:
         return ", ".join(filter(None, self.cells))
 
+    def without(self, column: int) -> _Row:
+        """Return the row with that cell emptied, unless it is the only one, as in a title."""
+        if len(self.cells) == 1:
+            return self
+        return _Row(
+            self.number, ["" if at == column else cell for at, cell in enumerate(self.cells)]
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class _Header:
@@ -95,9 +104,15 @@ def read_date_list(text: str, *, order: DateOrder | None = None) -> Listing:
     """
     rows = list(_rows(text))
     header = _find_header(rows)
-    listing = Listing(notes=_ignored_columns(header))
     if order is None:
         order = _proven_order([row for row in rows if not header or row.number > header.row.number])
+    rows, working_days = _apply_flags(rows, header)
+    header = _find_header(rows)
+    listing = Listing(notes=_ignored_columns(header))
+    if working_days:
+        listing.notes.append(
+            _("Days that are not marked as holidays, and are left out: %d.") % working_days
+        )
     skipped, count = [], 0
     for row in rows:
         if header and row.cells == header.row.cells:
@@ -158,13 +173,46 @@ def _find_header(rows: list[_Row]) -> _Header | None:
     return None
 
 
+def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], int]:
+    """Drop the days that a yes/no column marks as no holiday, and that column. Count those days."""
+    start = header.row.number if header else 0
+    dated = [
+        row
+        for row in rows
+        if row.number > start and not _is_comment(row) and _DATE_LIKE.search(row.text)
+    ]
+    columns: dict[int, dict[int, str]] = {}
+    for row in dated:
+        for index, cell in enumerate(row.cells):
+            columns.setdefault(index, {})[row.number] = cell
+    lines = [row.number for row in dated]
+    try:
+        for index, heading in enumerate(header.row.cells if header else ()):
+            if flags := holiday_flags(heading, columns.get(index, {}), lines):
+                kept = [row.without(index) for row in rows if flags.get(row.number, True)]
+                return kept, len(rows) - len(kept)
+        names = columns.get(header.name, {}) if header and header.name is not None else {}
+        # A table that names every day lists only holidays, whatever else it says about them.
+        if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
+            for index, cells in columns.items():
+                refuse_unknown_flags(cells, is_first=index == 0)
+    except BadFlag as error:
+        raise _at_line(error.number, str(error)) from None
+    return rows, 0
+
+
+def _is_comment(row: _Row) -> bool:
+    """Tell a comment from a spreadsheet's error value, such as ``#REF!``."""
+    return bool(re.match(r"#(?!#+(?:,|$)|[A-Z/]+[!?]?,)", row.text))
+
+
 def _proven_order(rows: list[_Row]) -> DateOrder | None:
     orders = implied_order(" ".join(row.text for row in rows if not row.text.startswith("#")))
     return orders.pop() if len(orders) == 1 else None
 
 
 def _read_row(row: _Row, header: _Header | None, order: DateOrder | None) -> list[Event]:
-    if re.match(r"#(?!#+(?:,|$)|[A-Z/]+[!?]?,)", row.text):  # a comment, not a spreadsheet error
+    if _is_comment(row):
         return []
     try:
         events = _by_header(row, header, order) if header else _by_content(row.cells, order)

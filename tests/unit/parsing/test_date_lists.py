@@ -121,3 +121,59 @@ def test_a_guessed_encoding_is_noted(encoding):
 
     assert listing.events[0].first == date(2027, 1, 1)
     assert ("Windows-1252" in " ".join(listing.notes)) == (encoding == "shift_jis")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "date,is_holiday\n2027-01-01,1\n2027-01-02,0",
+        "Date;Holiday\n2027-01-01;TRUE\n2027-01-02;FALSE",
+        "isHoliday,date\nY,2027-01-01\nN,2027-01-02",
+        ",date,is_holiday\n0,2027-01-01,1.0\n1,2027-01-02,0.0",
+        "date,Public holiday?\n2027-01-01,x\n2027-01-02,\n2027-01-03",
+        "Kalender 2027\ntanggal,hari libur\n1 Januari 2027,ya\n2 Januari 2027,tidak",
+        "date,is_weekend,is_working_day\n2027-01-01,0,no\n2027-01-02,1,yes",
+        "date\tname\tis_holiday\n2027-01-01\t\t1\n2027-01-02\tStocktaking\t0",
+    ],
+)
+def test_a_yes_no_column_selects_the_holidays(text):
+    listing = read_date_list(text)
+    assert listing.events == [(date(2027, 1, 1), date(2027, 1, 1), "")]
+    assert any("not marked as holidays" in note for note in listing.notes)
+
+
+def test_a_whole_year_with_flags_keeps_the_names():
+    days = [date.fromordinal(date(2027, 1, 1).toordinal() + number) for number in range(365)]
+    rows = [f"{day},{day.day == 17},{'Libur' if day.day == 17 else ''}" for day in days]
+    listing = read_date_list("\n".join(["date,holiday,name", *rows]))
+    assert listing.events == [(day, day, "Libur") for day in days if day.day == 17]
+    assert listing.notes == ["Days that are not marked as holidays, and are left out: 353."]
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("2027-01-01,1\n2027-01-02,0", "Line 2: .* meaning is unknown"),
+        ("2027-01-01,0\n2027-01-02,1", "Line 1: .* meaning is unknown"),
+        ("date,status\n2027-01-01,yes\n2027-01-02,no", "Line 3: .* meaning is unknown"),
+        ("date,name,flag\n2027-01-01,New Year,1\n2027-01-02,,0", "Line 3: .* meaning is unknown"),
+        ("date,is_holiday\n2027-01-01,1\n2027-01-02,half", "Line 3: 'half' .* neither"),
+        ("date,is_holiday\n2027-01-01,0\n2027-01-02,", "Line 3: '' .* neither"),
+        ("date,working day\n2027-01-01,1\n2027-01-02,", "Line 3: '' .* neither"),
+    ],
+)
+def test_an_unclear_yes_no_column_is_refused(text, problem):
+    with pytest.raises(ValueError, match=problem):
+        read_date_list(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "date,name,fixed\n2027-01-01,New Year,True\n2027-03-26,Good Friday,False",
+        "date,holiday\n2027-01-01,New Year\n2027-03-26,Good Friday",
+        "0,2027-01-01,New Year\n1,2027-03-26,Good Friday",
+    ],
+)
+def test_other_columns_do_not_select(text):
+    assert [event[2] for event in read_date_list(text).events] == ["New Year", "Good Friday"]

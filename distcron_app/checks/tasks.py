@@ -1,4 +1,4 @@
-"""The system checks for ``DJANGO_TASKS`` and ``CELERY_APP``."""
+"""The system checks for ``DJANGO_TASKS``, ``CELERY_APP`` and Huey tasks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from django.apps import AppConfig
-from django.core.checks import CheckMessage, Error, Warning, register
+from django.core.checks import CheckMessage, Error, Info, Warning, register
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
@@ -32,6 +32,20 @@ def check_django_tasks(
         )
         for pattern in conf.get_config().django_tasks
         if not any(is_allowed(path, [pattern]) for path in paths)
+    ]
+
+
+@register("distcron")
+def check_huey_tasks(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+    """Point out the jobs that are Huey tasks. It is no warning, because that may be intended."""
+    return [
+        Info(
+            _("Job %r is a Huey task, so its runs succeed once the task is enqueued.") % job.name,
+            hint=_("To execute the task, register a function that calls its call_local()."),
+            id="distcron.I052",
+        )
+        for job in registry.all_jobs()
+        if registry.is_huey_task(job.function)
     ]
 
 

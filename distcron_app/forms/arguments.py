@@ -32,7 +32,7 @@ from distcron_app.jobs.arguments import (
 from distcron_app.jobs.celery_tasks import CELERY_TASK, allowed_tasks
 from distcron_app.jobs.command_names import join_args, line_problem, split_args
 from distcron_app.jobs.command_parser import describe_command
-from distcron_app.jobs.conversion import Parameter, ValueType, to_json
+from distcron_app.jobs.conversion import TEXT_KINDS, Parameter, ValueType, to_json
 from distcron_app.jobs.masking import MASK
 from distcron_app.jobs.registry import Job
 from distcron_app.parsing.arguments import parse_argument
@@ -52,13 +52,15 @@ _KINDS = {
     "Decimal": gettext_lazy("decimal number"),
     "date": gettext_lazy("date"),
     "datetime": gettext_lazy("date and time, in the schedule's time zone"),
+    "UUID": "UUID",
+    "time": gettext_lazy("time of day"),
+    "timedelta": gettext_lazy("duration, such as 90m or 2h"),
     "Path": gettext_lazy("path"),
     "list": gettext_lazy("one per line"),
     "object": gettext_lazy("JSON object"),
     "record": gettext_lazy("JSON object"),
 }
 _MULTILINE_KINDS = ("list", "object", "record", "json")
-_TEXT_KINDS = ("str", "Path", "Decimal", "date", "datetime")  # not parsed as JSON
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -378,7 +380,7 @@ def _format_value(type_: ValueType, value: Any) -> str:
 
 def _reads_as_json(type_: ValueType, text: str) -> bool:
     """Return whether the unquoted text would be parsed as another JSON type."""
-    if type_.kind in _TEXT_KINDS or has_too_many_values(text):
+    if type_.kind in TEXT_KINDS or has_too_many_values(text):
         return False
     try:
         json.loads(text)
@@ -396,7 +398,7 @@ def _parse_value(type_: ValueType, text: str, zone: tzinfo) -> Any:
             return text
     if (scalar := parse_argument(type_.kind, text, zone)) is not None:
         return scalar
-    if type_.kind in _TEXT_KINDS or text == MASK or has_too_many_values(text):
+    if type_.kind in TEXT_KINDS or text == MASK or has_too_many_values(text):
         return text
     try:
         value = json.loads(text)

@@ -121,10 +121,15 @@ def _escaped(literal: str) -> str:
 
 def _defaults(job: str) -> dict[str, Any]:
     try:
-        parameters = registry.get(job).parameters
+        entry = registry.get(job)
     except UnknownJob:
         return {}
-    return {param.name: to_json(param.default) for param in parameters if not param.is_required}
+    # Nodes of earlier releases must render the same key.
+    return {
+        param.name: to_json(param.default, field_values=entry.convert)
+        for param in entry.parameters
+        if not param.is_required
+    }
 
 
 def _render_argument(

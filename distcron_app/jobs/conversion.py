@@ -10,6 +10,9 @@ Decimal                "12.50" or a number                      Decimal
 date                   "2026-01-31"                             date
 datetime               "2026-01-31T08:00:00+07:00"              aware datetime
 Path                   "exports/daily.csv"                      Path
+UUID (*)               "5f0c…"                                  UUID
+time (*)               "08:30:00"                               time
+timedelta (*)          "P1DT02H00M00S", or seconds              timedelta
 Enum                   the member's value, or its name where    the member
                        the value is not a string or number
 Literal                one of the values                        the value
@@ -20,10 +23,14 @@ TypedDict              object with its keys                     dict
 X | None               X or null                                X or None
 anything else, none    any JSON                                 the JSON value
 =====================  =======================================  ====================
+
+(*) Only with ``@job(convert=True)``, which also converts the values of ``dict[str, X]``. Otherwise
+these count as "anything else", because released jobs receive them as text.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import decimal
@@ -31,15 +38,22 @@ import enum
 import json
 import pathlib
 import reprlib
+import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from django.utils.dateparse import parse_duration
+from django.utils.duration import duration_iso_string
+from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.secret_patterns import is_secret_name
 
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = _SHORT.maxlong = 60
+
+# The kinds whose input is text and not JSON.
+TEXT_KINDS = ("str", "Path", "Decimal", "date", "datetime", "UUID", "time", "timedelta")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,8 +95,15 @@ class Parameter:
         return is_secret_name(self.name) if self.declared_secret is None else self.declared_secret
 
 
-def to_json(value: object) -> Any:
-    """Convert a Python value to JSON: the inverse of ``ValueType.convert``."""
+def to_json(value: object, *, field_values: bool = True) -> Any:
+    """Convert a Python value to JSON: the inverse of ``ValueType.convert``.
+
+    Without ``field_values``, a UUID, time, timedelta or lazy text is returned unchanged.
+    """
+
+    def inner(item: object) -> Any:
+        return to_json(item, field_values=field_values)
+
     if isinstance(value, enum.Enum):
         return _enum_form(value)
     if isinstance(value, datetime.date):
@@ -90,16 +111,27 @@ def to_json(value: object) -> Any:
     if isinstance(value, decimal.Decimal | pathlib.PurePath):
         return str(value)
     if isinstance(value, list | tuple):
-        return [to_json(item) for item in value]
+        return list(map(inner, value))
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {
-            field.name: to_json(getattr(value, field.name))
+            field.name: inner(getattr(value, field.name))
             for field in dataclasses.fields(value)
             if field.init
         }
     if isinstance(value, Mapping):
-        return {key: to_json(item) for key, item in value.items()}
-    return value
+        return {
+            (_field_text(key) if field_values else key): inner(item) for key, item in value.items()
+        }
+    return _field_text(value) if field_values else value
+
+
+def _field_text(value: object) -> object:
+    """Return the text that Django's JSON encoder writes, but with all microseconds."""
+    if isinstance(value, uuid.UUID | Promise):
+        return str(value)
+    if isinstance(value, datetime.time):
+        return value.isoformat()
+    return duration_iso_string(value) if isinstance(value, datetime.timedelta) else value
 
 
 def short_repr(value: object) -> str:
@@ -171,6 +203,30 @@ def _to_datetime(value: object, _type: ValueType) -> datetime.datetime:
     )
 
 
+def _to_uuid(value: object, type_: ValueType) -> uuid.UUID:
+    with contextlib.suppress(ValueError):
+        return uuid.UUID(_to_str(value, type_))
+    raise ValueError(_("must be a UUID, got %s.") % short_repr(value))
+
+
+def _to_time(value: object, type_: ValueType) -> datetime.time:
+    with contextlib.suppress(ValueError):
+        return datetime.time.fromisoformat(_to_str(value, type_))
+    raise ValueError(_('must be a time such as "08:30", got %s.') % short_repr(value))
+
+
+def _to_timedelta(value: object, type_: ValueType) -> datetime.timedelta:
+    with contextlib.suppress(ValueError, OverflowError):
+        if not isinstance(value, str):
+            return datetime.timedelta(seconds=_to_float(value, type_))
+        # Django reads "01:30" as 90 seconds, and "P" as none.
+        is_clear = value.count(":") != 1 and any(map(str.isdigit, value))
+        if is_clear and (duration := parse_duration(value)) is not None:
+            return duration
+    message = _('must be a duration such as "PT1H30M" or a number of seconds, got %s.')
+    raise ValueError(message % short_repr(value))
+
+
 def _to_path(value: object, type_: ValueType) -> pathlib.Path:
     return pathlib.Path(_to_str(value, type_))
 
@@ -201,10 +257,18 @@ def _to_list(value: object, type_: ValueType) -> list[Any]:
     return converted
 
 
-def _to_object(value: object, _type: ValueType) -> dict[str, Any]:
-    if isinstance(value, dict):
+def _to_object(value: object, type_: ValueType) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise ValueError(_('must be an object such as {"size": 5}, got %s.') % short_repr(value))
+    if type_.item is None:
         return value
-    raise ValueError(_('must be an object such as {"size": 5}, got %s.') % short_repr(value))
+    converted = {}
+    for name, each in value.items():
+        try:
+            converted[name] = type_.item.convert(each)
+        except ValueError as error:
+            raise ValueError(f"{short_repr(name)}: {error}") from error
+    return converted
 
 
 def _to_record(value: object, type_: ValueType) -> object:
@@ -242,6 +306,9 @@ _CONVERTERS: dict[str, Callable[[Any, ValueType], Any]] = {
     "Decimal": _to_decimal,
     "date": _to_date,
     "datetime": _to_datetime,
+    "UUID": _to_uuid,
+    "time": _to_time,
+    "timedelta": _to_timedelta,
     "Path": _to_path,
     "choice": _to_choice,
     "list": _to_list,

@@ -74,6 +74,7 @@ class Job:
     permission: str | None = None
     validate: Validator | None = None
     shared_loop: bool = False
+    convert: bool = False
     schedules: tuple[Definition, ...] = ()
     declared_secrets: masking.Declared = dataclasses.field(default_factory=dict, hash=False)
     # The task that ``function`` enqueues, if the job was made from a Django task.
@@ -192,6 +193,7 @@ def job(
     secret: str | Sequence[str] = (),
     not_secret: str | Sequence[str] = (),
     shared_loop: bool = False,
+    convert: bool = False,
 ) -> Callable[[F], F]: ...
 def job(
     function: F | None = None,
@@ -203,6 +205,7 @@ def job(
     secret: str | Sequence[str] = (),
     not_secret: str | Sequence[str] = (),
     shared_loop: bool = False,
+    convert: bool = False,
 ) -> F | Callable[[F], F]:
     """Register a callable or a Django task as a job and return it unchanged.
 
@@ -217,6 +220,8 @@ def job(
         not_secret: Parameters that are never masked.
         shared_loop: Run this async job on an event loop that it shares with other runs, instead
             of in a thread. It must not block.
+        convert: Also convert the arguments annotated as UUID, time or timedelta, and the values
+            of a ``dict[str, X]``. Otherwise the job receives their JSON form.
 
     Raises:
         DuplicateJob: Another callable has the same name.
@@ -230,7 +235,7 @@ def job(
         if django_tasks.is_task(registered):
             task, target = registered, django_tasks.enqueuing_function(registered)
         label = name if name is not None else _default_name(target)
-        entry = _build_job(target, label, permission, validate)
+        entry = _build_job(target, label, permission, validate, convert=convert)
         if shared_loop:
             _check_shared_loop(label, is_async=entry.is_async and task is None)
         entry = dataclasses.replace(entry, shared_loop=shared_loop)
@@ -364,8 +369,20 @@ def _replaces_task(entry: Job, task: Any) -> bool:
     return entry.django_task is task or is_restricted
 
 
+def is_huey_task(function: object) -> bool:
+    return any(
+        (kind.__module__, kind.__name__) == ("huey.api", "TaskWrapper")
+        for kind in type(function).__mro__
+    )
+
+
 def _default_name(function: Callable[..., Any]) -> str:
     function_name = getattr(function, "__name__", "")
+    if is_huey_task(function):
+        raise TypeError(
+            f"Job {function!r}: is a Huey task, so a run would only enqueue it. Register a "
+            "function that calls the task's call_local()."
+        )
     if not function_name or function_name == "<lambda>":
         raise TypeError(f"Job {function!r}: has no name. Pass @job(name=...).")
     return f"{function.__module__.removesuffix('.jobs')}.{function_name}"
@@ -376,6 +393,8 @@ def _build_job(
     name: str,
     permission: str | None,
     validate: Validator | None,
+    *,
+    convert: bool = False,
 ) -> Job:
     if not _NAME.fullmatch(name):
         raise ValueError(
@@ -389,11 +408,12 @@ def _build_job(
         name=name,
         function=function,
         summary=(inspect.getdoc(function) or "").partition("\n")[0].strip(),
-        signature=read_signature(function, name),
+        signature=read_signature(function, name, convert=convert),
         is_async=inspect.iscoroutinefunction(unwrapped),
         source=f"{function.__module__}:{_line(unwrapped)}",
         permission=permission,
         validate=validate,
+        convert=convert,
     )
 
 

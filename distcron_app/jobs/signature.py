@@ -12,6 +12,7 @@ import re
 import sys
 import types
 import typing
+import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -37,6 +38,11 @@ _PLAIN_KINDS: dict[Any, str] = {
     list: "list",
     dict: "object",
 }
+_OPTIONAL_KINDS: dict[Any, str] = {
+    uuid.UUID: "UUID",
+    datetime.time: "time",
+    datetime.timedelta: "timedelta",
+}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,8 +54,13 @@ class Signature:
     accepts_extra: bool
 
 
-def read_signature(function: Callable[..., object], label: str) -> Signature:
-    """Inspect a job function. Raise TypeError if it cannot be called with keyword arguments."""
+def read_signature(
+    function: Callable[..., object], label: str, *, convert: bool = False
+) -> Signature:
+    """Inspect a job function. Raise TypeError if it cannot be called with keyword arguments.
+
+    ``convert`` is that of ``@job``.
+    """
     parameters: list[Parameter] = []
     context_parameter = None
     accepts_extra = False
@@ -73,7 +84,9 @@ def read_signature(function: Callable[..., object], label: str) -> Signature:
                 )
             context_parameter = raw.name
         else:
-            parameters.append(_parameter(raw, hint, help_texts.get(raw.name, "")))
+            parameters.append(
+                _parameter(raw, _value_type(hint, convert), help_texts.get(raw.name, ""))
+            )
     return Signature(
         parameters=tuple(parameters),
         context_parameter=context_parameter,
@@ -126,9 +139,8 @@ def _is_context(raw: inspect.Parameter, hint: object, position: int) -> bool:
     return position == 0 and raw.name == "ctx" and hint is raw.empty
 
 
-def _parameter(raw: inspect.Parameter, hint: object, help_text: str) -> Parameter:
+def _parameter(raw: inspect.Parameter, value_type: ValueType, help_text: str) -> Parameter:
     is_required = raw.default is raw.empty
-    value_type = _value_type(hint)
     if not is_required and raw.default is None:
         value_type = dataclasses.replace(value_type, is_nullable=True)
     return Parameter(
@@ -140,31 +152,34 @@ def _parameter(raw: inspect.Parameter, hint: object, help_text: str) -> Paramete
     )
 
 
-def _value_type(hint: Any, parents: tuple[object, ...] = ()) -> ValueType:
+def _value_type(hint: Any, convert: bool, parents: tuple[object, ...] = ()) -> ValueType:
     """Return the type for an annotation. ``parents`` are the enclosing record types."""
     if isinstance(hint, type) and hint in _PLAIN_KINDS:
         return ValueType(kind=_PLAIN_KINDS[hint])
+    if convert and isinstance(hint, type) and hint in _OPTIONAL_KINDS:
+        return ValueType(kind=_OPTIONAL_KINDS[hint])
     if typing.is_typeddict(hint) or (isinstance(hint, type) and dataclasses.is_dataclass(hint)):
         # Recursive types fall back to plain JSON.
-        return ValueType() if hint in parents else _record(hint, (*parents, hint))
+        return ValueType() if hint in parents else _record(hint, convert, (*parents, hint))
     if isinstance(hint, type) and issubclass(hint, enum.Enum):
         return ValueType(kind="choice", choices=tuple((to_json(member), member) for member in hint))
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
-        return _value_type(inner[0], parents)
+        return _value_type(inner[0], convert, parents)
     if origin is typing.Literal:
         return _literal(inner)
     if origin is list:
-        return ValueType(kind="list", item=_value_type(inner[0], parents))
+        return ValueType(kind="list", item=_value_type(inner[0], convert, parents))
     if origin is dict:
-        return ValueType(kind="object")
+        item = _value_type(inner[-1], convert, parents) if convert and inner else None
+        return ValueType(kind="object", item=item)
     if origin in (typing.Union, types.UnionType) and type(None) in inner and len(inner) == 2:
         other = inner[0] if inner[1] is type(None) else inner[1]
-        return dataclasses.replace(_value_type(other, parents), is_nullable=True)
+        return dataclasses.replace(_value_type(other, convert, parents), is_nullable=True)
     return ValueType()
 
 
-def _record(hint: Any, parents: tuple[object, ...]) -> ValueType:
+def _record(hint: Any, convert: bool, parents: tuple[object, ...]) -> ValueType:
     """Return the type of a dataclass or a TypedDict."""
     hints, help_texts = _hints(hint), _parameter_help(hint)
     defaults: dict[str, object] = {}
@@ -182,7 +197,7 @@ def _record(hint: Any, parents: tuple[object, ...]) -> ValueType:
     parameters = (
         Parameter(
             name=name,
-            type=_value_type(hints.get(name), parents),
+            type=_value_type(hints.get(name), convert, parents),
             is_required=name not in defaults,
             default=defaults.get(name),
             help=help_texts.get(name, ""),

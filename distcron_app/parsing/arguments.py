@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import tzinfo
 
+from django.utils.duration import duration_iso_string
+
 from distcron_app.parsing.dates import parse_date
-from distcron_app.parsing.datetimes import parse_datetime, parse_instant
+from distcron_app.parsing.datetimes import parse_datetime, parse_instant, parse_time
+from distcron_app.parsing.durations import parse_duration
 from distcron_app.parsing.numbers import parse_boolean, parse_integer, parse_number
 
 
@@ -22,6 +25,8 @@ def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:
         "Decimal": lambda: str(parse_number(text, point_is_decimal=True)),
         "date": lambda: parse_date(text).isoformat(),
         "datetime": lambda: _with_offset(text, default_zone),
+        "time": lambda: parse_time(text).isoformat(),
+        "timedelta": lambda: duration_iso_string(parse_duration(text, point_is_decimal=True)),
     }
     try:
         return parsers[kind]() if kind in parsers else None

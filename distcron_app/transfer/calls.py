@@ -97,7 +97,8 @@ def job_columns(
     positional = dict(zip(names, args, strict=False))
     if repeated := sorted(positional.keys() & kwargs.keys()):
         raise UnsupportedRow(_("%s is given in both args and kwargs.") % repeated[0])
-    arguments = to_json(positional | dict(kwargs))
+    # A function that received a UUID or a duration must not silently get text instead.
+    arguments = to_json(positional | dict(kwargs), field_values=job.convert)
     if problem := json_problem(arguments):
         raise UnsupportedRow(f"arguments: {problem}")
     return {"job": job.name, "arguments": arguments}

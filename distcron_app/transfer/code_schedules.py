@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,16 +10,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
 from django.apps import AppConfig
+from django.conf import settings
 from django.core.checks import CheckMessage
 from django.core.exceptions import ValidationError
 from django.db import models
-from django.utils import timezone
+from django.utils import timezone, translation
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
 from distcron_app.errors import InvalidArguments, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
+from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.definitions import default_key, default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, Schedule
 from distcron_app.operations.saving import validate_schedule
@@ -159,8 +162,12 @@ def _start_problems(columns: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
 
 def _serialize_arguments(columns: dict[str, Any], job: registry.Job) -> dict[str, object]:
     """Serialize the arguments in place and return any errors."""
+    arguments = columns.get("arguments", {})
+    # Lazy text must not change with the language of whoever syncs. dump() reports a cycle.
+    with translation.override(settings.LANGUAGE_CODE), contextlib.suppress(RecursionError):
+        arguments = to_json(arguments)
     try:
-        columns["arguments"] = job.dump(columns.get("arguments", {}))
+        columns["arguments"] = job.dump(arguments)
     except InvalidArguments as error:
         parts = (
             str(text) if name == registry.ALL_ARGUMENTS else f"{name}: {text}"

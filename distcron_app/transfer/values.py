@@ -105,7 +105,10 @@ def job_arguments(job: str, arguments: Any) -> Any:
 def _resolve(value: Any, expected: ValueType) -> Any:
     if isinstance(value, Mapping):
         types = {parameter.name: _type_of(parameter) for parameter in expected.fields}
-        return {key: _resolve(item, types.get(key, ValueType())) for key, item in value.items()}
+        return {
+            key: _resolve(item, types.get(key, expected.item or ValueType()))
+            for key, item in value.items()
+        }
     if isinstance(value, list):
         return [_resolve(item, expected.item or ValueType()) for item in value]
     if isinstance(value, Fraction):

@@ -11,7 +11,10 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from django.core import checks
+from huey import MemoryHuey, crontab
 
+from distcron_app import job
 from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.testing import frozen_clock, run_due, run_job, run_until
 from tests.code import Code
@@ -78,6 +81,25 @@ def test_last_success_is_read_in_and_outside_a_job(capsys: pytest.CaptureFixture
 @pytest.mark.django_db(transaction=True)
 def test_job_queries_after_closing_its_connection() -> None:
     assert run_job("billing.count_new_users", {"seconds": 0}) == 0
+
+
+def test_a_huey_task_is_executed_and_not_enqueued(monkeypatch: pytest.MonkeyPatch) -> None:
+    huey, calls, tasks = MemoryHuey(), [], ModuleType("billing.tasks")
+    tasks.refresh_rates = huey.task(name="refresh_rates")(lambda: calls.append("called"))
+    monkeypatch.setitem(sys.modules, "billing.tasks", tasks)
+    execute("# With Huey")
+    run_job("billing.refresh")
+    assert (calls, huey.pending_count()) == (["called"], 0)
+
+
+def test_a_huey_task_as_a_job_gives_a_hint() -> None:
+    task = MemoryHuey().periodic_task(crontab(), name="refresh_rates")(lambda: None)
+    with pytest.raises(TypeError, match=r"Huey task.*call_local\(\)"):
+        job(task)
+    job(name="billing.enqueue")(task)
+    (message,) = [each for each in checks.run_checks(tags=["distcron"]) if "Huey" in each.msg]
+    assert message.level == checks.INFO
+    assert "call_local()" in message.hint
 
 
 def test_renamed_function_keeps_its_job_name() -> None:

@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.conversion import Parameter
+from distcron_app.jobs.conversion import TEXT_KINDS, Parameter
 from distcron_app.management.cli.times import zone_for_times
 from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
@@ -62,7 +62,7 @@ def _convert(parameter: Parameter | None, text: str, tz: tzinfo) -> Any:
         return None
     if (value := parse_argument(kind, text, tz)) is not None:
         return value
-    if kind in ("str", "date", "datetime", "Decimal"):
+    if kind in TEXT_KINDS and kind != "Path":  # a path may be given as a JSON string
         return text
     if parameter and kind == "choice":
         forms = (form for form, _member in parameter.type.choices)

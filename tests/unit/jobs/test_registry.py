@@ -11,10 +11,11 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Callable
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict
+from uuid import UUID
 
 import pytest
 from django.utils import translation
@@ -592,8 +593,13 @@ def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
 @pytest.mark.slow
 @given(json_values)
 def test_no_json_crashes_a_typed_parameter(value):
-    for annotation in (int, float, Decimal, date, datetime, Size, list[datetime], bool | None):
-        described = registry._build_job(_annotated(annotation), "test.typed", None, None)
+    for annotation in (
+        *(int, float, Decimal, date, datetime, Size, list[datetime], bool | None),
+        *(UUID, time, dict[str, timedelta]),
+    ):
+        described = registry._build_job(
+            _annotated(annotation), "test.typed", None, None, convert=True
+        )
         try:
             described.check({"value": value})
         except InvalidArguments as error:

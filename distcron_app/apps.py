@@ -35,6 +35,8 @@ class DistcronConfig(AppConfig):
     def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
         super().__init__(app_name, app_module)
         exclude_from_query_caches(self.label)
+        # Here, to come before the receivers of every app's ready().
+        post_migrate.connect(_create_default_groups, sender=self, dispatch_uid="distcron_roles")
 
     def ready(self) -> None:
         from distcron_app.checks import environments as environment_checks  # noqa: F401
@@ -51,7 +53,6 @@ class DistcronConfig(AppConfig):
         registry.register_django_tasks()
         register(_check_definitions, "distcron")
         occurrences_dropped.connect(_skip_dropped)
-        post_migrate.connect(_create_default_groups, sender=self, dispatch_uid="distcron_roles")
         post_migrate.connect(_sync_after_migrate, sender=self, dispatch_uid="distcron_sync")
 
 

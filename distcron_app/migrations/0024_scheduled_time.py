@@ -6,7 +6,10 @@ import distcron_app.database.instants
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
+        ("distcron", "0000_squashed_0020"),
         ("distcron", "0023_last_success"),
     ]
 

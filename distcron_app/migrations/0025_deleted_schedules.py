@@ -18,6 +18,8 @@ def stop_abandoned_cursors(apps, schema_editor):
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
         ("distcron", "0024_scheduled_time"),
     ]

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.apps import AppConfig, apps
+from django.apps import AppConfig
+from django.apps import apps as global_apps
+from django.apps.registry import Apps
 from django.contrib.auth.management import create_permissions
 from django.db import router
 
@@ -16,6 +18,7 @@ from distcron_app import operations
 from distcron_app.conf.config import get_setting
 
 VIEWER, OPERATOR = "Cron viewer", "Cron operator"
+_FIRST = ("0001_initial", "squashed_0020")
 
 _VIEW_PERMISSIONS = (
     operations.VIEW_DASHBOARD,
@@ -45,35 +48,40 @@ PERMISSIONS = {
 
 def has_groups() -> bool:
     """Return whether Django's groups and permissions exist; their models may not be importable."""
-    return apps.is_installed("django.contrib.auth")
+    return global_apps.is_installed("django.contrib.auth")
 
 
 def create_default_groups(
-    sender: AppConfig, *, using: str, plan: Any = None, **_options: Any
+    sender: AppConfig, *, using: str, apps: Apps = global_apps, plan: Any = None, **_options: Any
 ) -> None:
-    """Create the groups after the first migration or a flush (a ``post_migrate`` receiver)."""
-    if not has_groups():
+    """Create the groups with distcron's tables or permissions (a ``post_migrate`` receiver).
+
+    It must run before Django's receiver, which creates the permissions. After a partial
+    ``migrate``, only the apps in ``apps`` have tables, which may be older than the models.
+    """
+    if not has_groups() or not get_setting("CREATE_DEFAULT_GROUPS"):
+        return
+    try:
+        apps.get_app_config(sender.label)
+        apps.get_app_config("auth")
+    except LookupError:
         return
     # The auth app may be loaded after this module.
     from django.contrib.auth.models import Group, Permission
 
+    if router.db_for_write(Group) != using:
+        return
+    ours = Permission.objects.using(using).filter(content_type__app_label=sender.label)
     # ``flush`` sends no plan.
-    is_new = plan is None or any(
-        migration.app_label == sender.label and migration.initial and not backwards
+    has_new_tables = plan is None or any(
+        migration.app_label == sender.label and migration.name in _FIRST and not backwards
         for migration, backwards in plan
     )
-    if not is_new or router.db_for_write(Group) != using:
+    if not has_new_tables and ours.exists():
         return
-    if not get_setting("CREATE_DEFAULT_GROUPS"):
-        return
-    # Django's own receiver may not have run yet.
-    create_permissions(sender, verbosity=0, using=using)
-    for name, permissions in PERMISSIONS.items():
+    create_permissions(sender, verbosity=0, using=using, apps=apps)
+    for name, granted in PERMISSIONS.items():
         group, created = Group.objects.using(using).get_or_create(name=name)
         if created:
-            codenames = [permission.partition(".")[2] for permission in permissions]
-            group.permissions.set(
-                Permission.objects.using(using).filter(
-                    content_type__app_label=sender.label, codename__in=codenames
-                )
-            )
+            codenames = [permission.partition(".")[2] for permission in granted]
+            group.permissions.set(ours.filter(codename__in=codenames))

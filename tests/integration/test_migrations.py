@@ -2,15 +2,17 @@
 
 import pytest
 from django.apps import apps
+from django.contrib.auth.models import Group, Permission
 from django.core.management import call_command
 from django.db import connection
+from django.db.migrations import Migration
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from tests.compatibility import RELEASES
 from tests.integration.schemas import describe_schema, drop_tables, migrate, rebuild_tables
 
-SQUASHED = "0000_squashed_0020"
+SQUASHED, RELEASED_NAME = "squashed_0020", "0000_squashed_0020"
 
 
 def recorded():
@@ -65,6 +67,73 @@ def _declaration(model):
 def test_number_selects_one_migration():
     loader = MigrationLoader(None)
     assert loader.get_migration_by_prefix("distcron", "0001").name == "0001_initial"
+
+
+class ProjectLoader(MigrationLoader):
+    """Adds a project's migration that depends on one of ours."""
+
+    def __init__(self, connection, dependency):
+        self.added = Migration("0001_data", "shop")
+        self.added.dependencies = [("distcron", dependency)]
+        super().__init__(connection)
+
+    def load_disk(self):
+        super().load_disk()
+        self.disk_migrations["shop", "0001_data"] = self.added
+
+
+def test_latest_comes_after_every_migration():
+    graph = ProjectLoader(None, "__latest__").graph
+    ours = {key for key in graph.nodes if key[0] == "distcron"}
+    assert ours < set(graph.forwards_plan(("shop", "0001_data")))
+
+
+@pytest.mark.parametrize("name", ["__first__", "0001_initial", RELEASED_NAME])
+def test_early_dependencies_get_the_squashed_tables(name):
+    plan = ProjectLoader(None, name).graph.forwards_plan(("shop", "0001_data"))
+    assert ("distcron", SQUASHED) in plan
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("name", ["__first__", "0001_initial", RELEASED_NAME])
+@pytest.mark.parametrize("last", ["0001", "0010", "0018", "0020", "0023"])
+def test_history_with_a_projects_migration_is_consistent(name, last):
+    records = MigrationRecorder(connection).migration_qs
+    kept = {"0000"} if name == RELEASED_NAME else set()  # also after migrating backwards
+    kept |= {f"{number:04}" for number in range(1, int(last) + 1)}
+    for record in records.filter(app="distcron"):
+        if record.name[:4] not in kept:
+            record.delete()
+    records.create(app="shop", name="0001_data")
+
+    loader = ProjectLoader(connection, name)
+    loader.check_consistent_history(connection)
+    assert loader.detect_conflicts() == {}
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("tables", [RELEASED_NAME, "0023", None])
+def test_fake_initial_recognizes_the_tables(tables):
+    current, records = describe_schema(), recorded()
+    drop_tables()
+    call_command("migrate", "distcron", *filter(None, [tables]), verbosity=0)
+    MigrationRecorder(connection).migration_qs.filter(app="distcron").delete()
+
+    call_command("migrate", fake_initial=True, verbosity=0)
+    assert (describe_schema(), recorded()) == (current, records)
+
+
+@pytest.mark.django_db
+def test_groups_are_created_by_the_migrate_after_an_interrupted_one():
+    Group.objects.all().delete()
+    call_command("migrate", verbosity=0)
+    assert not Group.objects.exists()
+
+    # Django sends no post_migrate after an error, so the permissions are missing too.
+    Permission.objects.all().delete()
+    call_command("migrate", verbosity=0)
+    assert Group.objects.get(name="Cron viewer").permissions.count() == 8
 
 
 def test_choices_are_callables():

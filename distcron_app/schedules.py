@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from distcron_app.models import schedule_batches
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
-    from distcron_app.queries import cron_preview
+    from distcron_app.queries import cron_preview, related_rows
     from distcron_app.queries.cron_preview import Preview, preview
     from distcron_app.transfer import upserts
     from distcron_app.transfer.documents import pause_reason
@@ -60,6 +60,7 @@ else:
     # Projects import this module in models.py, and so in every process.
     Actor = deferred("distcron_app.operations.actor:Actor")
     actions = deferred("distcron_app.operations.actions")
+    related_rows = deferred("distcron_app.queries.related_rows")
     as_text = deferred("distcron_app.transfer.values:as_text")
     parsing = deferred("distcron_app.parsing")
     pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
@@ -167,8 +168,9 @@ def apply(
     """Create or update many schedules in one transaction, each as ``create_or_update()`` does.
 
     ``remove_others`` is a key prefix: schedules that have it and are not among the entries are
-    deleted, unless they are defined in code or newer than the call. A dry run returns the changes
-    without making them. Raise InvalidEntries, with all errors by key, and change nothing.
+    deleted, unless they are defined in code, protected or newer than the call. A dry run returns
+    the changes without making them. Raise InvalidEntries, with all errors by key, and change
+    nothing.
     """
     if remove_others is not None and not (isinstance(remove_others, str) and remove_others):
         message = _('Expected a key prefix such as "digest-", got %s.')
@@ -316,6 +318,8 @@ def delete(key: str, *, reason: str, actor: str = "", user: AbstractBaseUser | N
         except Schedule.DoesNotExist:
             found = []
         result = actions.DELETE.perform(found, **_author(reason, actor, user))
+    for schedule, message in result.protected:
+        raise related_rows.Protected(message, related_rows.protecting_objects(schedule))
     if result.unchanged:
         message = _("This schedule is defined in code, in %s. Remove it there.")
         raise _error("key", message % result.unchanged[0].defined_in, "defined_in_code")

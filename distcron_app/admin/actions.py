@@ -7,6 +7,7 @@ and on the change form lead here.
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -130,6 +131,10 @@ class _ConfirmationPage:
     def site(self) -> str:
         return self.model_admin.admin_site.name
 
+    @functools.cached_property
+    def refusals(self) -> dict[int, str]:
+        return self.admin_action.refusals(self.request, self.model_admin.admin_site, self.batch.ids)
+
     def show(self) -> HttpResponse:
         # A button in the list posts its own key.
         key = self.request.POST.get("idempotency_key")
@@ -151,6 +156,9 @@ class _ConfirmationPage:
             if preview is not None and (preview.is_empty or token != preview.token):
                 return self._render_form(form, preview, is_outdated=bool(token))
             batch.notes["agreed"] = token
+        for refusal in self.refusals.values():
+            batch.skip(refusal)
+        batch.ids = [pk for pk in batch.ids if pk not in self.refusals]
         submission = Submission(
             batch=batch, options=options, site=self.site, preview_token=batch.notes["agreed"]
         )
@@ -186,6 +194,7 @@ class _ConfirmationPage:
             for schedule in self.schedules[:_MAX_LISTED_SCHEDULES]
         ]
         description = "" if preview else self.admin_action.description(self.batch.ids)
+        accepted = [pk for pk in self.batch.ids if pk not in self.refusals]
         context = {
             "lines": lines,
             "more": len(self.batch.ids) - len(lines),
@@ -193,8 +202,9 @@ class _ConfirmationPage:
             "preview": preview,
             "is_outdated": is_outdated,
             "description": description,
+            "is_refused": bool(self.refusals) and not accepted,
         }
-        return self._render(context | self.admin_action.context(self.batch.ids))
+        return self._render(context | self.admin_action.context(accepted))
 
     def _render(self, context: dict[str, Any]) -> HttpResponse:
         common = {
@@ -215,6 +225,8 @@ class _ConfirmationPage:
     def _note(self, schedule: Schedule, preview: ActionPreview | None, now: datetime) -> str:
         if self.admin_action.changes_definition and schedule.is_in_code:
             return _("unchanged: defined in code, in %s") % schedule.defined_in
+        if schedule.pk in self.refusals:
+            return self.refusals[schedule.pk]
         if note := why_unchanged(self.admin_action.action, self.request.user, schedule, self.batch):
             return note
         return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)

@@ -23,6 +23,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_request
+from distcron_app.admin.deletion import ProtectionMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.clock import utc_now
 from distcron_app.lazy import deferred
@@ -52,7 +53,7 @@ _LISTING = "distcron_listing"  # the request attribute that carries an import to
 
 
 @admin.register(Calendar)
-class CalendarAdmin(DashboardLinksMixin, AuditHistoryMixin, _CalendarAdmin):
+class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _CalendarAdmin):
     """Add, edit and import calendars. Each change is audited and replans their schedules."""
 
     form = deferred("distcron_app.forms.calendars:CalendarForm")
@@ -321,6 +322,9 @@ def _store(request: HttpRequest, pk: int, events: list[Event], *, replace: bool)
         if after:
             _audit(request, "change", calendar, before=before, after=after)
         transaction.on_commit(wakeup.wake_nodes)
+    if replace and (kept := calendar.entries.count() - count) > 0:
+        note = _("Kept, because other objects refer to them: %d.") % kept
+        return f"{_imported(count)} {note}"
     if count == len(events):
         return _imported(count)
     known = _("Already in the calendar: %d.") % (len(events) - count)

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, ClassVar
 
-from django.contrib import messages
+from django.contrib import admin, messages
+from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.text import capfirst
@@ -21,9 +22,11 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
+from distcron_app.models.relations import related_rows
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
+from distcron_app.queries.related_rows import deleted_with, describe_rows, load, protections
 from distcron_app.queries.selections import count_pause_reasons
 from distcron_app.timetable import span
 from distcron_app.timetable.text.phrases import group_digits
@@ -86,6 +89,12 @@ class AdminAction:
 
     def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         """Return further context for the confirmation page."""
+        return {}
+
+    def refusals(
+        self, request: HttpRequest, site: admin.AdminSite, schedule_ids: Sequence[int]
+    ) -> dict[int, str]:
+        """Return why the project's models or their admins rule the action out, by schedule id."""
         return {}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
@@ -245,6 +254,32 @@ class Delete(AdminAction):
         else:
             text = ngettext("%s run is recorded.", "%s runs are recorded.", count)
         return f"{text % group_digits(min(count, _MAX_COUNTED_RUNS))} {self.action.description}"
+
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        return {"related": describe_rows(deleted_with(schedule_ids))}
+
+    def refusals(
+        self, request: HttpRequest, site: admin.AdminSite, schedule_ids: Sequence[int]
+    ) -> dict[int, str]:
+        related = related_rows(Schedule, schedule_ids)
+        schedules = [
+            each for each in Schedule.objects.filter(pk__in=related) if not each.is_in_code
+        ]
+        refusals = protections(schedules)
+        message = _("“%(name)s” cannot be deleted, because you may not delete its %(objects)s.")
+        for schedule in (each for each in schedules if each.pk not in refusals):
+            if refusal := self.action.refusal(request.user, schedule):
+                refusals[schedule.pk] = refusal
+                continue
+            # As on Django's confirmation page, the admin of each related object has a say.
+            for row in load(
+                row for row in related[schedule.pk].deleted if site.is_registered(row[0])
+            ):
+                if not site.get_model_admin(type(row)).has_delete_permission(request, row):
+                    objects = row._meta.verbose_name_plural
+                    refusals[schedule.pk] = message % {"name": schedule.key, "objects": objects}
+                    break
+        return refusals
 
 
 ADMIN_ACTIONS: dict[str, AdminAction] = {

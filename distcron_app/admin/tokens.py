@@ -17,6 +17,7 @@ from django.utils.translation import gettext_lazy, pgettext
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
+from distcron_app.admin.deletion import ProtectionMixin
 from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
 from distcron_app.lazy import deferred
@@ -35,7 +36,7 @@ else:
 
 
 @admin.register(ApiToken)
-class TokenAdmin(AuditHistoryMixin, _TokenAdmin):
+class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     """Users manage their own tokens, and only superusers those of others.
 
     Otherwise the permission to add tokens would allow privilege escalation.

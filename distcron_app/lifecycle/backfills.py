@@ -17,6 +17,7 @@ from distcron_app.lifecycle.cancel import request_cancel
 from distcron_app.lifecycle.overlap import OpenRuns
 from distcron_app.lifecycle.pruning_sql import among
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
+from distcron_app.models.relations import has_relations, unprotected
 
 _CHUNK = 500  # rows per statement
 # Minimum gap between due times. It keeps an unthrottled backfill in order and its lock names, which
@@ -145,6 +146,8 @@ def prune_backfills() -> int:
     """Delete ended backfills that have no runs left, and return how many. Audit entries remain."""
     ended = Backfill.objects.exclude(state=Backfill.State.ACTIVE)
     empty = ended.exclude(Exists(Run.objects.filter(backfill=OuterRef("pk")).order_by()))
+    if has_relations(Backfill):
+        return unprotected(empty).delete()[1].get(Backfill._meta.label, 0)
     ids = list(empty.order_by("pk").values_list("pk", flat=True))
     if not ids:
         return 0

@@ -15,6 +15,7 @@ from django.db.models import Exists, F, OuterRef, Q, Subquery
 from distcron_app import timetable
 from distcron_app.database.instants import database_now
 from distcron_app.models import Attempt, Run, RunDay, Schedule, ScheduleQuerySet
+from distcron_app.models.relations import unprotected
 
 # Smaller corrections only delay a run by as much.
 CLOCK_TOLERANCE = timedelta(seconds=5)
@@ -123,7 +124,7 @@ def _jumped_to(schedule: Schedule, now: datetime) -> date:
 def _reopen_skipped(schedule: Schedule, now: datetime) -> None:
     """Delete the misfire rows after ``now``, and shorten a span that reaches beyond it."""
     skipped = Run.objects.filter(_TOO_LATE, schedule=schedule)
-    skipped.filter(scheduled_at__gt=now).delete()
+    unprotected(skipped.filter(scheduled_at__gt=now)).delete()
     run = skipped.filter(scheduled_at__lte=now).order_by("-scheduled_at").first()
     if run is None or last_occurrence(run) <= now:
         return

@@ -33,6 +33,7 @@ from distcron_app.lifecycle.retention import (
     group_by_retention,
 )
 from distcron_app.models import NotificationLook, Run
+from distcron_app.models.relations import has_relations, protected_ids
 
 SCHEDULES_PER_STEP = 500
 _NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
@@ -53,6 +54,8 @@ class Search(abc.ABC):
     retention: Retention
     # Runs that have ended since then stay if they may still raise an alert.
     unscanned_since: datetime | None = None
+    # The expired runs that ``find`` has passed over, because the project's rows protect them.
+    protected: set[int] = dataclasses.field(default_factory=set, init=False, compare=False)
 
     @property
     def retained_count(self) -> int:
@@ -61,10 +64,17 @@ class Search(abc.ABC):
 
     def find(self, limit: int) -> dict[int, str]:
         """Return up to ``limit`` runs, as the ids and versions that ``delete_runs`` takes."""
-        source, params = self.source(limit)
-        with indexed_cursor() as cursor:
-            cursor.execute(f"SELECT r.id, {RUN_VERSION} FROM {source} LIMIT {limit:d}", params)
-            return dict(cursor.fetchall())
+        while True:
+            # Protected runs stay, so they must not use up the limit.
+            size = limit + 2 * len(self.protected)
+            source, params = self.source(size)
+            with indexed_cursor() as cursor:
+                cursor.execute(f"SELECT r.id, {RUN_VERSION} FROM {source} LIMIT {size:d}", params)
+                found = dict(cursor.fetchall())
+            self.protected.update(protected_ids(Run, found.keys() - self.protected))
+            deletable = [run for run in found.items() if run[0] not in self.protected]
+            if len(deletable) >= limit or len(found) < size:
+                return dict(deletable[:limit])
 
     def is_current(self) -> bool:
         """Return whether the schedules still have the limits that this search applies."""
@@ -166,9 +176,13 @@ def searches(ids: Sequence[int], limits: PruneOptions | None = None) -> Iterator
                 yield dataclasses.replace(search, schedule_ids=part, unscanned_since=since)
 
 
-def count_expired(ids: Sequence[int], limits: PruneOptions) -> int:
-    """Count the expired runs of these schedules. A run over two limits is counted once."""
-    total, now, since = 0, database_now(), NotificationLook.objects.unscanned_since()
+def count_expired(ids: Sequence[int], limits: PruneOptions) -> tuple[int, int]:
+    """Count the expired runs of these schedules, and the protected ones among them.
+
+    A run over two limits is counted once.
+    """
+    total = protected = 0
+    now, since = database_now(), NotificationLook.objects.unscanned_since()
     for retention, group in group_by_retention(ids, limits).items():
         found = (*_by_age(group, retention, now=now), *_by_count(group, retention))
         if sources := [
@@ -179,7 +193,11 @@ def count_expired(ids: Sequence[int], limits: PruneOptions) -> int:
             with indexed_cursor() as cursor:
                 cursor.execute(f"SELECT count(*) FROM ({union}) expired", params)
                 total += cursor.fetchone()[0]
-    return total
+                if has_relations(Run):
+                    cursor.execute(union, params)
+                    while runs := cursor.fetchmany(_RETAINED_PER_SEARCH):
+                        protected += len(protected_ids(Run, [pk for (pk,) in runs]))
+    return total, protected
 
 
 def _by_age(

@@ -25,6 +25,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
 from distcron_app.jobs import registry
 from distcron_app.models import Deployment, Node, Run, RunTotal
+from distcron_app.models.relations import unprotected
 from distcron_app.timetable import tzdata_version
 
 # The values of ``computed_state`` for a node with a valid lease.
@@ -247,8 +248,8 @@ def prune_nodes(older_than: timedelta = timedelta(days=1)) -> int:
     stale = Node.objects.exclude(state__in=Node.MEMBER_STATES).filter(
         heartbeat_at__lt=DatabaseNow(-older_than)
     )
-    deleted, _ = stale.exclude(runs__state__in=["claimed", "running"]).delete()
-    return deleted
+    _count, by_model = unprotected(stale.exclude(runs__state__in=["claimed", "running"])).delete()
+    return by_model.get(Node._meta.label, 0)
 
 
 def computed_state(node: Node, now: datetime) -> str:

@@ -21,9 +21,11 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
+from distcron_app.models.relations import has_relations, protected_ids
 
 # Each is one condition, and SQLite limits the depth of an expression. Others wait for a later pass.
 _MAX_RETENTIONS = 200
+_DB_SET_NULL = getattr(models, "DB_SET_NULL", None)  # new in Django 6.1
 
 
 def finished_one_offs() -> ScheduleQuerySet:
@@ -53,7 +55,7 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
         # These runs may still raise an alert.
         unscanned = Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since)
         finished = finished.filter(~Exists(unscanned))
-    return finished.filter(is_expired, *(~Exists(rows) for rows in _dependents()))
+    return _unprotected(finished.filter(is_expired, *(~Exists(rows) for rows in _dependents())))
 
 
 def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str]:
@@ -63,12 +65,23 @@ def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str
         rows = lock_available(Schedule.objects.filter(pk__in=ids).order_by("pk"))
         locked = list(rows.values_list("pk", flat=True))
         # Checked again under the lock, which an edit, a retry and a manual run also take.
-        keys = dict(expired.filter(pk__in=locked).values_list("pk", "key"))
+        keys = dict(_unprotected(expired.filter(pk__in=locked)).values_list("pk", "key"))
         ChainStart.objects.filter(run__schedule__in=keys).delete()
         Run.objects.filter(schedule__in=keys).only("pk").delete()
         RunDay.objects.filter(schedule__in=keys).delete()
         Schedule.objects.filter(pk__in=keys).delete()
     return sorted(keys.values())
+
+
+def _unprotected(one_offs: ScheduleQuerySet) -> ScheduleQuerySet:
+    """Leave out the one-offs that are protected, or whose history is."""
+    kept: set[int] = set()
+    for model, path in ((Schedule, "pk"), (Run, "schedule"), (RunDay, "schedule")):
+        if has_relations(model):
+            rows = model.objects.filter(**{f"{path}__in": one_offs.values("pk")})
+            owners = dict(rows.values_list("pk", path))
+            kept.update(owners[pk] for pk in protected_ids(model, owners))
+    return one_offs.exclude(pk__in=kept) if kept else one_offs
 
 
 def _is_older(retention: Retention) -> Q:
@@ -91,7 +104,7 @@ def _dependents() -> Iterator[models.QuerySet[models.Model]]:
         if model._meta.app_label == Schedule._meta.app_label:
             is_needed = model is ChainLink
         else:
-            is_needed = relation.on_delete is not models.SET_NULL
+            is_needed = relation.on_delete not in (models.SET_NULL, _DB_SET_NULL)
         if is_needed:
             target = OuterRef(relation.field.target_field.attname)
             yield model._base_manager.filter(**{relation.field.attname: target})

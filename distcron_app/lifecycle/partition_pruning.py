@@ -27,7 +27,8 @@ from distcron_app.lifecycle.partitions import (
 )
 from distcron_app.lifecycle.pruning_sql import record_successes_sql, roll_up_sql
 from distcron_app.lifecycle.retention import default_retention, schedules_kept_longer
-from distcron_app.models import NotificationLook
+from distcron_app.models import NotificationLook, Run
+from distcron_app.models.relations import referenced_ids
 
 # A partition with more runs to retain is pruned row by row instead.
 _MAX_RETAINED_RUNS = 10_000
@@ -147,7 +148,16 @@ def _try_detach(partition: Partition) -> None:
 
 def _retained_run_ids(cursor: Any, partition: Partition, params: dict[str, Any]) -> list[int]:
     cursor.execute(_RETAINED_RUNS_SQL.format(name=partition.name), params)
-    return [pk for (pk,) in cursor.fetchall()]
+    retained = {pk for (pk,) in cursor.fetchall()}
+    # Pruning row by row applies the on_delete of the project's relations.
+    for referenced in referenced_ids(Run):
+        sql, values = referenced.query.sql_with_params()
+        cursor.execute(
+            f"SELECT id FROM {partition.name} WHERE id IN ({sql}) LIMIT %s",  # noqa: S608
+            [*values, _MAX_RETAINED_RUNS + 1],
+        )
+        retained.update(pk for (pk,) in cursor.fetchall())
+    return sorted(retained)
 
 
 def _detach(cursor: Any, partition: Partition, params: dict[str, Any]) -> None:

@@ -28,6 +28,7 @@ from distcron_app.lifecycle.pruning_sql import (
 )
 from distcron_app.lifecycle.retention import PruneOptions
 from distcron_app.models import Attempt, ChainStart, Run, RunOutput
+from distcron_app.models.relations import related_rows
 
 PRUNE_BATCH = 1000
 _RELATED_TABLES = [model._meta.db_table for model in (Attempt, RunOutput, ChainStart)]
@@ -68,28 +69,42 @@ def prune(
 
 def count_prunable(limits: PruneOptions | None = None) -> int:
     """Return how many runs pruning would delete now. Slow for a long history."""
-    total = 0
+    return count_prunable_and_protected(limits)[0]
+
+
+def count_prunable_and_protected(limits: PruneOptions | None = None) -> tuple[int, int]:
+    """Return how many expired runs pruning would delete, and how many the project protects."""
+    counts = []
     after: int | None = 0
     while after is not None:
         ids, after = next_schedules(after, limits)
-        total += count_expired(ids, limits or PruneOptions())
-    return total
+        counts.append(count_expired(ids, limits or PruneOptions()))
+    expired, protected = map(sum, zip(*counts, strict=True))
+    return expired - protected, protected
 
 
 def delete_runs(candidates: Mapping[int, str]) -> int:
     """Delete the runs that ``Search.find`` returned, in one transaction; return how many.
 
-    Runs that are locked, or have been retried since, are skipped.
+    Runs that are locked or protected, or have been retried since, are skipped.
     """
     with transaction.atomic(), indexed_cursor() as cursor:
         reserve_write(Run)
         ids = [pk for pk, version in _lock(cursor, candidates) if version == candidates[pk]]
-        if not ids:
-            return 0
+        related = related_rows(Run, ids)
+        delete_with_sql = (
+            _delete_postgres if connection.vendor == "postgresql" else _delete_portable
+        )
+        groups = {
+            delete_with_sql: [pk for pk in ids if pk not in related],
+            _delete_referenced: [pk for pk, rows in related.items() if not rows.protecting],
+        }
         # Check again: an edit may have moved next_run_at back since the runs were found.
-        condition = f"{among('r.id', ids)} AND {is_unclaimable()}"
-        delete = _delete_postgres if connection.vendor == "postgresql" else _delete_portable
-        return delete(cursor, condition)
+        return sum(
+            delete(cursor, f"{among('r.id', group)} AND {is_unclaimable()}")
+            for delete, group in groups.items()
+            if group
+        )
 
 
 def _lock(cursor: CursorWrapper, ids: Collection[int]) -> list[tuple[int, str]]:
@@ -120,13 +135,28 @@ def _delete_postgres(cursor: CursorWrapper, condition: str) -> int:
     return int(cursor.fetchone()[0])
 
 
-def _delete_portable(cursor: CursorWrapper, condition: str) -> int:
+def _roll_up(cursor: CursorWrapper, condition: str) -> list[int]:
+    """Add the matching runs to the daily totals, and return their ids."""
     runs = runs_by("PRIMARY")
     cursor.execute(f"SELECT r.id FROM {runs} WHERE {condition}")
     ids = [pk for (pk,) in cursor.fetchall()]
+    if ids:
+        cursor.execute(roll_up_sql(runs, among("r.id", ids)))
+    return ids
+
+
+def _delete_referenced(cursor: CursorWrapper, condition: str) -> int:
+    """Delete with the ORM, which applies the ``on_delete`` of the project's relations."""
+    ids = _roll_up(cursor, condition)
+    ChainStart.objects.filter(run__in=ids).delete()
+    Run.objects.filter(pk__in=ids).delete()
+    return len(ids)
+
+
+def _delete_portable(cursor: CursorWrapper, condition: str) -> int:
+    runs, ids = runs_by("PRIMARY"), _roll_up(cursor, condition)
     if not ids:
         return 0
-    cursor.execute(roll_up_sql(runs, among("r.id", ids)))
     for table in _RELATED_TABLES:
         cursor.execute(f"DELETE FROM {table} WHERE {among('run_id', ids)}")
     if connection.vendor == "mysql":

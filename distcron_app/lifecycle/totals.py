@@ -22,6 +22,7 @@ from django.db.models import Count, Q, QuerySet, Sum
 
 from distcron_app.clock import Clock
 from distcron_app.models import LAG_BUCKETS, RunTotal
+from distcron_app.models.relations import unprotected
 
 WRITE_SECONDS = 5.0
 _STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
@@ -281,7 +282,7 @@ def prune(now: datetime) -> None:
     This keeps the cost of reading a year independent of the number of nodes.
     """
     for period, retention in _RETENTION.items():
-        RunTotal.objects.filter(period=period, start__lt=now - retention).delete()
+        unprotected(RunTotal.objects.filter(period=period, start__lt=now - retention)).delete()
     days = RunTotal.objects.filter(period=Period.DAY, start__lt=now - _MERGE_AFTER)
     unmerged = days.order_by("start").values("start").annotate(rows=Count("pk")).filter(rows__gt=1)
     starts = list(unmerged.values_list("start", flat=True)[:_MERGE_BATCH_DAYS])
@@ -292,7 +293,7 @@ def prune(now: datetime) -> None:
 def _merge_days(starts: Sequence[datetime]) -> None:
     by_day: dict[datetime, list[RunTotal]] = {}
     with transaction.atomic():
-        rows = RunTotal.objects.filter(period=Period.DAY, start__in=starts)
+        rows = unprotected(RunTotal.objects.filter(period=Period.DAY, start__in=starts))
         # A concurrent merge waits here, and then finds one row per day.
         for row in rows.select_for_update().order_by("pk"):
             by_day.setdefault(row.start, []).append(row)

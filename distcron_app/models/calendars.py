@@ -18,6 +18,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.models.base import PrimaryModel
 from distcron_app.models.calendar_writes import CalendarEntryQuerySet, CalendarQuerySet
+from distcron_app.models.relations import related_rows
 from distcron_app.models.zones import zone_or_default
 
 if TYPE_CHECKING:
@@ -129,16 +130,24 @@ class Calendar(PrimaryModel):
         return len(CalendarEntry.objects.bulk_create(rows, batch_size=500))
 
     def replace_entries(self, events: Iterable[calendar_events.Event]) -> int:
-        """Replace all entries with ``events``, and return their number."""
+        """Replace the entries with ``events``, and return their number.
+
+        An entry stays if deleting it would delete rows of the project, or if they protect it.
+        """
         with transaction.atomic():
             # A plain queryset, so that schedules are not replanned while the calendar is empty.
             entries: models.QuerySet[CalendarEntry] = models.QuerySet(CalendarEntry)
-            entries.filter(calendar=self).delete()
+            stored = entries.filter(calendar=self)
+            related = related_rows(CalendarEntry, list(stored.values_list("pk", flat=True)))
+            kept = [pk for pk, each in related.items() if each.deleted or each.protecting]
+            known = set(stored.filter(pk__in=kept).values_list("first", "last", "summary"))
+            stored.exclude(pk__in=kept).delete()
             rows = [
                 CalendarEntry(calendar=self, first=first, last=last, summary=summary[:200])
                 for first, last, summary in events
             ]
-            entries.bulk_create(rows, batch_size=500)
+            new = [row for row in rows if (row.first, row.last, row.summary) not in known]
+            entries.bulk_create(new, batch_size=500)
             self.save()
         return len(rows)
 

@@ -18,6 +18,7 @@ from distcron_app.database.bulk import MAX_ROWS, inline_ids
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rejections import rejection
 from distcron_app.models import Notification, Schedule
+from distcron_app.models.relations import unprotected
 from distcron_app.notifications import outages, storing
 from distcron_app.notifications.http import printable
 from distcron_app.notifications.messages import compose
@@ -182,5 +183,5 @@ def prune_notifications() -> int:
     # Without its alert, a monthly job that recovers would not be reported as recovered.
     is_open = Q(ended_at=None, sent_at__isnull=False, schedule__in=Schedule.objects.values("pk"))
     old = Notification.objects.filter(planned_at__lt=DatabaseNow(-_RETENTION))
-    count, _by_model = old.exclude(is_open).delete()
-    return count
+    _count, by_model = unprotected(old.exclude(is_open)).delete()
+    return by_model.get(Notification._meta.label, 0)

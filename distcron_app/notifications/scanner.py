@@ -33,6 +33,7 @@ from distcron_app.models import (
 )
 from distcron_app.models.environments import runs_elsewhere
 from distcron_app.models.job_targets import job_label, job_target
+from distcron_app.models.relations import unprotected
 from distcron_app.notifications import storing
 from distcron_app.notifications.events import DetectedEvent, find_events, has_recipients
 
@@ -120,13 +121,15 @@ def clean_up(config: Config) -> None:
         )
     since = min(cursors.unscanned_since() or now, now - _MIN_REMEMBERED)
     runs = Run.objects.filter(schedule=OuterRef("pk"))
-    DeletedSchedule.objects.here().filter(
+    reported = DeletedSchedule.objects.here().filter(
         ~Exists(runs.open()),
         ~Exists(runs.filter(finished_at__gte=since)),
         ~Exists(Notification.objects.waiting().filter(schedule=OuterRef("pk"))),
         deleted_at__lt=since,
-    ).delete()
-    DeletedSchedule.objects.filter(runs_elsewhere(), deleted_at__lt=now - _MAX_REMEMBERED).delete()
+    )
+    old = DeletedSchedule.objects.filter(runs_elsewhere(), deleted_at__lt=now - _MAX_REMEMBERED)
+    for rows in (reported, old):
+        unprotected(rows).delete()
 
 
 def rescan_from(finished_at: datetime, now: datetime) -> None:

@@ -40,6 +40,7 @@ from distcron_app.operations import (
 from distcron_app.operations.actor import InvalidInput as InvalidInput
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.operations.permissions import MissingPermission as MissingPermission
+from distcron_app.queries.related_rows import delete_permission, deleted_with
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -177,6 +178,12 @@ def _resume_permissions(schedules: Iterable[Schedule], options: Options) -> list
     return _job_permissions(schedules, options)
 
 
+def _delete_permissions(schedules: Iterable[Schedule], _options: Options) -> list[str]:
+    """Require the permissions to delete the project's rows that go with the schedules."""
+    models = {model for model, _pk in deleted_with(schedule.pk for schedule in schedules)}
+    return sorted(filter(None, map(delete_permission, models)))
+
+
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
     """Require access to the audit log, and to the schedule's job before and after."""
     entry = options.get("entry")
@@ -259,6 +266,7 @@ DELETE = BulkAction(
     ),
     operation=edits.delete_schedules,
     permission=permissions.DELETE_SCHEDULES,
+    extra_permissions=_delete_permissions,
     requires_reason=True,
     applies_to=lambda schedule: not schedule.is_in_code,
     step=steps.calling(edits.delete_schedules),

@@ -17,6 +17,7 @@ from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.saving import prepare_write, save_with_audit
+from distcron_app.queries.related_rows import protections
 from distcron_app.queries.schedules import Chains, read_chains
 from distcron_app.timetable import check_timezone
 
@@ -137,14 +138,16 @@ def delete_schedules(
 ) -> StateChange:
     """Delete schedules and their chain links, keeping their runs.
 
-    Schedules defined in code are left unchanged, because the next sync would recreate them. Raise
-    ValueError without a reason.
+    Schedules defined in code are left unchanged, because the next sync would recreate them. The
+    project's relations apply their ``on_delete``. Raise ValueError without a reason.
     """
     require_reason(reason)
     author = Actor(actor, user, via, reason)
+    refusals: dict[int, str] = {}
 
     def delete(rows: Locked) -> list[Schedule]:
-        chosen = [row for row in rows if not row.is_in_code]
+        refusals.update(protections(row for row in rows if not row.is_in_code))
+        chosen = [row for row in rows if not row.is_in_code and row.pk not in refusals]
         chains = read_chains([row.pk for row in chosen])
         drafts = []
         for row in chosen:
@@ -154,7 +157,12 @@ def delete_schedules(
         _delete(chosen)
         return chosen
 
-    return change_in_batches(schedules, "delete", delete, idempotency_key)
+    result = change_in_batches(schedules, "delete", delete, idempotency_key)
+    return StateChange(
+        changed=result.changed,
+        unchanged=tuple(row for row in result.unchanged if row.pk not in refusals),
+        protected=tuple((row, refusals[row.pk]) for row in result.unchanged if row.pk in refusals),
+    )
 
 
 def links_text(schedule: Schedule) -> list[str]:

@@ -18,6 +18,7 @@ from distcron_app.models import (
     NotificationLook,
     Schedule,
 )
+from distcron_app.models.relations import unprotected
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
 from distcron_app.operations.runs import RetryResult as RetryResult
 from distcron_app.operations.runs import retry_runs as retry_runs
@@ -48,7 +49,7 @@ def silence_failure(
     key = audit_key("silence", schedule.pk, idempotency_key)
 
     def begin() -> bool:
-        FailureSilence.objects.filter(_obsolete()).delete()
+        unprotected(FailureSilence.objects.filter(_obsolete())).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         FailureSilence.objects.update_or_create(
             schedule=schedule, fingerprint=fingerprint, defaults=values
@@ -103,7 +104,7 @@ def silence_job_error(
     key = audit_key(f"silence:{error}", 0, idempotency_key)
 
     def begin() -> bool:
-        JobSilence.objects.filter(_obsolete()).delete()
+        unprotected(JobSilence.objects.filter(_obsolete())).delete()
         values = {"until": until, "reason": author.reason, "by": author.name}
         silence, _is_new = JobSilence.objects.update_or_create(**error._asdict(), defaults=values)
         _drop_unsent_alerts(error)
@@ -159,7 +160,7 @@ def _drop_unsent_alerts(error: FailureKey) -> None:
         job_label=error.label,
         cause=error.fingerprint,
     )
-    alerts.exclude(recipient__in=programs).delete()
+    unprotected(alerts.exclude(recipient__in=programs)).delete()
 
 
 def _audit_details(error: FailureKey) -> dict[str, Any]:

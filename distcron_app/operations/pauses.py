@@ -39,6 +39,8 @@ class StateChange:
 
     changed: tuple[Schedule, ...] = ()
     unchanged: tuple[Schedule, ...] = ()
+    # For a deletion: those that the project's rows protect, each with a message.
+    protected: tuple[tuple[Schedule, str], ...] = ()
 
 
 def pause(

@@ -87,5 +87,7 @@ def _count(
 ) -> Sequence[Schedule]:
     skipped = sum(map(is_skipped, result.unchanged))
     batch.skip(reason, skipped)
+    for _schedule, message in result.protected:
+        batch.skip(message)
     batch.unchanged += len(result.unchanged) - skipped
     return result.changed

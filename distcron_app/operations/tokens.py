@@ -16,6 +16,7 @@ from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.operations.actor import Actor
+from distcron_app.queries.related_rows import Protected, protecting_objects, protections
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -74,9 +75,14 @@ def revoke_token(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
 ) -> bool:
-    """Delete a token, effective from the next request. Return False if it was already deleted."""
+    """Delete a token, effective from the next request. Return False if it was already deleted.
+
+    Raise ProtectedError if the project's rows protect it.
+    """
     author = Actor(actor, user, via, reason)
     with transaction.atomic():
+        for message in protections([token]).values():
+            raise Protected(message, protecting_objects(token))
         if not ApiToken.objects.filter(pk=token.pk).delete()[0]:
             return False
         author.record("delete", token, before=_audit_values(token))

@@ -59,6 +59,7 @@ class PruningPass:
     """The cost and result of a pass, which decide when the next one is due."""
 
     deleted_count: int = 0
+    protected: set[int] = dataclasses.field(default_factory=set)
     seconds: float = 0.0
     delete_seconds: float = 0.0
     has_backlog: bool = False
@@ -188,9 +189,12 @@ class Pruner:
                     if not is_contention(error):
                         raise
                     logger.warning("pruning_postponed error=%s", error)
+                current.protected |= search.protected
         finally:
             if current.deleted_count:
                 self._log("pruned", runs=current.deleted_count)
+        if current.protected - self._last_pass.protected:
+            logger.warning("pruning_kept_protected runs=%d", len(current.protected))
         current.seconds = self._clock.monotonic() - started_at
         if self._shard().number == 0:
             prune_backfills()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -29,14 +30,21 @@ if TYPE_CHECKING:
     from distcron_app.models.schedule_batches import in_transaction
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
+    from distcron_app.queries import related_rows
     from distcron_app.transfer import importer, upserts, values
     from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
 else:
     actions = deferred("distcron_app.operations.actions")
+    related_rows = deferred("distcron_app.queries.related_rows")
     importer = deferred("distcron_app.transfer.importer")
     in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")
     upserts = deferred("distcron_app.transfer.upserts")
     values = deferred("distcron_app.transfer.values")
+
+logger = logging.getLogger("distcron.operations")
+
+# The removed keys, and the message for each protected one.
+_Removal = tuple[list[str], dict[str, str]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +55,8 @@ class Changes:
     updated: tuple[str, ...] = ()
     unchanged: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
+    # Those that were not removed, because the project's rows protect them.
+    protected: tuple[str, ...] = ()
 
 
 class InvalidEntries(ValidationError):
@@ -87,7 +97,7 @@ def apply_entries(
     if connection.in_atomic_block and not dry_run:
         reserve_write(Schedule)
     # Before the entries are read, since they cannot know of a later schedule.
-    earlier = {row.pk: row.key for row in _with_prefix(prefix)}
+    earlier = {row.pk: row for row in _with_prefix(prefix)}
     given = list(given)
     errors = {key: each for key, each in given if isinstance(each, ValidationError)}
     errors |= _duplicates([key for key, _entry in given])
@@ -96,15 +106,20 @@ def apply_entries(
     }
     call = _Call(entries, author, prefix, earlier)
     plan = call.plan(entries, errors)
-    outcomes, removed = plan.outcomes, [key for key in earlier.values() if key not in entries]
-    if not dry_run and (plan.pending or removed):
-        outcomes, removed = in_transaction(lambda: call.write(plan))
+    outcomes, others = plan.outcomes, [row for row in earlier.values() if row.key not in entries]
+    if not dry_run and (plan.pending or others):
+        outcomes, (removed, protected) = in_transaction(lambda: call.write(plan))
+    else:
+        removed, protected = call.preview_removal(others)
+    for key, message in protected.items():
+        logger.warning("schedule_protected key=%s reason=%s", key, message)
     keys = functools.partial(_keys_with, outcomes)
     return Changes(
         created=keys("created"),
         updated=keys("changed"),
         unchanged=keys("unchanged"),
         removed=tuple(sorted(removed)),
+        protected=tuple(sorted(protected)),
     )
 
 
@@ -133,8 +148,15 @@ class _Call:
         plan.pending.sort(key=lambda each: each.key.upper())
         return plan
 
-    def write(self, plan: _Plan) -> tuple[dict[str, Outcome], list[str]]:
-        """Carry out the plan in a transaction. Return the outcomes and the removed keys."""
+    def preview_removal(self, others: Sequence[Schedule]) -> _Removal:
+        """Return what ``write`` would do with these schedules."""
+        actions.DELETE.check(self.author.user if others else None, others)
+        refusals = related_rows.protections(others)
+        protected = {row.key: refusals[row.pk] for row in others if row.pk in refusals}
+        return [row.key for row in others if row.pk not in refusals], protected
+
+    def write(self, plan: _Plan) -> tuple[dict[str, Outcome], _Removal]:
+        """Carry out the plan in a transaction."""
         if self.prefix or plan.unchanged:
             _take_turn([*self.entries, self.prefix or ""])
         outcomes, unchanged = dict(plan.outcomes), dict(plan.unchanged)
@@ -188,20 +210,21 @@ class _Call:
         rows = [row for row in _with_prefix(self.prefix) if row.key not in self.entries]
         return [row for row in rows if row.pk in self.earlier or is_of_rival(row)]
 
-    def _remove(self, *, has_written: bool) -> list[str]:
+    def _remove(self, *, has_written: bool) -> _Removal:
         others, author = self._others(), self.author
         # With nothing of its own left to do, this call counts as the earlier one.
         if not (self.prefix and any(has_written or row.pk in self.earlier for row in others)):
-            return []
+            return [], {}
         reason = _("No longer among the schedules with the prefix %s") % self.prefix[:100]
-        result = actions.DELETE.operation(
+        result = actions.DELETE.perform(
             others,
             reason=author.reason or reason,
             actor=author.name,
             user=author.user,
             via=author.via,
         )
-        return [row.key for row in result.changed]
+        protected = {row.key: message for row, message in result.protected}
+        return [row.key for row in result.changed], protected
 
 
 def _has_expired(result: ImportResult, now: Callable[[], datetime]) -> bool:

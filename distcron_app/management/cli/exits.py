@@ -33,6 +33,7 @@ from distcron_app.errors import (
 )
 from distcron_app.jobs.registry import ALL_ARGUMENTS
 from distcron_app.operations.actor import InvalidInput
+from distcron_app.queries.related_rows import Protected
 
 FAILED = 1  # the run failed, or the system is unhealthy
 USAGE = 2
@@ -97,6 +98,7 @@ _EXITS: dict[type[Exception], tuple[int, Callable[[Any], str]]] = {
     PermissionDenied: (REFUSED, str),
     UnknownJob: (NOT_FOUND, str),
     ScheduleBusy: (REFUSED, busy_message),
+    Protected: (REFUSED, lambda error: error.messages[0]),
     RunMovedOn: (REFUSED, str),
     NodeGone: (REFUSED, str),
     PartitionsRefused: (REFUSED, str),

@@ -21,6 +21,7 @@ from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
+from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
 from distcron_app.queries.runs import run_arguments
 from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
@@ -188,6 +189,15 @@ class DeleteSchedule(BatchActionView):
     action = actions.DELETE
     template = "distcron_app/actions/delete.html"
     is_destructive = True
+
+    def confirmation_context(self) -> dict[str, Any]:
+        context = super().confirmation_context()
+        refusal = next(iter(protections(self.listed).values()), "")
+        return context | {
+            "refusal": refusal,
+            "is_possible": context["is_possible"] and not refusal,
+            "related": describe_rows(deleted_with(self.target.ids)),
+        }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         super().perform(form, options)

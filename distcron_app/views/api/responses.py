@@ -44,6 +44,7 @@ STATUS_BY_CODE = {
     "method_not_allowed": 405,
     "already_exists": 409,
     "defined_in_code": 409,
+    "protected": 409,
     "schedule_busy": 409,
     "unknown_job": 409,
     "invalid_arguments": 409,

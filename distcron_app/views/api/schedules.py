@@ -109,7 +109,10 @@ class ScheduleDetail(Endpoint):
     def delete(self, request: HttpRequest, key: str) -> HttpResponse:
         if not self.is_replay:
             schedule = self._lock(key)
-            if not self.perform(actions.DELETE, [schedule]).changed:
+            result = self.perform(actions.DELETE, [schedule])
+            if result.protected:
+                raise ApiError("protected", result.protected[0][1])
+            if not result.changed:
                 message = _("This schedule is defined in code, in %s. Remove it there first.")
                 raise ApiError("defined_in_code", message % schedule.defined_in)
         return json_response("delete", deleted=[key])

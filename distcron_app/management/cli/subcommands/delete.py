@@ -15,7 +15,7 @@ from distcron_app.management.cli.arguments import (
     add_yes,
 )
 from distcron_app.management.cli.console import Console
-from distcron_app.management.cli.exits import REFUSED, Exit
+from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
@@ -29,6 +29,7 @@ from distcron_app.queries.json_schema import (
     array,
     record,
 )
+from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
 
 HELP = gettext_lazy("Delete schedules. Their run history is kept.")
 EXAMPLES = (
@@ -36,7 +37,13 @@ EXAMPLES = (
     'invoice-close mail-digest --reason "replaced" --yes',
 )
 
-SCHEMAS: Schemas = {"delete": [record(dry_run=BOOLEAN, deleted=array(STRING))]}
+SCHEMAS: Schemas = {
+    "delete": [
+        record(
+            dry_run=BOOLEAN, deleted=array(STRING), protected=array(STRING), related=array(STRING)
+        )
+    ]
+}
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -48,24 +55,36 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    """Delete the schedules, unless any of them is unknown or defined in code."""
+    """Delete the schedules that are not protected, unless any is unknown or defined in code."""
     schedules = find_schedules(options["keys"])
     user = authorize(options, actions.DELETE, schedules)
     for schedule in schedules:
         if not actions.DELETE.applies_to(schedule):
             message = _("schedule %(key)r: defined in code (%(place)s). Remove it there first.")
             raise Exit(REFUSED, message % {"key": schedule.key, "place": schedule.defined_in})
-    keys, dry_run = [schedule.key for schedule in schedules], options["dry_run"]
-    if not dry_run:
+    refusals, dry_run = protections(schedules), options["dry_run"]
+    protected = {each.key: refusals[each.pk] for each in schedules if each.pk in refusals}
+    schedules = [each for each in schedules if each.pk not in refusals]
+    keys = [schedule.key for schedule in schedules]
+    related = describe_rows(deleted_with(schedule.pk for schedule in schedules))
+    also = _("These related objects are also deleted: %s.") % "; ".join(related) if related else ""
+    if keys and not dry_run:
         question = _("Delete %s? This cannot be undone.") % ", ".join(keys)
         hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(question, hint, confirmed=options["yes"])
+        console.confirm(f"{also} {question}".lstrip(), hint, confirmed=options["yes"])
         result = actions.DELETE.perform(schedules, reason=options["reason"], **actor_kwargs(user))
         keys = [schedule.key for schedule in result.changed]
+        protected |= {schedule.key: message for schedule, message in result.protected}
     if console.options.as_json:
-        console.json("delete", dry_run=dry_run, deleted=keys)
-        return
-    for key in keys:
-        console.line((_("Would delete %s.") if dry_run else _("Deleted %s.")) % key)
-    if dry_run:
-        console.dry_run_notice()
+        console.json(
+            "delete", dry_run=dry_run, deleted=keys, protected=list(protected), related=related
+        )
+    else:
+        for key in keys:
+            console.line((_("Would delete %s.") if dry_run else _("Deleted %s.")) % key)
+        if also:
+            console.line(also)
+        if dry_run:
+            console.dry_run_notice()
+    if protected:
+        raise Exit(PARTIAL if keys else REFUSED, " ".join(protected.values()))

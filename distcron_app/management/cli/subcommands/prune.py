@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app import lifecycle
 from distcron_app.lifecycle import PRUNE_BATCH
 from distcron_app.lifecycle.one_offs import expired_one_offs
+from distcron_app.lifecycle.pruning import count_prunable_and_protected
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,
@@ -49,6 +50,7 @@ SCHEMAS: Schemas = {
             schedule=nullable(STRING),
             runs=COUNT,
             prunable=COUNT,
+            protected=COUNT,
             deleted=COUNT,
             prunable_one_offs=COUNT,
             deleted_one_offs=COUNT,
@@ -63,6 +65,7 @@ class _Counts:
 
     runs: int
     prunable: int
+    protected: int
     deleted: int = 0
     prunable_one_offs: int
     deleted_one_offs: int = 0
@@ -101,9 +104,11 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.PRUNE)
     limits = _limits(options)
+    prunable, protected = count_prunable_and_protected(limits)
     counts = _Counts(
         runs=_total(limits),
-        prunable=lifecycle.count_prunable(limits),
+        prunable=prunable,
+        protected=protected,
         prunable_one_offs=expired_one_offs(limits.schedule_id).count(),
     )
     if options["dry_run"] or not (counts.prunable or counts.prunable_one_offs):
@@ -160,7 +165,15 @@ def _show_result(console: Console, options: dict[str, Any], counts: _Counts) -> 
     if console.options.as_json:
         values = dataclasses.asdict(counts)
         console.json("prune", dry_run=options["dry_run"], schedule=options["schedule"], **values)
-    elif options["dry_run"]:
+        return
+    if counts.protected:
+        text = ngettext(
+            "%s expired run is kept, because other objects refer to it.",
+            "%s expired runs are kept, because other objects refer to them.",
+            counts.protected,
+        )
+        console.line(text % group_digits(counts.protected))
+    if options["dry_run"]:
         text = ngettext(
             "%(count)s of %(total)s run would be deleted.",
             "%(count)s of %(total)s runs would be deleted.",
@@ -180,7 +193,7 @@ def _show_result(console: Console, options: dict[str, Any], counts: _Counts) -> 
                 counts.deleted_one_offs,
             )
             console.line(text % group_digits(counts.deleted_one_offs))
-    else:
+    elif not counts.protected:
         console.line(_("Nothing to delete: all runs are within the retention limits."))
 
 

@@ -29,6 +29,7 @@ from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user, until_option
 from distcron_app.models import ApiToken
+from distcron_app.models.relations import related_rows
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -39,6 +40,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
+from distcron_app.queries.related_rows import describe_rows
 from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("List, create or revoke API tokens.")
@@ -163,6 +165,8 @@ def _revoke(console: Console, options: dict[str, Any]) -> None:
         message = _("token %d: not found. See: python manage.py schedulerctl token")
         raise Exit(NOT_FOUND, message % options["token"])
     data, dry_run = _serialize(token), options["dry_run"]
+    related = related_rows(ApiToken, [token.pk]).get(token.pk)
+    also = "; ".join(describe_rows(related.deleted if related else ()))
     with rollback_if_dry_run(console, dry_run):
         operations.revoke_token(token, reason=options["reason"], actor=actor_name(), via="cli")
     if console.options.as_json:
@@ -171,6 +175,8 @@ def _revoke(console: Console, options: dict[str, Any]) -> None:
     message = _("Token %s is revoked.")
     preview = _("Token %s would be revoked.")
     console.info((preview if dry_run else message) % token)
+    if also:
+        console.info(_("These related objects are also deleted: %s.") % also)
 
 
 def _row(token: ApiToken, zone_name: str, now: datetime) -> list[Cell | str]:

@@ -1,0 +1,169 @@
+"""What deleting distcron's rows means for the rows of the project that refer to them.
+
+Each relation's ``on_delete`` applies, as in ``QuerySet.delete()``. Django refuses a whole deletion
+for one protected row. These functions answer for each row, so that the others can go, and without
+loading objects. They make no query if the project has no relation to the model.
+"""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+from collections.abc import Collection, Iterator
+from typing import Any, Literal
+
+from django.db import connections, models, router
+from django.db.models.deletion import Collector
+
+from distcron_app.database.bulk import batches
+from distcron_app.database.foreign_keys import refuses_deletion
+
+Model = type[models.Model]
+# A model and a primary key.
+Row = tuple[Model, Any]
+_Effect = Literal["delete", "update", "protect", "restrict"]
+
+# By name, because the last three are new in Django 6.1.
+_EFFECTS: dict[object, _Effect] = {
+    getattr(models, name): effect
+    for name, effect in dict[str, _Effect](
+        CASCADE="delete",
+        PROTECT="protect",
+        RESTRICT="restrict",
+        SET_NULL="update",
+        SET_DEFAULT="update",
+        DO_NOTHING="protect",  # see _keys_to()
+        DB_CASCADE="delete",
+        DB_SET_NULL="update",
+        DB_SET_DEFAULT="update",
+    ).items()
+    if hasattr(models, name)
+}
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Related:
+    """The project's rows that would be deleted with a row, and those that forbid its deletion."""
+
+    deleted: frozenset[Row]
+    protecting: frozenset[Row]
+
+
+def has_relations(model: Model) -> bool:
+    """Return whether the project can refer to a row of this model, or to one deleted with it."""
+    return any(_keys_to(model, router.db_for_write(model)))
+
+
+def related_rows(model: Model, ids: Collection[Any]) -> dict[Any, Related]:
+    """Return the effect of deleting each of these rows, if the project refers to it."""
+    using = router.db_for_write(model)
+    found: dict[Any, dict[_Effect, set[Row]]] = {}
+    # Rows that would be deleted, each with those of ``ids`` that it would be deleted with.
+    pending = [(model, {pk: {pk} for pk in ids})] if ids else []
+    while pending:
+        parent, origins = pending.pop()
+        cascades: dict[Model, dict[Any, set[Any]]] = {}
+        for (child, pk), parent_pk, effect in _references(parent, origins, using):
+            for origin in origins[parent_pk]:
+                rows = found.setdefault(origin, collections.defaultdict(set))[effect]
+                if effect == "delete" and (child, pk) not in rows:
+                    cascades.setdefault(child, {}).setdefault(pk, set()).add(origin)
+                rows.add((child, pk))
+        pending += cascades.items()
+    return {
+        origin: Related(
+            deleted=frozenset(row for row in rows["delete"] if not _is_own(row[0])),
+            protecting=frozenset(rows["protect"] | (rows["restrict"] - rows["delete"])),
+        )
+        for origin, rows in found.items()
+    }
+
+
+def protected_ids(model: Model, ids: Collection[Any]) -> set[Any]:
+    """Return those of the rows that cannot be deleted."""
+    return {pk for pk, related in related_rows(model, ids).items() if related.protecting}
+
+
+def unprotected(rows: models.QuerySet[Any]) -> models.QuerySet[Any]:
+    """Return those of the rows that can be deleted."""
+    if not has_relations(rows.model):
+        return rows
+    return rows.exclude(pk__in=protected_ids(rows.model, list(rows.values_list("pk", flat=True))))
+
+
+def referenced_ids(model: Model) -> Iterator[models.QuerySet[Any]]:
+    """Yield subqueries that together select the rows for which ``related_rows`` has an answer."""
+    using = router.db_for_write(model)
+    for key in _keys_to(model, using):
+        rows = key.model._base_manager.using(using).order_by()
+        if _is_own(key.model):
+            for ids in referenced_ids(key.model):
+                yield rows.filter(pk__in=ids).values(f"{key.name}__pk")
+        else:
+            yield rows.values(f"{key.name}__pk")
+
+
+def _is_own(model: Model) -> bool:
+    return model._meta.app_label == "distcron"
+
+
+def _keys_to(model: Model, using: str) -> Iterator[Any]:
+    """Yield the project's foreign keys to the model, and distcron's cascades that lead to one.
+
+    These include the keys to its proxies, parent links, and both sides of many-to-many tables.
+    """
+    for relation in model._meta.get_fields(include_hidden=True):
+        if not isinstance(relation, models.ForeignObjectRel):
+            continue
+        if not (relation.one_to_many or relation.one_to_one):
+            continue
+        key: Any = relation.field
+        table = key.model._meta.db_table
+        if _is_own(key.model):
+            is_relevant = relation.on_delete is models.CASCADE and any(_keys_to(key.model, using))
+        elif relation.on_delete is models.DO_NOTHING:
+            # Such a key may have no constraint, or one with an ON DELETE action of its own.
+            is_relevant = bool(key.column) and refuses_deletion(using, table, key.column)
+        else:
+            # Its table may be in another database, or in the schemas of tenants.
+            is_relevant = router.allow_migrate_model(using, key.model) or (
+                table in connections[using].introspection.table_names(include_views=True)
+            )
+        if is_relevant:
+            yield key
+
+
+def _references(
+    model: Model, ids: Collection[Any], using: str
+) -> Iterator[tuple[Row, Any, _Effect]]:
+    """Yield each row that refers to one of ``ids``, with that id and the effect of its deletion."""
+    for key in _keys_to(model, using):
+        rows, target = key.model._base_manager.using(using).order_by(), f"{key.name}__pk"
+        effect = _declared_effect(key.remote_field.on_delete)
+        for batch in batches(ids):
+            for pk, parent_pk in rows.filter(**{f"{target}__in": batch}).values_list("pk", target):
+                yield (key.model, pk), parent_pk, effect or _tried_effect(key, rows.filter(pk=pk))
+    generic: Any
+    for generic in model._meta.private_fields:
+        if hasattr(generic, "bulk_related_objects"):
+            for batch in batches(ids):
+                rows = generic.bulk_related_objects([model(pk=pk) for pk in batch], using)
+                for pk, object_id in rows.values_list("pk", generic.object_id_field_name):
+                    yield (rows.model, pk), model._meta.pk.to_python(object_id), "delete"
+
+
+def _declared_effect(on_delete: Any) -> _Effect | None:
+    is_set = hasattr(on_delete, "deconstruct") and on_delete.deconstruct()[0].endswith("models.SET")
+    return "update" if is_set else _EFFECTS.get(on_delete)
+
+
+def _tried_effect(key: Any, rows: models.QuerySet[Any]) -> _Effect:
+    """Ask a handler of the project's own what it would do with the rows."""
+    collector = Collector(rows.db)
+    try:
+        key.remote_field.on_delete(collector, key, rows, rows.db)
+    except (models.ProtectedError, models.RestrictedError):
+        return "protect"
+    if collector.data or collector.fast_deletes:
+        return "delete"
+    return "restrict" if collector.restricted_objects else "update"

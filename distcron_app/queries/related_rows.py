@@ -1,0 +1,99 @@
+"""Describe the project's rows that a deletion would remove, or that forbid it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from django.contrib.auth import get_permission_codename
+from django.core.exceptions import ValidationError
+from django.db import models, router
+from django.utils.text import Truncator, capfirst
+from django.utils.translation import gettext as _
+
+from distcron_app.database.bulk import batches
+from distcron_app.models import Schedule
+from distcron_app.models.relations import Model, Row, related_rows
+from distcron_app.timetable.text.phrases import group_digits
+
+_MAX_NAMED = 10  # rows of each model
+_MAX_NAME_LENGTH = 60
+
+
+class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
+    """A refused deletion: an input error that is also what ``Model.delete()`` would raise."""
+
+    def __init__(self, message: str, objects: set[models.Model]) -> None:
+        ValidationError.__init__(self, {"key": ValidationError(message, code="protected")})
+        self.protected_objects = self.restricted_objects = objects
+        self.args = (message, objects)
+
+
+def protecting_objects(row: models.Model) -> set[models.Model]:
+    """Return the objects that forbid the deletion of the row."""
+    related = related_rows(type(row), [row.pk]).get(row.pk)
+    return set(load(related.protecting if related else ()))
+
+
+def deleted_with(schedule_ids: Iterable[int]) -> set[Row]:
+    """Return the rows that would be deleted with those of the schedules that can be deleted."""
+    found = related_rows(Schedule, list(schedule_ids))
+    return {
+        row
+        for schedule in Schedule.objects.filter(pk__in=found).only("defined_in", "left_code_at")
+        if not (schedule.is_in_code or found[schedule.pk].protecting)
+        for row in found[schedule.pk].deleted
+    }
+
+
+def protections(rows: Iterable[models.Model]) -> dict[int, str]:
+    """Return a message for each of these rows of one model that cannot be deleted, by id."""
+    by_id = {row.pk: row for row in rows}
+    if not by_id:
+        return {}
+    found = related_rows(type(next(iter(by_id.values()))), by_id)
+    message = _("“%(name)s” cannot be deleted, because other objects refer to it. %(objects)s.")
+    return {
+        pk: message
+        % {
+            "name": getattr(by_id[pk], "key", by_id[pk]),
+            "objects": "; ".join(describe_rows(related.protecting)),
+        }
+        for pk, related in found.items()
+        if related.protecting
+    }
+
+
+def delete_permission(model: Model) -> str | None:
+    """Return the permission to delete rows of the model. A many-to-many table has none."""
+    meta = model._meta
+    codename = get_permission_codename("delete", meta)
+    exists = "delete" in meta.default_permissions or codename in dict(meta.permissions)
+    return f"{meta.app_label}.{codename}" if exists and not meta.auto_created else None
+
+
+def describe_rows(rows: Iterable[Row]) -> list[str]:
+    """Return a line for each model, with the number of its rows and the names of the first."""
+    lines = []
+    for model, ids in _by_model(rows).items():
+        line = f"{capfirst(model._meta.verbose_name_plural)} ({group_digits(len(ids))})"
+        if not model._meta.auto_created:
+            first = load((model, pk) for pk in ids[:_MAX_NAMED])
+            names = [Truncator(str(each)).chars(_MAX_NAME_LENGTH) for each in first]
+            line += f": {', '.join([*names, '…'] if len(ids) > len(names) else names)}"
+        lines.append(line)
+    return lines
+
+
+def load(rows: Iterable[Row]) -> Iterator[models.Model]:
+    """Yield the objects of these rows."""
+    for model, ids in _by_model(rows).items():
+        objects = model._base_manager.using(router.db_for_write(Schedule)).order_by("pk")
+        for batch in batches(ids):
+            yield from objects.filter(pk__in=batch)
+
+
+def _by_model(rows: Iterable[Row]) -> dict[Model, list[object]]:
+    grouped: dict[Model, list[object]] = {}
+    for model, pk in sorted(rows, key=lambda row: (row[0]._meta.label, row[1])):
+        grouped.setdefault(model, []).append(pk)
+    return grouped

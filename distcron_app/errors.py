@@ -89,17 +89,25 @@ class TimetableError(DistcronError, ValueError):
     """A schedule's timing is invalid. ``field`` is the model field at fault.
 
     ``message`` may be a lazy translation. ``token`` is the offending part of the text, and
-    ``position`` is its offset in the canonical text, or None.
+    ``position`` is its offset in the canonical text, or None. ``cron_only`` is the message for
+    someone who can enter only a cron expression: it does not advise other options of a schedule.
     """
 
     def __init__(
-        self, field: str, message: object, *, token: str = "", position: int | None = None
+        self,
+        field: str,
+        message: object,
+        *,
+        token: str = "",
+        position: int | None = None,
+        cron_only: object = "",
     ) -> None:
         super().__init__(field, message)
         self.field = field
         self.message = message
         self.token = token
         self.position = position
+        self.cron_only = cron_only or message
 
     def __str__(self) -> str:
         return str(self.message)

@@ -113,8 +113,13 @@ class Definition:
 def cron(*rules: str, **options: Unpack[Options]) -> Definition:
     """Define a schedule that runs whenever any of the cron expressions matches in ``timezone``.
 
-    Raise TypeError for an unknown keyword.
+    Raise TypeError for an unknown keyword, or an expression that is not text.
     """
+    for rule in rules:
+        if not isinstance(rule, str):
+            raise TypeError(
+                f'cron(): expected a cron expression such as "0 9 * * *", got {rule!r:.60}.'
+            )
     return _definition("cron", {"kind": "cron", "cron": "\n".join(rules)}, options)
 
 

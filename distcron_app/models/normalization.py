@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -40,8 +39,7 @@ def _delays_in_seconds(text: str) -> str:
 
 
 _NORMALIZERS: dict[str, Callable[[str], str]] = {
-    # Cached, because each write normalizes its expression several times.
-    "cron": functools.lru_cache(maxsize=4096)(lambda text: grammar.portable(text)),
+    "cron": lambda text: grammar.portable(text),
     "timezone": lambda text: parsing.parse_zone(text),
     "backoff_delays": _delays_in_seconds,
     "environments": normalize_environments,

@@ -39,7 +39,8 @@ from distcron_app.models.schedule_fields import (
     TIMETABLE_FIELDS,
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
-from distcron_app.models.timetables import MAX_CRON_TEXT, timetable_of
+from distcron_app.models.timetables import timetable_of
+from distcron_app.timetable.limits import MAX_CRON_TEXT
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup

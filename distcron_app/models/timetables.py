@@ -16,15 +16,12 @@ from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.schedule_fields import (
     TIMETABLE_FIELDS,
 )
-from distcron_app.timetable.limits import MAX_TEXT
+from distcron_app.timetable.limits import MAX_CRON_LINES
 
 if TYPE_CHECKING:
     from distcron_app.timetable import calendars
 else:
     calendars = deferred("distcron_app.timetable.calendars")
-
-MAX_CRON_LINES = 10
-MAX_CRON_TEXT = MAX_CRON_LINES * (MAX_TEXT + 2)  # with line ends as browsers send them
 
 
 def timetable_of(
@@ -70,7 +67,12 @@ def _build_line(values: dict[str, Any], number: int, line: str) -> time_rules.Ti
             raise
         message = _("Line %(number)d: %(problem)s")
         params = {"number": number, "problem": error.message}
-        raise TimetableError("cron", message % params, token=error.token) from error
+        raise TimetableError(
+            "cron",
+            message % params,
+            token=error.token,
+            cron_only=message % (params | {"problem": error.cron_only}),
+        ) from error
 
 
 @functools.lru_cache(maxsize=1024)

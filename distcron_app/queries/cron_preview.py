@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
-from datetime import UTC, datetime, tzinfo
+import functools
+import operator
+from datetime import UTC, datetime, timedelta, tzinfo
 
 from django.core.exceptions import ValidationError
 from django.utils import timezone as django_timezone
@@ -14,11 +16,15 @@ from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.conversion import short_repr
 from distcron_app.models import Schedule
-from distcron_app.timetable import zone
+from distcron_app.timetable import Cron, parts, zone
+from distcron_app.timetable.limits import MAX_CRON_INPUT, MAX_CRON_TEXT
 from distcron_app.timetable.text import dst_warning, timetable_warnings
 from distcron_app.timetable.text.warnings import spelling_warnings
+from distcron_app.timetable.walk import DAY_MINUTES
 
 _MAX_COUNT = 1000
+# Days since 1970. Dates and weekdays repeat after 28 years; one more shows the turn of that year.
+_CALENDAR_CYCLE = range(29 * 366)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +72,10 @@ def unsaved_schedule(expression: str, timezone: str | tzinfo | None = None) -> S
     if not isinstance(expression, str):
         message = _("Expected text, got %s. Put it in quotes.") % short_repr(expression)
         raise ValidationError({"cron": ValidationError(message, code="invalid")})
+    if len(expression) > MAX_CRON_INPUT:
+        message = _("The text is too long (%(length)d characters, at most %(limit)d).")
+        message %= {"length": len(expression), "limit": MAX_CRON_TEXT}
+        raise ValidationError({"cron": ValidationError(message, code="invalid")})
     schedule = Schedule(kind=Schedule.Kind.CRON, cron=expression)
     if timezone is not None:
         schedule.timezone = str(timezone)
@@ -73,6 +83,28 @@ def unsaved_schedule(expression: str, timezone: str | tzinfo | None = None) -> S
     try:
         schedule.timetable()
     except TimetableError as error:
-        problem = ValidationError(str(error.message), code="invalid")
+        problem = ValidationError(str(error.cron_only), code="invalid")
         raise ValidationError({error.field: problem}) from None
     return schedule
+
+
+def has_shorter_gap(schedule: Schedule, limit: timedelta) -> bool:
+    """Return whether two times of a cron schedule are ever less than ``limit`` apart.
+
+    The times are those of all its lines together, on the wall clock.
+    """
+    rules = [part.rule for part in parts(schedule.timetable()) if isinstance(part, Cron)]
+    minutes = -(-limit // timedelta(minutes=1))
+    previous, seen = -minutes, set()
+    for day in _CALENDAR_CYCLE:
+        times = functools.reduce(operator.or_, (rule.day_times(day) for rule in rules))
+        if not times:
+            continue
+        if times not in seen:
+            seen.add(times)
+            if any(times & times >> gap for gap in range(1, min(minutes, DAY_MINUTES))):
+                return True
+        if day * DAY_MINUTES + (times & -times).bit_length() - previous < minutes:
+            return True
+        previous = day * DAY_MINUTES + times.bit_length()
+    return False

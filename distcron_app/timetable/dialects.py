@@ -37,6 +37,8 @@ class Advice:
 
     message: str
     expression: str = ""
+    # See TimetableError.
+    cron_only: str = ""
 
 
 def advise(text: str, is_valid: Validator, *, spread_key: str = "") -> Advice | None:
@@ -134,7 +136,7 @@ def _seconds_first(parts: list[str], is_valid: Validator) -> Advice | None:
     first_five = " ".join(parts[:5])
     if "Quartz" not in readings and _SECONDS.fullmatch(parts[5]) and is_valid(first_five):
         other = _("If the last field is the extra one, as in croniter, write %r.") % first_five
-        return Advice(f"{advice.message} {other}", advice.expression)
+        return Advice(f"{advice.message} {other}", advice.expression, advice.cron_only)
     return advice
 
 
@@ -171,12 +173,13 @@ def _with_limits(advice: Advice, *, seconds: str = "0", year: str = "*") -> Advi
         notes.append(message % seconds[:40])
     if year != "*":
         notes.append(_("Set the schedule's start and end to limit it to %s.") % year[:40])
-    return Advice(" ".join([advice.message, *notes])) if notes else advice
+    return Advice(" ".join([advice.message, *notes]), cron_only=advice.message) if notes else advice
 
 
 def _interval(seconds: int) -> Advice:
     message = _("This is a rate, not a five-field expression. Choose an interval of %d seconds.")
-    return Advice(message % seconds)
+    cron_only = _("This is a rate. Write five fields: minute hour day month weekday.")
+    return Advice(message % seconds, cron_only=cron_only)
 
 
 def _extra_text(text: str, is_valid: Validator) -> Advice | None:

@@ -16,6 +16,7 @@ Text is at most MAX_TEXT characters, which bounds every cost. Pure: no settings,
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 import re
@@ -26,6 +27,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.dialects import advise
+from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.limits import MAX_TEXT as MAX_TEXT
 from distcron_app.timetable.typography import plain_text
 
@@ -165,16 +167,17 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
         advice = advise(_unquoted(expression), _is_valid, spread_key=spread_key)
         if advice is None or _has_line_break(expression):
             raise
-    raise TimetableError("cron", advice.message, token=expression[:40])
+    raise TimetableError("cron", advice.message, token=expression[:40], cron_only=advice.cron_only)
 
 
 def portable(text: str) -> str:
     """Return cron text (one expression per line) in a spelling that the first 0.1.0 can read.
 
     Nodes of that version share the database during a deploy. Lines that they already
-    understand, and invalid lines, stay as typed.
+    understand, and invalid lines, stay as typed. So do all lines if there are too many.
     """
-    return "\n".join(_portable_line(line.strip()) for line in text.splitlines() if line.strip())
+    lines = list(filter(None, map(str.strip, text.splitlines())))
+    return "\n".join(lines if len(lines) > MAX_CRON_LINES else map(_portable_line, lines))
 
 
 def equivalent(expression: str) -> str:
@@ -199,7 +202,7 @@ def terms(text: str) -> tuple[tuple[Term, ...], ...]:
     checked = []
     position = 0
     for field, part in zip(FIELDS, parts, strict=True):
-        checked.append(_column(field, part) or _field_terms(field, part, position))
+        checked.append(_column(field, part, position))
         position += len(part) + 1
     return tuple(checked)
 
@@ -219,9 +222,18 @@ def _is_valid(expression: str) -> bool:
 
 
 def _portable_line(line: str) -> str:
-    if line.lower() in _ALIASES or not _is_valid(line):
+    try:
+        return _portable_expression(line)
+    except TimetableError:
         return line
+
+
+# Each write normalizes its expression several times. Like the others, this keeps no invalid text.
+@functools.lru_cache(maxsize=4096)
+def _portable_expression(line: str) -> str:
     text = _canonical(line)
+    if line.lower() in _ALIASES:
+        return line
     is_unchanged = _LEADING_ZERO.sub("", " ".join(line.lower().split())) == text
     return line if is_unchanged and not _UNEXPECTED.search(line) else text
 
@@ -268,6 +280,7 @@ def _alias(text: str) -> str:
     if text in _ALIASES:
         return _ALIASES[text]
     word = text.split(" ")[0]
+    unknown = _("Cron expression %(token)r: unknown alias. Use %(aliases)s, or five fields.")
     if word == "@reboot":
         message = _(
             "Cron expression %(token)r: not supported. Write five fields, or choose 'once'."
@@ -278,10 +291,12 @@ def _alias(text: str) -> str:
             "%(seconds)s seconds."
         )
     else:
-        message = _("Cron expression %(token)r: unknown alias. Use %(aliases)s, or five fields.")
+        message = unknown
     aliases = ", ".join(_ALIASES)
     params = {"token": word[:40], "aliases": aliases, "seconds": _seconds_of(text) or "N"}
-    raise TimetableError("cron", message % params, token=word[:40], position=0)
+    raise TimetableError(
+        "cron", message % params, token=word[:40], position=0, cron_only=unknown % params
+    )
 
 
 def _seconds_of(text: str) -> int:
@@ -316,13 +331,16 @@ def _refuse_field_count(text: str, count: int) -> NoReturn:
     raise TimetableError("cron", message % {"count": count}, token=text[:40])
 
 
+def _column(field: Field, part: str, position: int) -> tuple[Term, ...]:
+    """Return a field's terms, cached regardless of the position, which only an error needs."""
+    with contextlib.suppress(TimetableError):
+        return _cached_terms(field, part)
+    return _field_terms(field, part, position)
+
+
 @functools.lru_cache(maxsize=4096)
-def _column(field: Field, part: str) -> tuple[Term, ...] | None:
-    """Return a field's terms, cached regardless of position, or None if it is invalid."""
-    try:
-        return _field_terms(field, part, 0)
-    except TimetableError:
-        return None
+def _cached_terms(field: Field, part: str) -> tuple[Term, ...]:
+    return _field_terms(field, part, 0)
 
 
 def _field_terms(field: Field, part: str, position: int) -> tuple[Term, ...]:

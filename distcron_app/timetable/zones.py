@@ -64,7 +64,11 @@ _MAX_NAME_LENGTH = 64  # more than twice the longest name; bounds the search for
 FIRST_SECOND = -62_000_000_000
 LAST_SECOND = 253_000_000_000
 _DAY = 86_400
-_BLOCK = 1 << 28  # seconds, about 8.5 years: one table covers two blocks
+_CYCLE = 146_097 * _DAY  # the calendar repeats after 400 years
+_BLOCKS_PER_CYCLE = 50
+_BLOCK = _CYCLE // _BLOCKS_PER_CYCLE  # 8 years: one table covers two blocks
+# The year 2202. Long before it, a zone's listed changes give way to a yearly rule.
+_FIRST_REGULAR_BLOCK = 29
 _PROBE_STEP = 3 * _DAY  # two changes of one zone are at least 6.9 days apart
 
 
@@ -167,18 +171,16 @@ def changes_around(name: str, first: int, last: int) -> Changes:
 
 @functools.lru_cache(maxsize=1024)
 def changes(name: str, first_block: int, last_block: int) -> Changes:
-    """Return the changes of whole blocks of time; probes the offset and bisects."""
-    timezone = zone(name)
-    since = max(first_block * _BLOCK - _DAY, FIRST_SECOND)
-    until = min((last_block + 1) * _BLOCK, LAST_SECOND + _DAY)
+    """Return the changes of whole blocks of time."""
+    since, until = _block_start(first_block), _block_start(last_block + 1)
     at: list[int] = []
-    offsets = [_offset(timezone, since)]
-    for probe in range(since, until, _PROBE_STEP):
-        later = min(probe + _PROBE_STEP, until)
-        offset = _offset(timezone, later)
-        if offset != offsets[-1]:
-            at.append(_first_second_with(timezone, offset, probe, later))
-            offsets.append(offset)
+    offsets = [_offset(zone(name), since)]
+    for block in range(first_block, last_block + 1):
+        cycles = max(0, (block - _FIRST_REGULAR_BLOCK) // _BLOCKS_PER_CYCLE)
+        for second, offset in _probed_changes(name, block - cycles * _BLOCKS_PER_CYCLE):
+            if second + cycles * _CYCLE <= until:
+                at.append(second + cycles * _CYCLE)
+                offsets.append(offset)
     ends = tuple(map(int.__add__, at, offsets))
     starts = tuple(map(int.__add__, at, offsets[1:]))
     return Changes(
@@ -190,6 +192,24 @@ def changes(name: str, first_block: int, last_block: int) -> Changes:
         since=since,
         until=until,
     )
+
+
+def _block_start(block: int) -> int:
+    return min(max(block * _BLOCK - _DAY, FIRST_SECOND), LAST_SECOND + _DAY)
+
+
+@functools.lru_cache(maxsize=1024)
+def _probed_changes(name: str, block: int) -> tuple[tuple[int, int], ...]:
+    """Return the second and the new offset of each change; probes the offset and bisects."""
+    timezone, since, until = zone(name), _block_start(block), _block_start(block + 1)
+    found, previous = [], _offset(timezone, since)
+    for probe in range(since, until, _PROBE_STEP):
+        later = min(probe + _PROBE_STEP, until)
+        offset = _offset(timezone, later)
+        if offset != previous:
+            found.append((_first_second_with(timezone, offset, probe, later), offset))
+            previous = offset
+    return tuple(found)
 
 
 def _first_second_with(timezone: zoneinfo.ZoneInfo, offset: int, before: int, after: int) -> int:

@@ -19,9 +19,9 @@ from distcron_app.errors import TimetableError
 from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, Schedule
-from distcron_app.models.timetables import MAX_CRON_TEXT
 from distcron_app.parsing import parse_boolean
 from distcron_app.queries.schedules import read_chains
+from distcron_app.timetable.limits import MAX_CRON_TEXT
 from distcron_app.timetable.text.warnings import cron_warnings
 from distcron_app.transfer.importer import COLUMNS, ImportEntry
 from distcron_app.transfer.loading import MAX_SCHEDULES, Switch, parse_document

@@ -1,6 +1,7 @@
 """The cron field and the preview that a project offers to its own users."""
 
-from datetime import UTC, datetime
+import sys
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -10,6 +11,8 @@ from django.utils import translation
 
 from distcron_app import cron, schedules
 from distcron_app.forms import CronField
+from distcron_app.models import Schedule
+from tests.cost import at_most_calls
 
 VALID = [
     "0 8 * * mon-fri",
@@ -130,3 +133,126 @@ def test_preview_reports_errors_by_field(options, field):
 def test_preview_refuses_a_bad_count(count):
     with pytest.raises(ValueError, match="count must be"):
         schedules.preview("@daily", count=count)
+
+
+def codes(field, text):
+    try:
+        field.clean(text)
+    except ValidationError as error:
+        return [each.code for each in error.error_list]
+    return []
+
+
+OVERSIZED = [
+    "* * * * *\n" * 250_000,
+    "1," * 10**6 + "\n@daily",
+    "*\n" * 1000,
+    "@daily" + " " * 10**6 + "x",
+]
+
+
+@pytest.mark.parametrize("text", OVERSIZED, ids=lambda text: str(len(text)))
+def test_oversized_text_is_refused_at_once_and_not_kept(text):
+    fields = [CronField(max_length=200), CronField(), CronField(max_length=None)]
+    schedules.preview("@daily")
+    references = sys.getrefcount(text)
+    with at_most_calls(10_000):
+        found = [codes(field, text) for field in fields]
+        with pytest.raises(ValidationError):
+            schedules.preview(text)
+        Schedule(cron=text).normalize_timing()
+    assert (found[0], found[1][-1], found[2]) == (["max_length"], "invalid", ["invalid"])
+    assert sys.getrefcount(text) == references
+
+
+def test_indentation_and_blank_lines_do_not_count():
+    text = "".join(f"{' ' * 300}0 {hour} * * *\r\n\r\n" for hour in range(10))
+    assert len(CronField(max_length=100).clean(text).splitlines()) == 10
+    assert schedules.preview(text).times
+
+
+def test_rare_times_far_ahead_are_cheap():
+    after = datetime(2027, 1, 1, tzinfo=UTC)
+    with at_most_calls(1_500_000):
+        preview = schedules.preview("0 9 29 2 *", timezone="Europe/Berlin", count=1000, after=after)
+    assert len(preview.times) == 1000
+    assert {(at.month, at.day, at.hour) for at in preview.times} == {(2, 29, 9)}
+
+
+@pytest.mark.parametrize(
+    ("text", "minutes"),
+    [
+        ("0/1 * ? * *", 1),
+        ("*/45 * * * *", 15),
+        ("@hourly", 60),
+        ("0 9 * * *\n0 9 * * mon", 1440),
+        ("0 * * * *\n5 3 * * *", 5),
+        ("59 23 * * *\n1 0 * * *", 2),
+        ("58 23 31 12 *\n1 0 1 1 *", 3),
+        ("0 9 29 2 &mon\n7 9 * * mon", 7),
+        ("0 9 1,L * *", 1440),
+        ("0 9 * * mon", 7 * 1440),
+        ("@monthly", 28 * 1440),
+    ],
+)
+def test_min_interval_is_the_shortest_gap_between_any_two_times(text, minutes):
+    gap = timedelta(minutes=minutes)
+    assert codes(CronField(min_interval=gap), text) == []
+    assert codes(CronField(min_interval=gap + timedelta(seconds=1)), text) == ["min_interval"]
+
+
+def test_min_interval_names_the_limit_and_must_be_a_timedelta():
+    with pytest.raises(ValidationError, match="at most every 15 minutes"):
+        CronField(min_interval=timedelta(minutes=15)).clean("* * * * *")
+    with pytest.raises(TypeError, match="timedelta"):
+        CronField(min_interval=15)
+
+
+@pytest.mark.parametrize(
+    ("code", "text"), [("invalid", "100%"), ("max_length", "x" * 21), ("min_interval", "* * * * *")]
+)
+def test_messages_can_be_replaced(code, text):
+    field = CronField(
+        max_length=20, min_interval=timedelta(hours=1), error_messages={code: "Not %(value)s."}
+    )
+    with pytest.raises(ValidationError) as caught:
+        field.clean(text)
+    assert caught.value.messages == [f"Not {text}."]
+
+
+@pytest.mark.parametrize(
+    "text", ["@reboot", "@daily\n@every 5m", "rate(5 minutes)", "*/5 * * * * *", "9 0 8 * * ? 2030"]
+)
+def test_errors_advise_no_option_that_the_form_lacks(text):
+    (message,) = DigestForm({"when": text}).errors["when"]
+    assert "five fields" in message
+    assert not any(word in message for word in ("interval", "once", "schedule"))
+
+
+@pytest.mark.parametrize("strip", [True, False])
+def test_several_lines_survive_an_unchanged_model_form(strip):
+    class Form(forms.ModelForm):
+        notes = CronField(strip=strip)
+
+        class Meta:
+            model = Schedule
+            fields = ["notes"]
+
+    assert '<input type="text"' in str(Form(instance=Schedule(notes="@daily"))["notes"])
+    row = Schedule(notes="0 8 * * *\n0 9 * * *")
+    assert "0 8 * * *\n0 9 * * *</textarea>" in str(Form(instance=row)["notes"])
+    assert not Form({"notes": "0 8 * * *\r\n0 9 * * *"}, instance=row).has_changed()
+    assert Form({"notes": "0 8 * * *"}, instance=row).has_changed()
+
+
+def test_options_of_a_char_field():
+    assert CronField(strip=False).clean(" @daily ") == " @daily "
+    assert not CronField().has_changed("@daily \r\n\r\n@hourly", "@daily\n@hourly")
+    assert not CronField(disabled=True).has_changed("@daily", "never")
+    assert not CronField(required=False, empty_value=None).has_changed(None, " ")
+    assert codes(CronField(min_length=9), "@daily") == ["min_length"]
+
+
+def test_a_null_expression_is_named():
+    with pytest.raises(TypeError, match=r"cron\(\): expected a cron expression.*got None"):
+        cron(None)

@@ -145,3 +145,17 @@ def test_probing_misses_no_change_of_any_zone_since_1970() -> None:
             assert offset is not None
             index = sum(1 for change in coarse.at if change <= at)
             assert coarse.offsets[index] == offset.total_seconds(), (name, at)
+
+
+@pytest.mark.parametrize("name", ["Europe/Berlin", "Africa/Casablanca", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("year", [2201, 2601, 2610, 6000, 9980])
+def test_changes_of_distant_years_are_those_of_the_zone(name, year):
+    start = second(f"{year}-01-01T00:00")
+    known = zones.changes_around(name, start, start)
+
+    def offset(at):
+        return datetime.fromtimestamp(at, zones.zone(name)).utcoffset().total_seconds()
+
+    assert [offset(at - 1) for at in known.at] == list(known.offsets[:-1])
+    assert [offset(at) for at in (known.since, *known.at)] == list(known.offsets)
+    assert offset(known.until) == known.offsets[-1]

@@ -44,7 +44,7 @@ class Deferred:
 
     def __getattribute__(self, name: str) -> Any:
         # isinstance() reads __class__, and must not cause an import.
-        if name in ("__class__", "_deferred_load"):
+        if name in ("__class__", "__deepcopy__", "_deferred_load"):
             return object.__getattribute__(self, name)
         return getattr(self._deferred_load(), name)
 
@@ -56,6 +56,12 @@ class Deferred:
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self._deferred_load()(*args, **kwargs)
+
+    def __deepcopy__(self, memo: object = None) -> Deferred:
+        # Like the functions and classes that it stands for.
+        return self
+
+    __copy__ = __deepcopy__
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         return self._deferred_load()

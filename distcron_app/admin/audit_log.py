@@ -78,7 +78,6 @@ class AuditHistoryMixin(_AnyAdmin):
         return response
 
 
-@admin.register(AuditEntry)
 class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
     """The read-only audit log."""
 
@@ -118,7 +117,7 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
     def object_shown(self, entry: AuditEntry) -> str:
         model = _model_of(entry)
         may_exist = bool(entry.object_id) and entry.verb != "delete"
-        if model is None or not may_exist or not self.admin_site.is_registered(model):
+        if model is None or not may_exist:
             return entry.object_label
         row = model(pk=model._meta.pk.to_python(entry.object_id))
         return display.link(row, entry.object_label, site=self.admin_site.name)

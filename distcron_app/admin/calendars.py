@@ -52,7 +52,6 @@ _MAX_LISTED = 200
 _LISTING = "distcron_listing"  # the request attribute that carries an import to the response
 
 
-@admin.register(Calendar)
 class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _CalendarAdmin):
     """Add, edit and import calendars. Each change is audited and replans their schedules."""
 
@@ -151,8 +150,8 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         if not count:
             return "–"
         text = ngettext("%(count)d schedule", "%(count)d schedules", count) % {"count": count}
-        url = display.admin_url(Schedule, "changelist", site=self.admin_site.name)
-        return format_html('<a href="{}?calendar__id__exact={}">{}</a>', url, calendar.pk, text)
+        query = f"calendar__id__exact={calendar.pk}"
+        return display.list_link(Schedule, query, text, site=self.admin_site.name)
 
     @admin.display(description=gettext_lazy("used by"))
     def used_shown(self, calendar: Calendar) -> str:

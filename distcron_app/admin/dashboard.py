@@ -20,7 +20,6 @@ else:
     _DashboardAdmin = admin.ModelAdmin
 
 
-@admin.register(Dashboard)
 class DashboardAdmin(PublicSchemaMixin, _DashboardAdmin):
     """A link in the admin index for users with ``view_dashboard``."""
 

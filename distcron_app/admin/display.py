@@ -7,13 +7,13 @@ from datetime import UTC, datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
 from django.db import models
-from django.urls import reverse
 from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
+from distcron_app.conf import routes
 from distcron_app.formatting import format_relative, state_icon
 from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
@@ -106,16 +106,26 @@ def named_state(value: str, label: str) -> SafeString:
 
 
 def admin_url(target: models.Model | type[models.Model], view: str, *args: str, site: str) -> str:
-    """Return the URL of an admin view for an object or a model, in the named admin site."""
+    """Return the URL of an admin view for an object or a model, or "" if the site lacks it."""
     meta = target._meta
     url_args = args if isinstance(target, type) else (target.pk, *args)
-    name = f"admin:{meta.app_label}_{meta.model_name}_{view}"
-    return reverse(name, args=url_args, current_app=site)
+    return routes.admin_url(f"{meta.app_label}_{meta.model_name}_{view}", *url_args, sites=[site])
 
 
 def link(obj: models.Model, text: object, *, site: str) -> SafeString:
     """Return a link to the page of ``obj`` in the admin site called ``site``."""
-    return format_html('<a href="{}">{}</a>', admin_url(obj, "change", site=site), text)
+    return optional_link(admin_url(obj, "change", site=site), text)
+
+
+def list_link(model: type[models.Model], query: str, text: object, *, site: str) -> SafeString:
+    """Return a link to a filtered list in the admin site called ``site``."""
+    url = admin_url(model, "changelist", site=site)
+    return optional_link(url and f"{url}?{query}", text)
+
+
+def optional_link(url: str, text: object) -> SafeString:
+    """Return a link, or only its text if there is no such page."""
+    return format_html('<a href="{}">{}</a>', url, text) if url else format_html("{}", text)
 
 
 def json_block(value: Any) -> str:

@@ -11,7 +11,7 @@ from django.urls import NoReverseMatch, Resolver404, get_script_prefix, resolve,
 from django.utils.encoding import iri_to_uri
 from django.utils.http import url_has_allowed_host_and_scheme
 
-from distcron_app.conf.routes import page_url
+from distcron_app.conf.routes import in_site, page_url
 
 if TYPE_CHECKING:
     _AnyAdmin = admin.ModelAdmin[Any]
@@ -54,9 +54,10 @@ class DashboardLinksMixin(_AnyAdmin):
         if not self.dashboard_list or not self._may_view_in_dashboard(request):
             return ""
         try:
-            if obj is not None and self.dashboard_detail:
-                return page_url(self.dashboard_detail, obj.pk)
-            return page_url(self.dashboard_list)
+            with in_site(self.admin_site.name):
+                if obj is not None and self.dashboard_detail:
+                    return page_url(self.dashboard_detail, obj.pk)
+                return page_url(self.dashboard_list)
         except NoReverseMatch:  # a custom admin site without the dashboard
             return ""
 

@@ -36,7 +36,6 @@ _HEARTBEAT_FIELDS = (
 )
 
 
-@admin.register(Node)
 class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
     """Read-only current and recent nodes."""
 

@@ -91,7 +91,6 @@ class AttemptInline(ReadOnlyMixin, _AttemptInline):
         return super().get_queryset(request).select_related("node").defer("output", "traceback")
 
 
-@admin.register(Run)
 class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
@@ -251,7 +250,6 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         return _output_block(run, "traceback")
 
 
-@admin.register(Attempt)
 class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 

@@ -239,8 +239,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if not schedule.row.may_view_runs:
             return text
         query = urlencode({"schedule__id__exact": schedule.pk, "state__in": "failed,lost"})
-        runs = display.admin_url(Run, "changelist", site=self.admin_site.name)
-        return format_html('<a href="{}?{}">{}</a>', runs, query, text)
+        return display.list_link(Run, query, text, site=self.admin_site.name)
 
     @admin.display(description=gettext_lazy("Last run"), ordering=_NullsLast("last_run_id"))
     def last_run_listed(self, schedule: Any) -> str:

@@ -64,7 +64,6 @@ else:
 _PREVIEW_COUNT = 5
 
 
-@admin.register(Schedule)
 class ScheduleAdmin(ScheduleListAdmin):
     """Add, edit, run, pause and resume schedules.
 

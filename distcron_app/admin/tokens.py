@@ -35,7 +35,6 @@ else:
     _TokenAdmin = base.ModelAdmin
 
 
-@admin.register(ApiToken)
 class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     """Users manage their own tokens, and only superusers those of others.
 

@@ -1,17 +1,46 @@
 """Dashboard and admin URLs.
 
 A project may include ``distcron_app.urls`` anywhere. If it does not, the dashboard is served from
-the admin namespace.
+the admin sites on which it is registered.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import contextlib
+from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 from urllib.parse import quote
 
-from django.urls import NoReverseMatch, reverse
+from django.urls import NoReverseMatch, get_resolver, get_urlconf, reverse
+
+_current_site: ContextVar[str] = ContextVar("distcron_admin_site", default="")
+
+
+@contextlib.contextmanager
+def in_site(name: str) -> Iterator[None]:
+    """Keep the block's URLs within this admin site, where it has the page."""
+    token = _current_site.set(name)
+    try:
+        yield
+    finally:
+        _current_site.reset(token)
+
+
+def admin_sites() -> list[str]:
+    """Return the names of the mounted admin sites: the current one, then those with distcron."""
+    names: list[str] = get_resolver(get_urlconf()).app_dict.get("admin", [])
+    if len(names) < 2:
+        return list(names)
+    return sorted(
+        names,
+        key=lambda name: (
+            name != _current_site.get(),
+            not admin_url("app_list", "distcron", sites=[name]),
+            name != "admin",
+        ),
+    )
 
 
 def page_url(name: str, *args: Any) -> str:
@@ -19,15 +48,17 @@ def page_url(name: str, *args: Any) -> str:
     try:
         return reverse(f"distcron:{name}", args=args)
     except NoReverseMatch:
-        return reverse(f"admin:distcron:{name}", args=args)
+        if url := admin_url(f"distcron:{name}", *args):
+            return url
+        raise
 
 
-def admin_url(name: str, *args: Any) -> str:
-    """Return the path of an admin page, or "" if the project does not have it."""
-    try:
-        return reverse(f"admin:{name}", args=args)
-    except NoReverseMatch:
-        return ""
+def admin_url(name: str, *args: Any, sites: Iterable[str] | None = None) -> str:
+    """Return the path of an admin page in the first of the sites that has it, or ""."""
+    for site in admin_sites() if sites is None else sites:
+        with contextlib.suppress(NoReverseMatch):
+            return reverse(f"admin:{name}", args=args, current_app=site)
+    return ""
 
 
 def daily_runs_urls(days: Iterable[date], schedule: str | int = "") -> dict[date, str]:

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from django.core import signing
 from django.db.models import Model, QuerySet
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import ngettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.timetable.text.phrases import group_digits
@@ -30,6 +30,12 @@ _FIRST_STEP = 5
 _BATCH_SIZE = 500  # the most rows that one query reads
 _MAX_REASONS = 10
 _SALT = "distcron.batch"
+_WERE_SKIPPED = ngettext_lazy(
+    "%(count)s was skipped. %(reason)s", "%(count)s were skipped. %(reason)s", "n"
+)
+WILL_BE_SKIPPED = ngettext_lazy(
+    "%(count)s will be skipped. %(reason)s", "%(count)s will be skipped. %(reason)s", "n"
+)
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
@@ -114,13 +120,10 @@ class Batch:
             "skipped": [{"reason": text, "count": count} for text, count in self.skipped.items()],
         }
 
-    def describe_skipped(self) -> list[str]:
-        """Return a sentence for each reason that objects were skipped for."""
+    def describe_skipped(self, message: Any = _WERE_SKIPPED) -> list[str]:
+        """Return the plural ``message`` for each reason that objects were skipped for."""
         return [
-            ngettext(
-                "%(count)s was skipped. %(reason)s", "%(count)s were skipped. %(reason)s", count
-            )
-            % {"count": group_digits(count), "reason": reason}
+            message % {"n": count, "count": group_digits(count), "reason": reason}
             for reason, count in self.skipped.items()
         ]
 

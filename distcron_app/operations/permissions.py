@@ -45,7 +45,7 @@ class MissingPermission(PermissionDenied):
     """The user lacks a permission that the action requires."""
 
     def __init__(self, username: str, permission: str) -> None:
-        message = _("%(user)s lacks the permission %(permission)s.")
+        message = _("User %(user)s lacks the permission %(permission)s.")
         super().__init__(message % {"user": username, "permission": permission})
         self.permission = permission
 

@@ -307,9 +307,15 @@ def runs_href(context: Mapping[str, Any], **filters: Any) -> str:
 
 
 @register.simple_tag(takes_context=True)
+def admin_address(context: Mapping[str, Any], name: str, *args: Any) -> str:
+    """Return the URL of an admin page, in a site that admits the user if there is one."""
+    return admin_url(name, *args, sites=context.get("admin_sites") or None)
+
+
+@register.simple_tag(takes_context=True)
 def admin_form_url(context: Mapping[str, Any], name: str, *args: Any) -> str:
     """Return the URL of an admin form that returns to this page, or "" without admin access."""
-    url = admin_url(name, *args) if context.get("can_use_admin") else ""
+    url = admin_url(name, *args, sites=context.get("admin_sites", ()))
     return url and f"{url}?{urlencode({'next': context['return_url']}, safe='/')}"
 
 
@@ -398,7 +404,6 @@ def node_label(row: Any) -> str:
 
 
 register.simple_tag(page_url, name="address")
-register.simple_tag(admin_url, name="admin_address")
 register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
 register.filter("reworded", translate_reason)
 register.filter("grouped", group_digits)

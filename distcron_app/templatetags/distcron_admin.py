@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django import template
+from django.template.loader import render_to_string
+from django.urls import NoReverseMatch
 
+from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.tenants import has_tenant_permissions
 from distcron_app.lazy import deferred
 
@@ -18,15 +21,24 @@ else:
 register = template.Library()
 
 
-@register.inclusion_tag("admin/distcron/tile.html", takes_context=True)
-def cron_tile(context: template.Context) -> dict[str, Any]:
+@register.simple_tag(takes_context=True)
+def cron_tile(context: template.Context) -> str:
     """Render a status tile for the admin index, using about ten queries.
 
-    Renders nothing without the ``view_dashboard`` permission, or for a tenant's user.
+    Renders nothing without a dashboard or the permission to view it, or for a tenant's user.
     """
     perms = context["perms"]["distcron"]
     if not perms["view_dashboard"] or has_tenant_permissions():
-        return {}
+        return ""
+    try:
+        page_url("overview")
+    except NoReverseMatch:
+        return ""
+    with in_site(getattr(context.get("request"), "current_app", "")):
+        return render_to_string("admin/distcron/tile.html", _tile_context(perms))
+
+
+def _tile_context(perms: Any) -> dict[str, Any]:
     members = nodes.read_membership()
     summary = overview.overview(members)
     return {

@@ -13,11 +13,11 @@ from django.core.exceptions import PermissionDenied
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect, QueryDict
 from django.shortcuts import resolve_url
-from django.urls import get_script_prefix, is_valid_path, reverse, reverse_lazy
+from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse, reverse_lazy
 from django.utils.translation import get_language
 from django.utils.translation import gettext as _
 
-from distcron_app.conf.routes import admin_url
+from distcron_app.conf.routes import admin_sites, admin_url, in_site
 from distcron_app.database.tenants import refuse_tenant_user
 
 if TYPE_CHECKING:
@@ -43,14 +43,17 @@ def sessionless(view: V) -> V:
 
 
 def login_url() -> str:
-    """Return ``LOGIN_URL``, or the admin login if it is Django's default and has no page."""
+    """Return ``LOGIN_URL``, or another login page if it is Django's default and has no page."""
     url = str(settings.LOGIN_URL)
     if url != global_settings.LOGIN_URL:
         return url
     # Under i18n_patterns(), LocaleMiddleware redirects to the prefixed path.
-    if is_valid_path(url) or is_valid_path(f"/{get_language()}{url}"):
+    if _has_own_page(url) or _has_own_page(f"/{get_language()}{url}"):
         return url
-    return admin_url("login") or url
+    try:
+        return admin_url("login") or reverse("login")
+    except NoReverseMatch:
+        return url
 
 
 def in_admin(view: Callable[..., Any], site: AdminSite) -> Callable[..., Any]:
@@ -59,7 +62,8 @@ def in_admin(view: Callable[..., Any], site: AdminSite) -> Callable[..., Any]:
     @functools.wraps(view)
     def wrapper(request: Any, *args: Any, **kwargs: Any) -> Any:
         request.distcron_admin_site = site
-        return view(request, *args, **kwargs)
+        with in_site(site.name):
+            return view(request, *args, **kwargs)
 
     # Read by LoginRequiredMiddleware.
     vars(wrapper)["login_url"] = reverse_lazy("admin:login", current_app=site.name)
@@ -92,11 +96,19 @@ def redirect_to_login(request: HttpRequest, login: str) -> HttpResponseRedirect:
     return HttpResponseRedirect(url._replace(query=query.urlencode(safe="/")).geturl())
 
 
-def can_use_admin(request: HttpRequest) -> bool:
-    """Return whether the admin site that the dashboard links to would admit the user."""
-    index = admin_url("index")
-    if not index:
-        return False
+def usable_admin_sites(request: HttpRequest) -> list[str]:
+    """Return the names of the admin sites that would admit the user, the preferred one first."""
+    return [name for name in admin_sites() if _admits(name, request)]
+
+
+def _admits(name: str, request: HttpRequest) -> bool:
+    index = admin_url("index", sites=[name])
     match = is_valid_path("/" + unquote(index).removeprefix(get_script_prefix()))
     site = getattr(match.func, "admin_site", None) if match else None
     return bool(site.has_permission(request) if site else getattr(request.user, "is_staff", False))
+
+
+def _has_own_page(path: str) -> bool:
+    """Return whether a pattern matches the path, other than one that matches any name there."""
+    match, other = is_valid_path(path), is_valid_path(path.replace("/login/", "/other/"))
+    return match is not False and (other is False or other.route != match.route)

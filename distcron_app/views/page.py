@@ -193,7 +193,7 @@ class Page(View):
             "now": self.membership.now,
             "display": self.display,
             "can": Permissions.of(self.request.user),
-            "can_use_admin": access.can_use_admin(self.request),
+            "admin_sites": access.usable_admin_sites(self.request),
             "return_url": self._return_url(),
             **navigation_context(self.request.user, self.section),
         } | _environment()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any
 
 from django.urls import ResolverMatch, URLPattern, path
@@ -13,11 +14,20 @@ from distcron_app import lazy
 _View = Callable[..., Any]
 
 
+class _DeferredView(lazy.Deferred):
+    """Passes for a function, which every view is, so that ``inspect`` accepts it."""
+
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        return FunctionType if name == "__class__" else super().__getattribute__(name)
+
+
 class DeferredPattern(URLPattern):
     """Only ``callback`` is a stand-in. A match, and so all middleware, has the real view."""
 
     def __init__(self, like: URLPattern, build: Callable[[], _View], dotted_path: str) -> None:
-        view = lazy.Deferred(functools.cache(build))
+        view = _DeferredView(functools.cache(build))
         super().__init__(like.pattern, view, like.default_args, like.name)
         # reverse() reads it from every pattern, and Django would take it from the view.
         self.lookup_str = dotted_path

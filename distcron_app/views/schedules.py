@@ -46,7 +46,7 @@ from distcron_app.queries.statistics import (
 )
 from distcron_app.timetable.text import TimetableWarning
 from distcron_app.transfer.deploy_problems import problems_of
-from distcron_app.views.access import can_use_admin
+from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import sparklines, trends
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import SLOW_POLL_SECONDS, Page
@@ -128,7 +128,9 @@ class SchedulesPage(Page):
         matches = form.schedules(self.membership.now).values_list("pk", flat=True)
         ids = list(matches[: max(_MAX_COUNT, last) + 1])
         rows = Schedule.objects.with_failing().select_related("calendar").in_bulk(ids[first:last])
-        in_admin = can_use_admin(self.request) and bool(admin_url("distcron_schedule_export"))
+        in_admin = bool(
+            admin_url("distcron_schedule_export", sites=usable_admin_sites(self.request))
+        )
         return {
             "form": form,
             "in_admin": in_admin,

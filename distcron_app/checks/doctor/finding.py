@@ -25,6 +25,7 @@ AREAS = {
     "imports": gettext_lazy("imports"),
     "notifications": gettext_lazy("notifications"),
     "groups": gettext_lazy("groups"),
+    "admin": gettext_lazy("admin"),
     "celery": "Celery",
     "host": gettext_lazy("host"),
     "timing": gettext_lazy("timing"),

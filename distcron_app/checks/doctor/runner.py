@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
+from distcron_app.checks.doctor.admin import check_admin
 from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.database import check_database
@@ -63,6 +64,7 @@ def diagnose(
         *database,
         *redis,
         *tables,
+        *check_admin(),
         *check_celery(config),
         check_open_files(config),
         *check_disk(config),

@@ -12,7 +12,7 @@ from distcron_app import operations
 from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
-from distcron_app.operations.batches import Batch
+from distcron_app.operations.batches import WILL_BE_SKIPPED, Batch
 from distcron_app.queries.forecast import Peak, build_forecast
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
@@ -43,7 +43,7 @@ class AddJitter(ActionView[Peak]):
             "peak": self.target,
             "names": names,
             "total": len(schedules),
-            "skipped": skipped,
+            "skipped": skipped.describe_skipped(WILL_BE_SKIPPED),
             "is_possible": bool(names),
         }
 
@@ -53,10 +53,10 @@ class AddJitter(ActionView[Peak]):
         text = ngettext(
             "Added start jitter to %s schedule.", "Added start jitter to %s schedules.", count
         )
-        return self.finish(" ".join([text % group_digits(count), *skipped]))
+        return self.finish(" ".join([text % group_digits(count), *skipped.describe_skipped()]))
 
-    def _select(self) -> tuple[list[Schedule], list[str]]:
-        """Return the schedules that the user may change, and sentences about the others."""
+    def _select(self) -> tuple[list[Schedule], Batch]:
+        """Return the schedules that the user may change, and the counts of the others."""
         batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
         allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)
-        return allowed, batch.describe_skipped()
+        return allowed, batch

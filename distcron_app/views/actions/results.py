@@ -46,9 +46,8 @@ def run_schedules(batch: Batch, options: Mapping[str, Any], run_url: Callable[[i
 
     def link(run_id: int) -> str:
         text = _("run %s") % run_id
-        if not options["user"].has_perm("distcron.view_run"):
-            return text
-        return format_html('<a href="{}">{}</a>', run_url(run_id), text)
+        url = options["user"].has_perm("distcron.view_run") and run_url(run_id)
+        return format_html('<a href="{}">{}</a>', url, text) if url else text
 
     def queue(schedule: Schedule) -> Message:
         try:

@@ -97,7 +97,7 @@ class Problem:
 
 def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> ApiError:
     """Return the error for invalid fields. Its size does not depend on the request's."""
-    items = [
+    items: list[dict[str, Any]] = [
         {
             "field": _shorten(problem.field, _MAX_VALUE_LENGTH),
             "code": problem.code,
@@ -107,7 +107,9 @@ def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> A
         }
         for problem in problems[:_MAX_PROBLEMS]
     ]
-    text = " ".join(f"{item['field']}: {item['message']}" for item in items)
+    text = " ".join(
+        f"{item['field']}: {item['message'].removeprefix(item['field'] + ': ')}" for item in items
+    )
     return ApiError(code, text, problems=items)
 
 

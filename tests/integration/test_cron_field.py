@@ -1,5 +1,6 @@
 """The cron field and the preview that a project offers to its own users."""
 
+import gc
 import sys
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
@@ -162,6 +163,7 @@ def test_oversized_text_is_refused_at_once_and_not_kept(text):
             schedules.preview(text)
         Schedule(cron=text).normalize_timing()
     assert (found[0], found[1][-1], found[2]) == (["max_length"], "invalid", ["invalid"])
+    gc.collect()
     assert sys.getrefcount(text) == references
 
 

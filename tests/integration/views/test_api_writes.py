@@ -209,6 +209,7 @@ def test_invalid_input_names_the_field_and_changes_nothing(api, line, body, expe
     response = api(line, body, 400, KEY)
     assert (response["code"], problems(response)) == ("invalid_input", expected)
     assert len(json.dumps(response)) < 5000
+    assert not any(f"{name}: {name}:" in response["error"] for name in expected)
     assert Schedule.objects.get().version == version
     assert not Run.objects.exists()
     assert not IdempotencyKey.objects.exists()

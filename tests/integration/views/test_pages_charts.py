@@ -287,6 +287,18 @@ def test_jitter_is_added_to_a_burst_once_and_audited(client: Client) -> None:
     assert [*entries] == 2 * [("budi", "change", "Too much at two", {"spread_seconds": 90})]
 
 
+def test_jitter_says_what_will_be_skipped_and_then_what_was(client: Client) -> None:
+    next_at = make_schedule().next_run_at
+    make_schedule()
+    make_schedule(job="tests.call_api", arguments={"api_key": "k"})
+    assert next_at is not None
+    path = f"/cron/forecast/{int(next_at.timestamp())}/spread/"
+    client.force_login(make_user("view_schedule", "change_schedule", username="budi"))
+    assert "1 will be skipped. User budi lacks" in client.get(path).text
+    typed = {"seconds": "90", "idempotency_key": "k" * 32}
+    assert "1 was skipped." in client.post(path, typed, follow=True).text
+
+
 def test_jitter_cannot_be_added_for_a_past_minute(admin_client: Client) -> None:
     assert admin_client.get("/cron/forecast/0/spread/").status_code == 404
     assert admin_client.get(f"/cron/forecast/{10**17}/spread/").status_code == 404

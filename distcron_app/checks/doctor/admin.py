@@ -14,7 +14,7 @@ from distcron_app.conf.routes import admin_url
 
 def check_admin() -> Iterator[Finding]:
     """Warn if the project uses the admin, but no site in its URLconf has any of the models."""
-    has_admin = apps.is_installed("django.contrib.admin") and getattr(settings, "ROOT_URLCONF", "")
+    has_admin = apps.is_installed("django.contrib.admin") and hasattr(settings, "ROOT_URLCONF")
     if has_admin and not admin_url("app_list", "distcron"):
         yield Finding(
             code="admin.registered",

@@ -58,11 +58,12 @@ def diagnose(
         progress=progress,
         clock=clock,
     )
-    tables = [] if info is None or offset is None else _check_tables(config, info, offset, clock)
+    tables = [] if info is None or offset is None else _check_tables(config, info, offset)
     return [
         *run_system_checks(),
         *database,
         *redis,
+        *(_run_or_warn("nodes", lambda: check_shared_locks(config, clock)) if tables else ()),
         *tables,
         *check_admin(),
         *check_celery(config),
@@ -84,10 +85,9 @@ def _database_offset(clock: Clock) -> float | None:
     return (database_time - (before + (after - before) / 2)).total_seconds()
 
 
-def _check_tables(config: Config, info: DatabaseInfo, offset: float, clock: Clock) -> list[Finding]:
+def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Finding]:
     return [
         *_run_or_warn("nodes", lambda: _check_live_nodes(config, info, round(offset * 1000))),
-        *_run_or_warn("nodes", lambda: check_shared_locks(config, clock)),
         *_run_or_warn("schedules", lambda: _check_schedules_and_alerts(config)),
         *_run_or_warn("imports", check_imports),
         *_run_or_warn("groups", lambda: check_groups(config)),

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import heapq
+import itertools
 import operator
 from datetime import UTC, datetime, timedelta, tzinfo
 
@@ -12,7 +14,6 @@ from django.utils import timezone as django_timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
-from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.conversion import short_repr
 from distcron_app.models import Schedule
@@ -23,6 +24,7 @@ from distcron_app.timetable.text.warnings import spelling_warnings
 from distcron_app.timetable.walk import DAY_MINUTES
 
 _MAX_COUNT = 1000
+_END_OF_TIME = datetime.max.replace(tzinfo=UTC)
 # Days since 1970. Dates and weekdays repeat after 28 years; one more shows the turn of that year.
 _CALENDAR_CYCLE = range(29 * 366)
 
@@ -56,8 +58,10 @@ def preview(
     tz = zone(schedule.timezone)
     start = after or utc_now()
     start = (start if django_timezone.is_aware(start) else start.replace(tzinfo=tz)).astimezone(UTC)
-    schedule.next_run_at, schedule.environments = schedule.first_after(start), EVERYWHERE
-    times, timetable = schedule.upcoming(count), schedule.timetable()
+    timetable = schedule.timetable()
+    # Merged, because the timetable would search every line again for each time.
+    merged = heapq.merge(*(rule.between(start, _END_OF_TIME) for rule in parts(timetable)))
+    times = [at for at, _equal in itertools.islice(itertools.groupby(merged), count)]
     general = [*spelling_warnings(expression), *timetable_warnings(timetable, after=start)]
     texts = [*(each.text for each in general), *(dst_warning(timetable, at) for at in times)]
     return Preview(

@@ -190,16 +190,16 @@ def _extra_text(text: str, is_valid: Validator) -> Advice | None:
         extra, expression = prefix.groups()
     if not extra or not is_valid(expression):
         return None
+    unexpected = _(
+        "Unexpected text %(extra)r next to the cron expression %(expression)r. "
+        "Write five fields only: minute hour day month weekday."
+    ) % {"expression": expression, "extra": extra[:40]}
     try:
-        extra = parse_zone(extra.strip("()"))
+        zone = parse_zone(extra.strip("()"))
     except TimetableError:
-        message = _(
-            "Unexpected text %(extra)r next to the cron expression %(expression)r. "
-            "Write five fields only: minute hour day month weekday."
-        )
-    else:
-        message = _(
-            "A cron expression cannot contain a time zone. "
-            "Write %(expression)r and set the schedule's time zone to %(extra)s."
-        )
-    return Advice(message % {"expression": expression, "extra": extra[:40]})
+        return Advice(unexpected)
+    message = _(
+        "A cron expression cannot contain a time zone. "
+        "Write %(expression)r and set the schedule's time zone to %(extra)s."
+    )
+    return Advice(message % {"expression": expression, "extra": zone[:40]}, cron_only=unexpected)

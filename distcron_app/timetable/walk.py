@@ -107,6 +107,8 @@ class CronRule:
         if mask:
             return day - number + (mask & -mask).bit_length() - 1
         for later in range(month + 1, min(month + _MAX_MONTHS + 1, _MAX_YEAR * 12)):
+            if later % 12 + 1 not in self._fields.months:
+                continue
             first, key = _month(later)
             mask = self._mask(key)
             if mask:

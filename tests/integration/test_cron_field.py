@@ -181,6 +181,14 @@ def test_rare_times_far_ahead_are_cheap():
     assert {(at.month, at.day, at.hour) for at in preview.times} == {(2, 29, 9)}
 
 
+def test_each_line_is_searched_only_for_its_own_times():
+    text = "\n".join(f"{day % 6} 9 29 2 &{day % 6}" for day in range(10))
+    with at_most_calls(600_000):
+        times = schedules.preview(text, timezone="UTC", count=100).times
+    assert list(times) == sorted(set(times))
+    assert len(times) == 100
+
+
 @pytest.mark.parametrize(
     ("text", "minutes"),
     [
@@ -223,7 +231,15 @@ def test_messages_can_be_replaced(code, text):
 
 
 @pytest.mark.parametrize(
-    "text", ["@reboot", "@daily\n@every 5m", "rate(5 minutes)", "*/5 * * * * *", "9 0 8 * * ? 2030"]
+    "text",
+    [
+        "@reboot",
+        "@daily\n@every 5m",
+        "rate(5 minutes)",
+        "*/5 * * * * *",
+        "9 0 8 * * ? 2030",
+        "0 9 * * * UTC",
+    ],
 )
 def test_errors_advise_no_option_that_the_form_lacks(text):
     (message,) = DigestForm({"when": text}).errors["when"]

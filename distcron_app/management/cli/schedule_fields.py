@@ -28,6 +28,7 @@ from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.queries.schedules import next_effective_run
 from distcron_app.timetable import build
+from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.warnings import cron_warnings
 from distcron_app.transfer import COLUMNS, ImportEntry, ImportResult
 
@@ -137,7 +138,7 @@ def validate_cron_lines(
         for line in expression.splitlines()
         if line.strip()
     ]
-    for line in lines:
+    for line in lines[:MAX_CRON_LINES]:  # a schedule refuses more
         try:
             build(kind="cron", cron=line, timezone=timezone, gap=gap, fold=fold)
         except TimetableError as error:

@@ -37,12 +37,9 @@ EXAMPLES = (
     'invoice-close mail-digest --reason "replaced" --yes',
 )
 
+_RESULT = {"dry_run": BOOLEAN, "deleted": array(STRING)}
 SCHEMAS: Schemas = {
-    "delete": [
-        record(
-            dry_run=BOOLEAN, deleted=array(STRING), protected=array(STRING), related=array(STRING)
-        )
-    ]
+    "delete": [record(_RESULT), record(_RESULT, protected=array(STRING), related=array(STRING))]
 }
 
 
@@ -76,9 +73,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         keys = [schedule.key for schedule in result.changed]
         protected |= {schedule.key: message for schedule, message in result.protected}
     if console.options.as_json:
-        console.json(
-            "delete", dry_run=dry_run, deleted=keys, protected=list(protected), related=related
-        )
+        extra = {"protected": list(protected), "related": related} if protected or related else {}
+        console.json("delete", dry_run=dry_run, deleted=keys, **extra)
     else:
         for key in keys:
             console.line((_("Would delete %s.") if dry_run else _("Deleted %s.")) % key)

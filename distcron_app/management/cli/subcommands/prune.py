@@ -43,20 +43,16 @@ from distcron_app.timetable.text.phrases import group_digits
 HELP = gettext_lazy("Delete runs beyond the retention limits.")
 EXAMPLES = ("--dry-run", "--keep-days 30 --keep-failed 1000 --yes")
 
-SCHEMAS: Schemas = {
-    "prune": [
-        record(
-            dry_run=BOOLEAN,
-            schedule=nullable(STRING),
-            runs=COUNT,
-            prunable=COUNT,
-            protected=COUNT,
-            deleted=COUNT,
-            prunable_one_offs=COUNT,
-            deleted_one_offs=COUNT,
-        )
-    ]
+_RESULT = {
+    "dry_run": BOOLEAN,
+    "schedule": nullable(STRING),
+    "runs": COUNT,
+    "prunable": COUNT,
+    "deleted": COUNT,
+    "prunable_one_offs": COUNT,
+    "deleted_one_offs": COUNT,
 }
+SCHEMAS: Schemas = {"prune": [record(_RESULT), record(_RESULT, protected=COUNT)]}
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
@@ -164,6 +160,8 @@ def _total(limits: lifecycle.PruneOptions) -> int:
 def _show_result(console: Console, options: dict[str, Any], counts: _Counts) -> None:
     if console.options.as_json:
         values = dataclasses.asdict(counts)
+        if not counts.protected:
+            del values["protected"]
         console.json("prune", dry_run=options["dry_run"], schedule=options["schedule"], **values)
         return
     if counts.protected:

@@ -40,6 +40,7 @@ from distcron_app.jobs.references import JobReference, name_to_save
 from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
+from distcron_app.models.relations import called_by_project
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
 if TYPE_CHECKING:
@@ -187,7 +188,8 @@ def apply(
         paused[key] = entry.options.get("paused")
         return key, values
 
-    changes = apply_entries(map(read, entries), author, prefix=prefix, dry_run=dry_run)
+    with called_by_project():
+        changes = apply_entries(map(read, entries), author, prefix=prefix, dry_run=dry_run)
     _warn_if_state_is_kept(paused)
     return changes
 
@@ -312,7 +314,7 @@ def resume(
 
 def delete(key: str, *, reason: str, actor: str = "", user: AbstractBaseUser | None = None) -> bool:
     """Delete the schedule and keep its run history. Return False if there was no such schedule."""
-    with _operation():
+    with called_by_project(), _operation():
         try:
             found = [get(key)]
         except Schedule.DoesNotExist:

@@ -8,12 +8,15 @@ loading objects. They make no query if the project has no relation to the model.
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 from collections.abc import Collection, Iterator
+from contextvars import ContextVar
 from typing import Any, Literal
 
-from django.db import connections, models, router
+from django.db import DEFAULT_DB_ALIAS, connections, models, router
 from django.db.models.deletion import Collector
+from django.db.models.signals import post_delete, pre_delete
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.foreign_keys import refuses_deletion
@@ -39,6 +42,7 @@ _EFFECTS: dict[object, _Effect] = {
     ).items()
     if hasattr(models, name)
 }
+_is_check_deferred = ContextVar("distcron_is_check_deferred", default=False)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +107,30 @@ def referenced_ids(model: Model) -> Iterator[models.QuerySet[Any]]:
             yield rows.values(f"{key.name}__pk")
 
 
+@contextlib.contextmanager
+def called_by_project() -> Iterator[None]:
+    """Enter this before any transaction of distcron's, in a function that the project calls.
+
+    A constraint is checked when the caller's transaction ends. Until then, the caller can still
+    remove the rows that refer to a deleted one with ``DO_NOTHING``.
+    """
+    connection = connections[DEFAULT_DB_ALIAS]
+    is_deferred = connection.in_atomic_block and connection.features.can_defer_constraint_checks
+    token = _is_check_deferred.set(is_deferred)
+    try:
+        yield
+    finally:
+        _is_check_deferred.reset(token)
+
+
+def _may_be_cleaned_up(model: Model) -> bool:
+    """Return whether the project's own code may deal with a ``DO_NOTHING`` key to the model."""
+    # Pruning sends no signals.
+    sends_signals = model._meta.label == "distcron.Schedule" or not _is_own(model)
+    is_watched = pre_delete.has_listeners(model) or post_delete.has_listeners(model)
+    return _is_check_deferred.get() or (sends_signals and is_watched)
+
+
 def _is_own(model: Model) -> bool:
     return model._meta.app_label == "distcron"
 
@@ -123,7 +151,11 @@ def _keys_to(model: Model, using: str) -> Iterator[Any]:
             is_relevant = relation.on_delete is models.CASCADE and any(_keys_to(key.model, using))
         elif relation.on_delete is models.DO_NOTHING:
             # Such a key may have no constraint, or one with an ON DELETE action of its own.
-            is_relevant = bool(key.column) and refuses_deletion(using, table, key.column)
+            is_relevant = (
+                bool(key.column)
+                and not _may_be_cleaned_up(model)
+                and refuses_deletion(using, table, key.column)
+            )
         else:
             # Its table may be in another database, or in the schemas of tenants.
             is_relevant = router.allow_migrate_model(using, key.model) or (

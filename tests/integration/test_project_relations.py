@@ -11,7 +11,8 @@ from django.contrib.auth.models import Permission
 from django.contrib.contenttypes.fields import GenericForeignKey, GenericRelation
 from django.contrib.contenttypes.models import ContentType
 from django.core.exceptions import PermissionDenied, ValidationError
-from django.db import connection, models
+from django.db import connection, models, transaction
+from django.db.models.signals import pre_delete
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.urls import clear_url_caches, include, path
@@ -179,6 +180,28 @@ class TestSchedules:
             assert "Invoices (1): paid" in delete(user, schedule), delete
         assert keys() == {"close"}
         assert not AuditEntry.objects.filter(verb="delete").exists()
+
+    def test_a_receiver_can_remove_a_do_nothing_reference(self, project):
+        invoice = project.invoice(make_schedule("close"), models.DO_NOTHING)
+
+        def remove(**_):
+            invoice.delete()
+
+        pre_delete.connect(remove, sender=Schedule)
+        try:
+            by_dashboard(make_user(is_superuser=True), Schedule.objects.get())
+        finally:
+            pre_delete.disconnect(remove, sender=Schedule)
+        assert keys() == set()
+
+    @pytest.mark.parametrize("delete", [by_python, by_apply])
+    def test_the_callers_transaction_can_remove_a_do_nothing_reference(self, project, delete):
+        schedule = make_schedule("close")
+        invoice = project.invoice(schedule, models.DO_NOTHING)
+        with transaction.atomic():
+            delete(None, schedule)
+            invoice.delete()
+        assert exists(schedule) is not connection.features.can_defer_constraint_checks
 
     @pytest.mark.parametrize("on_delete", CASCADING)
     def test_a_cascade_needs_the_permission_of_the_related_model(self, project, on_delete):

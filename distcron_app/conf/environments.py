@@ -12,6 +12,7 @@ from typing import NamedTuple
 from django.utils.translation import gettext as _
 
 EVERYWHERE = "*"
+STAMP_LENGTH = 100
 # ASCII, so that every database encoding and collation compares names as Python does.
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.-]*")
 
@@ -31,6 +32,22 @@ class Environment(NamedTuple):
         """
         name = environment_name(label)
         return cls(name if _NAME.fullmatch(name) else "", defaults)
+
+    @property
+    def stamp(self) -> str:
+        """Return the name as it is stored with alerts."""
+        return self.name[:STAMP_LENGTH]
+
+    def binding(self, environments: str, *, is_restricted: bool) -> str | None:
+        """Return ``requested_in`` for a run that originates here, of a schedule with this value.
+
+        It is None if the schedule alone keeps the run here, or if nothing is to keep it: unless the
+        project ``is_restricted``, ENVIRONMENT is only a label, which may differ between servers.
+        """
+        if not self.runs(environments):
+            return self.name
+        is_shared = self.limit(environments) != (self.name,)
+        return self.name if self.name and is_restricted and is_shared else None
 
     def limit(self, environments: str) -> tuple[str, ...]:
         """Return the names to which a schedule with this value is limited; none is everywhere."""

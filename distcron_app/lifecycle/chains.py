@@ -7,6 +7,7 @@ does. Callers on the hot path skip it if their own statement found no links.
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 from django.db import connection
 from django.db.models import Count, Exists, F, Min, OuterRef, Q
 
-from distcron_app.conf import current_environment
+from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
@@ -153,15 +154,13 @@ class _Trigger:
         chain_start: ChainStart | None = getattr(self.parent, "chain_start", None)
         return 1 if chain_start is None else chain_start.depth + 1
 
-    def reaches(self, follower: Schedule) -> bool:
-        """Return whether the follower runs in the environment in which the parent ran."""
-        environment = current_environment()
-        if self.parent.requested_in is not None:
-            environment = environment._replace(name=self.parent.requested_in)
-        elif not self.parent.starts_here:
-            # This node only recovered it. The follower stays queued for a node that may run it.
-            return True
-        return environment.runs(follower.environments)
+    @property
+    def environment(self) -> Environment | None:
+        """Return the environment in which the parent ran, or None if that is not known."""
+        if (name := self.parent.belongs_to) is not None:
+            return current_environment()._replace(name=name)
+        # If this node only recovered it, the follower stays queued for a node that may run it.
+        return current_environment() if self.parent.starts_here else None
 
     def start(self, run: Run) -> ChainStart:
         parent = self.parent
@@ -204,12 +203,22 @@ class _FollowerBatch:
         self.rows: list[Run] = []
         self.replaced: dict[Scope, tuple[OverlapAction, OpenRuns]] = {}
 
+    @functools.cached_property
+    def _is_restricted(self) -> bool:
+        return Schedule.objects.are_restricted()
+
     def add(self, trigger: _Trigger) -> None:
         schedule = self._followers.get(trigger.follower_id)
         if schedule is None:
             return
         run = _new_run(schedule, trigger.parent, self._now)
-        if not trigger.reaches(schedule):
+        environment = trigger.environment
+        if environment is not None:
+            run.environment = environment.name or None
+            run.requested_in = environment.binding(
+                schedule.environments, is_restricted=bool(environment.name) and self._is_restricted
+            )
+        if environment is not None and not environment.runs(schedule.environments):
             _skip(run, Run.Reason.ENVIRONMENT)
         elif schedule.state == Schedule.State.PAUSED:
             _skip(run, Run.Reason.PAUSED)

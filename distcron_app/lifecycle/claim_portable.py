@@ -16,6 +16,7 @@ from uuid import UUID
 
 from django.db import connection
 
+from distcron_app.conf import current_environment
 from distcron_app.database.bulk import as_utc, batches, id_list, insert_rows, lock_rows, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
@@ -101,9 +102,9 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
         {each.scope: (each.action, each.existing) for each in replacing.values()},
         with_followers=followed_schedules(replacing, ChainLink.Event.SKIPPED),
     )
-    now = database_now()
+    now, environment = database_now(), current_environment().name or None
     runs = insert_occurrences(
-        _new_run(each, planned, node_id, now, may_start=may_start)
+        _new_run(each, planned, node_id, now, environment, may_start=may_start)
         for each in claims.values()
         for planned in each.decision.rows
     )
@@ -179,7 +180,13 @@ def _advanced(claim: _Claim) -> tuple[Any, ...]:
 
 
 def _new_run(
-    claim: _Claim, planned: PlannedRow, node_id: UUID, now: datetime, *, may_start: bool
+    claim: _Claim,
+    planned: PlannedRow,
+    node_id: UUID,
+    now: datetime,
+    environment: str | None,
+    *,
+    may_start: bool,
 ) -> NewRun:
     schedule = claim.schedule
     state, reason, details = _initial_state(claim, planned, now)
@@ -208,6 +215,7 @@ def _new_run(
         started_at=now if starts else None,
         first_started_at=now if starts else None,
         finished_at=now if state == "skipped" else None,
+        environment=environment,
     )
 
 
@@ -284,6 +292,7 @@ class NewRun(NamedTuple):
     started_at: datetime | None
     first_started_at: datetime | None
     finished_at: datetime | None
+    environment: str | None = None
     trigger: str = Run.Trigger.TIMETABLE.value
     triggered_by: str = ""
     recoveries: int = 0

@@ -11,6 +11,7 @@ from uuid import UUID
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import connection
 
+from distcron_app.conf import current_environment
 from distcron_app.lifecycle.arrays import array_literal, datetime_array_literal
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.definitions import definition_digest_sql
@@ -89,6 +90,7 @@ def claim_ordinary(
                 "tokens": array_literal([each.owner_token for each in decisions]),
                 "exhausted": str(Schedule.EXHAUSTED_REASON),
                 "node": node_id,
+                "environment": current_environment().name or None,
                 "may_start": may_start,
             },
         )
@@ -139,6 +141,7 @@ def _parameters(decisions: Sequence[Decision], node_id: UUID) -> dict[str, Any]:
         "w_token": [row.owner_token for row in rows],
         "w_key": [row.concurrency_key for row in rows],
         "node": node_id,
+        "environment": current_environment().name or None,
     }
 
 
@@ -214,14 +217,14 @@ INSERT INTO distcron_run (
   schedule_id, schedule_name, job, arguments, delivery, "trigger", triggered_by,
   scheduled_at, due_at, state, reason, attempt, recoveries, fencing_token, owner_token,
   node_id, claimed_at, started_at, first_started_at, late, progress_message, error, cancel_cause,
-  queue, priority, concurrency_key)
+  queue, priority, concurrency_key, environment)
 SELECT id, name, job, arguments, delivery, 'timetable', '',
        seen, seen, CASE WHEN starts THEN 'running' ELSE 'claimed' END, '',
        CASE WHEN starts THEN 1 ELSE 0 END, 0, fencing_token, owner_token,
        %(node)s::uuid, statement_timestamp(),
        CASE WHEN starts THEN statement_timestamp() END,
        CASE WHEN starts THEN statement_timestamp() END, false, '', '', '',
-       queue, priority, ''
+       queue, priority, '', %(environment)s::text
 FROM moved
 {UNIQUE_RUN_GUARD}
 RETURNING schedule_id, id
@@ -365,7 +368,7 @@ WITH scopes AS (
     scheduled_at, due_at, state, reason, details, attempt, recoveries, fencing_token,
     owner_token, node_id, claimed_at, started_at, first_started_at, finished_at, late,
     progress_message,
-    error, cancel_cause, queue, priority, concurrency_key)
+    error, cancel_cause, queue, priority, concurrency_key, environment)
   SELECT schedule_id, name, job, arguments, delivery, 'timetable', '',
          scheduled_at, due_at, new_state,
          CASE WHEN reason <> '' THEN reason
@@ -382,7 +385,7 @@ WITH scopes AS (
          CASE WHEN new_state = 'running' THEN statement_timestamp() END,
          CASE WHEN new_state = 'running' THEN statement_timestamp() END,
          CASE WHEN new_state = 'skipped' THEN statement_timestamp() END,
-         false, '', '', '', queue, priority, concurrency_key
+         false, '', '', '', queue, priority, concurrency_key, %(environment)s::text
   FROM wanted
   -- The run with the highest id is the latest outcome, and the joins do not keep the order.
   ORDER BY schedule_id, scheduled_at

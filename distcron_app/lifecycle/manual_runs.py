@@ -10,6 +10,7 @@ from typing import Any
 
 from django.db import transaction
 
+from distcron_app.conf import current_environment
 from distcron_app.database import instances
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
@@ -109,12 +110,14 @@ def queue_retries(
         queued = [run for run in runs if run.pk not in busy]
         due_at = database_now()
         _keep_attempts(queued, due_at)
-        following = None
+        following, environment = None, current_environment()
+        is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
         for run in reversed(queued):
             # Runs start by due time and then by id, which must yield the given order.
             if following and following.pk < run.pk:
                 due_at -= timedelta(microseconds=1)
-            _reset(run, runs[run], due_at)
+            binding = environment.binding(runs[run].environments, is_restricted=is_restricted)
+            _reset(run, binding, due_at)
             following = run
         fields = frozenset(_RETRY_FIELDS)
         instances.update([instances.Update(run, stored[run.pk], fields) for run in queued])
@@ -146,11 +149,11 @@ def _keep_attempts(runs: Collection[Run], now: datetime) -> None:
     )
 
 
-def _reset(run: Run, schedule: Schedule, due_at: datetime) -> None:
+def _reset(run: Run, requested_in: str | None, due_at: datetime) -> None:
     run.state, run.reason, run.error = Run.State.QUEUED, Run.Reason.AGAIN, ""
     run.postpone(due_at)
     run.owner_token, run.node_id, run.finished_at = "", None, None
-    run.first_started_at, run.requested_in = None, schedule.request_environment
+    run.first_started_at, run.requested_in = None, requested_in
     run.cancel_requested_at, run.cancel_cause, run.late = None, "", False
     run.progress_percent, run.progress_message, run.details = None, "", None
 

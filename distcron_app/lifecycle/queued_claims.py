@@ -9,6 +9,7 @@ from uuid import UUID
 
 from django.db import connection, transaction
 
+from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lifecycle import catching_up
@@ -211,7 +212,7 @@ def _write_queued_claims(
     owner_tokens: Mapping[int, str],
     node_id: UUID,
 ) -> list[ClaimedRun]:
-    now = database_now()
+    now, environment = database_now(), current_environment().name or None
     for run in runs:
         schedule = schedules[run.schedule_id or 0]
         schedule.fencing_token += 1
@@ -219,8 +220,10 @@ def _write_queued_claims(
         run.state = Run.State.CLAIMED
         run.fencing_token = schedule.fencing_token
         run.owner_token = owner_tokens[run.pk]
-        run.node_id = node_id
+        run.node_id, run.environment = node_id, environment
         run.claimed_at = now
     update_instances([schedules[run.schedule_id or 0] for run in runs], ["fencing_token"])
-    update_instances(runs, ["state", "fencing_token", "owner_token", "node_id", "claimed_at"])
+    update_instances(
+        runs, ["state", "fencing_token", "owner_token", "node_id", "environment", "claimed_at"]
+    )
     return to_claimed_runs(runs)

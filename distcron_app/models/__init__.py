@@ -28,6 +28,7 @@ from distcron_app.models.deletions import DeletedSchedule as DeletedSchedule
 from distcron_app.models.failures import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.idempotency import IdempotencyKey
 from distcron_app.models.incidents import Incident
+from distcron_app.models.incidents import ParallelIncident as ParallelIncident
 from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.nodes import Deployment, Node, served_queues

@@ -1,5 +1,9 @@
 """``Environment.runs()`` as SQL, for schedules and for the rows that belong to them.
 
+A run belongs to the environment in which it was requested or its parent ran, and otherwise to that
+of the node that claimed it. Its chained runs, alerts and pings belong there too. A row without an
+environment, as from an earlier release, belongs to every environment in which its schedule runs.
+
 The conditions default to this process's environment. A ``compiled`` query must pass it instead.
 """
 
@@ -52,6 +56,31 @@ def starts_here(model: Any, environment: Environment | None = None) -> Q:
     environment = environment or current_environment()
     follows_schedule = Q(requested_in=None) & schedule_runs_here(model, environment)
     return Q(requested_in=environment.name) | follows_schedule
+
+
+def is_own_run(environment: Environment | None = None) -> Q:
+    """Return the condition for the runs whose ``belongs_to`` is this environment or none."""
+    name = (environment or current_environment()).name
+    return Q(requested_in=name) | Q(requested_in=None) & (Q(environment=None) | Q(environment=name))
+
+
+def is_own_alert(environment: Environment | None = None) -> Q:
+    """Return the condition for the notifications or incidents of this environment or of none."""
+    return Q(environment__in=["", (environment or current_environment()).stamp])
+
+
+def unless_label(is_own: Q, model: Any, environment: Environment | None = None) -> Q:
+    """Relax a condition where ENVIRONMENT is only a label; see ``Environment.binding()``.
+
+    Use it in code that also runs outside the nodes, or that another label must be able to continue.
+    """
+    environment = environment or current_environment()
+    if not environment.name:
+        return Q()
+    if environment.defaults:
+        return is_own
+    schedules = model.schedule.field.related_model.objects.order_by()
+    return is_own | Q(~Exists(schedules.filter(HAS_OWN_ENVIRONMENTS)))
 
 
 def _is_listed(environment: Environment) -> Q:

@@ -25,9 +25,10 @@ def outcomes(run_model: Any) -> Any:
     return run_model.objects.filter(state__in=("succeeded", *run_model.BROKEN_STATES))
 
 
-def latest_outcome(run_model: Any, schedule: OuterRef) -> Subquery:
+def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subquery:
     """Return an expression for the id of a schedule's latest outcome."""
-    return Subquery(outcomes(run_model).filter(schedule=schedule).order_by("-id").values("id")[:1])
+    runs = outcomes(run_model).filter(*conditions, schedule=schedule)
+    return Subquery(runs.order_by("-id").values("id")[:1])
 
 
 def is_failing(schedule_model: Any) -> Exists:

@@ -6,13 +6,14 @@ from django.db import models
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
+from distcron_app.conf.environments import STAMP_LENGTH
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel
 from distcron_app.models.schedules import Schedule
 
 
-class Incident(PrimaryModel):
-    """A stalled schedule, from the check that found it until its alert is resolved.
+class BaseIncident(PrimaryModel):
+    """A stalled schedule in one environment, from the check that found it until it is resolved.
 
     Health is never read from here: it must also be correct while no node is running.
     """
@@ -22,15 +23,8 @@ class Incident(PrimaryModel):
         OVERDUE = "overdue", pgettext_lazy("state", "overdue")
         BLOCKED = "blocked", pgettext_lazy("state", "blocked")
 
-    # Outlives its schedule, so that deleting the schedule resolves the alert.
-    schedule = models.OneToOneField(
-        Schedule,
-        on_delete=models.DO_NOTHING,
-        db_constraint=False,
-        primary_key=True,
-        related_name="+",
-        verbose_name=_("schedule"),
-    )
+    schedule_id: int
+    environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
     problem = models.CharField(max_length=10, choices=Problem.pairs)
     opened_at = InstantField()
     alerted_at = InstantField(null=True)
@@ -41,9 +35,43 @@ class Incident(PrimaryModel):
     facts = models.JSONField(default=dict)
 
     class Meta:
+        abstract = True
+
+    def __str__(self) -> str:
+        return f"{self.schedule_id} {self.problem}"
+
+
+class Incident(BaseIncident):
+    """The incident of the first environment that found the stall. Older nodes know only these."""
+
+    # Outlives its schedule, so that deleting the schedule resolves the alert.
+    schedule = models.OneToOneField(
+        Schedule,
+        on_delete=models.DO_NOTHING,
+        db_constraint=False,
+        primary_key=True,
+        related_name="+",
+        verbose_name=_("schedule"),
+    )
+
+    class Meta:
         verbose_name = _("incident")
         verbose_name_plural = _("incidents")
         default_permissions = ()
 
-    def __str__(self) -> str:
-        return f"{self.schedule_id} {self.problem}"
+
+class ParallelIncident(BaseIncident):
+    """The incident of a further environment on the same database."""
+
+    id = models.BigAutoField(primary_key=True)
+    schedule = models.ForeignKey(
+        Schedule, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="+"
+    )
+
+    class Meta:
+        default_permissions = ()
+        constraints = [
+            models.UniqueConstraint(
+                fields=["schedule", "environment"], name="distcron_parallelincident_key"
+            )
+        ]

@@ -7,16 +7,17 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import models
-from django.db.models import Case, Count, Exists, F, Max, OuterRef, Q, When
+from django.db.models import Case, Count, Exists, F, Max, Min, OuterRef, Q, When
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app import compat
 from distcron_app.clock import EPOCH
 from distcron_app.conf import Environment, current_environment
+from distcron_app.conf.environments import STAMP_LENGTH
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
-from distcron_app.models.environments import runs_elsewhere, runs_here
+from distcron_app.models.environments import is_own_alert, runs_elsewhere, runs_here, unless_label
 from distcron_app.models.incidents import Incident
 from distcron_app.models.schedules import Schedule
 
@@ -25,7 +26,7 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
     """Notification filters."""
 
     def here(self, environment: Environment | None = None) -> NotificationQuerySet:
-        """Return the notifications of the schedules that run here. No others are sent."""
+        """Return this site's notifications of the schedules that run here."""
         environment = environment or current_environment()
         stored, deleted = (
             model.objects.filter(pk=OuterRef("schedule")).order_by()
@@ -37,7 +38,12 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
         is_exception = Q(Exists(stored.filter(differs))) | Q(
             Exists(deleted.filter(differs)), ~Exists(stored)
         )
-        return self.filter(~is_exception if is_default else is_exception)
+        is_own = unless_label(is_own_alert(environment), Notification, environment)
+        return self.filter(~is_exception if is_default else is_exception, is_own)
+
+    def own(self, environment: Environment | None = None) -> NotificationQuerySet:
+        """Exclude those of other environments, whose recipients may only have the same names."""
+        return self.filter(is_own_alert(environment))
 
     def waiting(self) -> NotificationQuerySet:
         """Return notifications that are neither sent nor abandoned."""
@@ -129,6 +135,8 @@ class Notification(PrimaryModel):
     )
     at = InstantField(_("at"))
     recipient = models.CharField(_("recipient"), max_length=320)
+    # The only environment that sends it. Empty without ENVIRONMENT, and from older nodes.
+    environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
     # A snapshot, because the run may be pruned and the schedule deleted.
     facts = models.JSONField(_("details"), default=dict)
     # Events of one kind with the same job and cause are one outage. They are not in ``facts``,
@@ -168,7 +176,8 @@ class Notification(PrimaryModel):
         ]
         constraints = [
             models.UniqueConstraint(
-                fields=["schedule", "event", "at", "recipient"], name="distcron_notification_once"
+                fields=["schedule", "event", "at", "recipient", "environment"],
+                name="distcron_notification_key",
             )
         ]
 
@@ -202,18 +211,20 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
 
     def here(self, environment: Environment | None = None) -> NotificationLookQuerySet:
         """Return the row that this environment advances, if it exists."""
-        environment = environment or current_environment()
-        is_partial = Exists(Schedule.objects.elsewhere(environment).order_by())
-        own = When(is_partial, then=_cursor_id(environment))
-        return self.filter(pk=Case(own, default=NotificationLook.ONLY))
+        return self.filter(_is_own_cursor(environment or current_environment()))
 
     def scanning(self) -> NotificationLookQuerySet:
         """Exclude the cursors of environments in which alerts are off."""
         return self.filter(until__gt=NotificationLook.OFF)
 
     def unscanned_since(self) -> datetime | None:
-        """Return the time from which the next scan reads runs, or None if alerts are off."""
-        until = self.here().scanning().values_list("until", flat=True).first()
+        """Return the time from which the next scans read runs, or None if alerts are off."""
+        is_in_use = ~Q(environment="") & Q(until__gt=DatabaseNow(-NotificationLook.ABANDONED_AFTER))
+        found = self.scanning().aggregate(
+            first=Min("until", filter=_is_own_cursor(current_environment()) | is_in_use),
+            shared=Min("until", filter=Q(pk=NotificationLook.ONLY)),
+        )
+        until: datetime | None = found["first"] or found["shared"]
         return until and until - NotificationLook.OVERLAP
 
     def own_or_shared(self) -> NotificationLookQuerySet:
@@ -222,9 +233,18 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
 
     def begin(self, until: datetime) -> NotificationLook:
         """Insert this environment's row, unless another node just has, and return it as sent."""
-        is_partial = Schedule.objects.elsewhere().exists()
-        pk = _cursor_id(current_environment()) if is_partial else NotificationLook.ONLY
+        environment = current_environment()
+        has_own = environment.name or Schedule.objects.elsewhere().exists()
+        pk = _cursor_id(environment) if has_own else NotificationLook.ONLY
         return self.bulk_create([NotificationLook(pk=pk, until=until)], ignore_conflicts=True)[0]
+
+
+def _is_own_cursor(environment: Environment) -> Q:
+    if environment.name:
+        return Q(pk=_cursor_id(environment))
+    is_partial = Exists(Schedule.objects.elsewhere(environment).order_by())
+    own = When(is_partial, then=_cursor_id(environment))
+    return Q(pk=Case(own, default=NotificationLook.ONLY))
 
 
 def _cursor_id(environment: Environment) -> int:
@@ -235,9 +255,9 @@ def _cursor_id(environment: Environment) -> int:
 class NotificationLook(PrimaryModel):
     """The time up to which the nodes have scanned for events.
 
-    The node that advances it creates the notifications for that interval. Normally there is a
-    single row. An environment that leaves some schedules out has its own, because advancing the
-    shared one would hide their events from an environment that uses the same database.
+    The node that advances it creates the notifications for that interval. An environment that has
+    a name, or leaves some schedules out, has its own row, because advancing the shared one would
+    hide events from another environment that uses the same database.
     """
 
     ONLY = 1
@@ -245,9 +265,12 @@ class NotificationLook(PrimaryModel):
     OFF = EPOCH
     # Scans overlap, because an outcome only becomes visible when its transaction commits.
     OVERLAP = timedelta(minutes=1)
+    # A node without recipients turns off an older cursor. A newer one may be another node's.
+    ABANDONED_AFTER = timedelta(days=1)
 
     id = models.PositiveSmallIntegerField(primary_key=True, default=ONLY)
     until = InstantField(_("until"))
+    environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
     # When a node last checked for stalled schedules, and when one last pinged PING_URL.
     checked_at = InstantField(null=True)
     pinged_at = InstantField(null=True)

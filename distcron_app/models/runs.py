@@ -19,7 +19,12 @@ from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.backfills import Backfill
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
-from distcron_app.models.environments import schedule_runs_here, starts_here
+from distcron_app.models.environments import (
+    is_own_run,
+    schedule_runs_here,
+    starts_here,
+    unless_label,
+)
 from distcron_app.models.failures import FailureSilence, JobSilence
 from distcron_app.models.indexes import UniqueIndex
 from distcron_app.models.job_targets import job_target
@@ -41,6 +46,10 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def monitored(self) -> RunQuerySet:
         """Return the runs of the schedules that run here. Only they affect health and alerts."""
         return self.filter(schedule_runs_here(Run))
+
+    def own(self, environment: Environment | None = None) -> RunQuerySet:
+        """Exclude the runs of other environments, unless their names are only labels."""
+        return self.filter(unless_label(is_own_run(environment), Run, environment))
 
     def open(self) -> RunQuerySet:
         """Return runs that are not final."""
@@ -381,9 +390,10 @@ class Run(PrimaryModel):
     fingerprint = models.CharField(  # noqa: DJ001
         _("fingerprint"), max_length=100, null=True, blank=True
     )
-    # Set if a user requested it in an environment in which its schedule does not run. Only that
-    # environment executes it.
+    # The only environment that may execute it, in which it was requested or its parent ran.
     requested_in = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
+    # That of the node that last claimed it, or until then that of its parent.
+    environment = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     objects = RunQuerySet.as_manager()  # type: ignore[misc]
 
@@ -522,6 +532,12 @@ class Run(PrimaryModel):
         """Return the scheduled time if the timetable or a user chose it, otherwise None."""
         instant: datetime | None = self.scheduled_at or self.nominal_at
         return instant
+
+    @property
+    def belongs_to(self) -> str | None:
+        """Return the environment of its chained runs, alerts and pings, if one is recorded."""
+        name: str | None = self.environment if self.requested_in is None else self.requested_in
+        return name
 
     @property
     def starts_here(self) -> bool:

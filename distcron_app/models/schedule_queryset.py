@@ -36,17 +36,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Return the schedules for which ``Schedule.runs_here`` is true."""
         return self.filter(runs_here(environment))
 
-    def binding_environment(self) -> str | None:
-        """Return this process's environment if it has a name and the project restricts schedules.
-
-        Otherwise ENVIRONMENT is only a label, which may differ between the servers of one site.
-        """
-        environment = current_environment()
-        if environment.name and (
-            environment.defaults or self.filter(HAS_OWN_ENVIRONMENTS).exists()
-        ):
-            return environment.name
-        return None
+    def are_restricted(self) -> bool:
+        """Return whether the project or any schedule names environments. At most one query."""
+        return bool(current_environment().defaults or self.filter(HAS_OWN_ENVIRONMENTS).exists())
 
     def elsewhere(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules that are limited to other environments."""

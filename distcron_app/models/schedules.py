@@ -456,7 +456,9 @@ class Schedule(Policies):
     @property
     def request_environment(self) -> str | None:
         """Return the ``requested_in`` value for a run or backfill that a user requests now."""
-        return None if self.runs_here else current_environment().name
+        environment = current_environment()
+        is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
+        return environment.binding(self.environments, is_restricted=is_restricted)
 
     def environment_note(self) -> str:
         """Return a translated explanation of why the schedule does not run here, or ""."""

@@ -21,6 +21,7 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, SecondsBetween
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
+from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
@@ -137,6 +138,7 @@ class _Search:
     ) -> RunQuerySet:
         """Return the recent runs of the subscribed schedules that meet the conditions."""
         return Run.objects.order_by().filter(
+            is_own_run(),
             schedule__in=self._subscribed.filter(*conditions).values("pk"),
             trigger__in=triggers,
             finished_at__range=(self._since, _PRESENT),
@@ -232,18 +234,20 @@ class _Search:
 
     def _recoveries(self) -> Iterator[DetectedEvent]:
         """Yield recoveries: schedules with an open alert whose latest outcome is now a success."""
-        open_alerts = Notification.objects.filter(ended_at=None).order_by().values_list("schedule")
+        open_alerts = (
+            Notification.objects.own().filter(ended_at=None).order_by().values_list("schedule")
+        )
         spans = {
             pk: (first, last)
             for pk, first, last in open_alerts.annotate(first=Min("at"), last=Max("at"))
         }
         if not spans:
             return
-        runs = Run.objects.filter(schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
+        runs = Run.objects.filter(is_own_run(), schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
         succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=self._since)
         newest = succeeded.order_by("-finished_at")
         failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
-        latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk"))))
+        latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk")), is_own_run()))
         schedules = (
             self._schedules.filter(pk__in=inline_ids(spans))
             .annotate(
@@ -365,7 +369,9 @@ class _Search:
         if not ids:
             return history
         is_recent = Q(ended_at=None) | Q(ended_at__gte=min(self._since, self._remind_after))
-        rows = Notification.objects.filter(is_recent, schedule__in=inline_ids(ids), problem="")
+        rows = Notification.objects.own().filter(
+            is_recent, schedule__in=inline_ids(ids), problem=""
+        )
         for pk, *values in rows.values_list("schedule", *_PastNotification._fields):
             history[pk].append(_PastNotification(*values))
         return history

@@ -1,4 +1,7 @@
-"""Raises and resolves alerts for schedules that are invalid, overdue or blocked."""
+"""Raises and resolves alerts for schedules that are invalid, overdue or blocked.
+
+Each environment in which such a schedule runs alerts its own recipients.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,9 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.models import Incident, Notification, NotificationLook, Schedule
-from distcron_app.models.environments import schedule_runs_here
+from distcron_app.models import Incident, Notification, NotificationLook, ParallelIncident, Schedule
+from distcron_app.models.environments import is_own_alert, schedule_runs_here
+from distcron_app.models.incidents import BaseIncident
 from distcron_app.notifications import storing
 from distcron_app.notifications.events import FLAPPING_COUNT, STABLE_AFTER
 from distcron_app.notifications.scanner import (
@@ -34,7 +38,6 @@ from distcron_app.queries.stalls import Cause, Stall, find_stalls
 Event = Notification.Event
 
 _MAX_INTERVAL_SECONDS = 10.0
-_BATCH = 500
 # Bounds the time and memory of one check; the others are raised by the next checks.
 _MAX_ALERTS = 2000
 
@@ -43,8 +46,8 @@ _MAX_ALERTS = 2000
 class _Changes:
     """The pending writes of one check."""
 
-    saved: dict[int, Incident] = dataclasses.field(default_factory=dict)
-    closed: list[int] = dataclasses.field(default_factory=list)
+    saved: dict[int, BaseIncident] = dataclasses.field(default_factory=dict)
+    closed: list[BaseIncident] = dataclasses.field(default_factory=list)
     notifications: list[Notification] = dataclasses.field(default_factory=list)
 
 
@@ -82,14 +85,15 @@ def check_incidents(config: Config) -> None:
 def _compare(members: Membership, config: Config) -> _Changes:
     now, changes = members.now, _Changes()
     stalls = find_stalls(members, config)
-    incidents = Incident.objects.filter(schedule_runs_here(Incident)).in_bulk()
-    due: dict[int, Incident] = {}
-    alerted: dict[int, Incident] = {}
+    incidents, taken = _read_incidents()
+    due: dict[int, BaseIncident] = {}
+    alerted: dict[int, BaseIncident] = {}
     for pk, stall in stalls.items():
         incident = incidents.pop(pk, None)
         if incident is None:
             # No alert yet: a second check has to confirm it.
-            changes.saved[pk] = Incident(schedule_id=pk, problem=stall.problem, opened_at=now)
+            model = ParallelIncident if pk in taken else Incident
+            changes.saved[pk] = model(schedule_id=pk, problem=stall.problem, opened_at=now)
             continue
         if incident.cleared_at is not None:
             incident.cleared_at = None
@@ -110,7 +114,21 @@ def _compare(members: Membership, config: Config) -> _Changes:
     return changes
 
 
-def _is_alert_due(incident: Incident, stall: Stall, config: Config, now: datetime) -> bool:
+def _read_incidents() -> tuple[dict[int, BaseIncident], set[int]]:
+    """Return this environment's incidents by schedule, and the schedules with another one's."""
+    parallel = ParallelIncident.objects.filter(schedule_runs_here(ParallelIncident), is_own_alert())
+    own: dict[int, BaseIncident] = {each.schedule_id: each for each in parallel}
+    first = Incident.objects.filter(schedule_runs_here(Incident))
+    taken = set()
+    for each in first.annotate(is_own=is_own_alert()):
+        if each.is_own:
+            own[each.schedule_id] = each
+        else:
+            taken.add(each.schedule_id)
+    return own, taken
+
+
+def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: datetime) -> bool:
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
     # These occur briefly when a node restarts or a job is being stopped.
@@ -120,7 +138,7 @@ def _is_alert_due(incident: Incident, stall: Stall, config: Config, now: datetim
 
 
 def _names_to_alert(
-    due: Mapping[int, Incident], alerted: Mapping[int, Incident], config: Config
+    due: Mapping[int, BaseIncident], alerted: Mapping[int, BaseIncident], config: Config
 ) -> dict[int, list[str]]:
     """Return, by schedule, all recipients of a due alert, and those added since an earlier one."""
     rows = Schedule.objects.filter(pk__in=[*due, *alerted]).order_by("pk")
@@ -139,7 +157,7 @@ def _names_to_alert(
 
 
 def _raise(
-    incident: Incident,
+    incident: BaseIncident,
     stall: Stall,
     schedule: Schedule,
     names: list[str],
@@ -159,7 +177,7 @@ def _raise(
 
 
 def _resolve(
-    incidents: Mapping[int, Incident], changes: _Changes, config: Config, now: datetime
+    incidents: Mapping[int, BaseIncident], changes: _Changes, config: Config, now: datetime
 ) -> None:
     schedules = with_targets().only("state", "notify_on", "job").in_bulk(list(incidents))
     flapping = _flapping(config, now)
@@ -184,18 +202,18 @@ def _resolve(
         changes.notifications += _notifications(
             incident, schedule, Event.RECOVERED, names, details, now
         )
-        changes.closed.append(pk)
+        changes.closed.append(incident)
 
 
 def _flapping(config: Config, now: datetime) -> set[int]:
     since = now - timedelta(hours=config.notify_remind_hours)
-    alerts = Notification.objects.filter(event=Event.LATE, at__gt=since).exclude(problem="")
+    alerts = Notification.objects.own().filter(event=Event.LATE, at__gt=since).exclude(problem="")
     counts = Counter(pk for pk, _at in alerts.values_list("schedule", "at").distinct())
     return {pk for pk, count in counts.items() if count >= FLAPPING_COUNT}
 
 
 def _notifications(
-    incident: Incident,
+    incident: BaseIncident,
     schedule: Schedule | None,
     event: str,
     names: list[str],
@@ -219,8 +237,11 @@ def _notifications(
 
 
 def _write(changes: _Changes) -> None:
-    outdated = [*changes.closed, *changes.saved]
-    for first in range(0, len(outdated), _BATCH):
-        Incident.objects.filter(pk__in=outdated[first : first + _BATCH]).delete()
-    storing.insert(list(changes.saved.values()))
+    saved = changes.saved.values()
+    for incident in saved:
+        incident.environment = current_environment().stamp
+    for model in (Incident, ParallelIncident):
+        if ids := [each.schedule_id for each in (*changes.closed, *saved) if type(each) is model]:
+            model.objects.filter(is_own_alert(), schedule__in=ids).delete()
+        storing.insert([each for each in saved if type(each) is model])
     storing.insert(changes.notifications)

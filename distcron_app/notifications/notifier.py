@@ -38,7 +38,7 @@ _EXIT_WAIT_SECONDS = 2.0
 
 @compiled
 def _due(environment: Environment) -> QuerySet[Notification]:
-    return Notification.objects.due().here(environment)
+    return Notification.objects.due().here(environment).own(environment)
 
 
 @compat.old_members

@@ -39,7 +39,7 @@ def hold_until(
     if not config.notify_gather_seconds or any(row.tries or not row.job_label for row in pending):
         return None
     recent = now - timedelta(hours=config.notify_remind_hours)
-    sent = Notification.objects.filter(
+    sent = Notification.objects.own().filter(
         Q(ended_at=None) | Q(ended_at__gt=recent), recipient=recipient, sent_at__isnull=False
     )
     history = _History(list(sent.only(*COLUMNS)), pending, config, now)

@@ -37,7 +37,7 @@ _RETENTION = timedelta(days=30)
 
 def deliver(config: Config) -> None:
     """Send the due notifications, batched by recipient. Safe to call concurrently."""
-    due = Notification.objects.here().due()
+    due = Notification.objects.here().own().due()
     for recipient in list(due.order_by().values_list("recipient", flat=True).distinct()):
         if cause := rejection(functools.partial(_deliver_to, recipient, config)):
             logger.error("notification_rejected recipient=%s cause=%s", recipient, cause)
@@ -56,7 +56,7 @@ def _deliver_to(recipient: str, config: Config) -> None:
 
 def _reserve(recipient: str, config: Config, *, limit: int | None = None) -> list[Notification]:
     """Reserve the rows that may be sent to ``recipient`` now, and return them oldest first."""
-    waiting = Notification.objects.here().waiting().filter(recipient=recipient)
+    waiting = Notification.objects.here().own().waiting().filter(recipient=recipient)
     due = waiting.due()
     limited = waiting.filter(retry_after__gt=DatabaseNow(), due_at__gt=DatabaseNow())
     if until := limited.aggregate(until=Max("due_at"))["until"]:

@@ -70,7 +70,7 @@ class RunPinger:
         if not (self._urls and run_ids):
             return
         try:
-            runs = Run.objects.monitored().filter(pk__in=run_ids)
+            runs = Run.objects.monitored().own().filter(pk__in=run_ids)
             for key, pk in runs.values_list("schedule__key", "pk"):
                 self._enqueue(key or "", pk, "fail")
         except Error as error:

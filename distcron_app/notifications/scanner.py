@@ -1,6 +1,6 @@
 """Scan for new events and store their notifications exactly once.
 
-Any node may scan. It advances a shared cursor (``NotificationLook.until``) by compare-and-set in
+Any node may scan. It advances its environment's ``NotificationLook`` by compare-and-set in
 the transaction that stores the notifications, so concurrent scans and crashes neither duplicate nor
 lose events. The cursor waits for as long as no node runs, and pruning keeps the runs beyond it.
 """
@@ -19,7 +19,7 @@ from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 from django.utils import translation
 from django.utils.translation import gettext as _
 
-from distcron_app.conf import Config, Environment
+from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
@@ -28,6 +28,7 @@ from distcron_app.models import (
     Incident,
     Notification,
     NotificationLook,
+    ParallelIncident,
     Run,
     Schedule,
 )
@@ -36,14 +37,14 @@ from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.models.relations import unprotected
 from distcron_app.notifications import storing
 from distcron_app.notifications.events import DetectedEvent, find_events, has_recipients
+from distcron_app.notifications.handover import release_unused_labels
 
 logger = logging.getLogger("distcron.notifications")
 
 Event = Notification.Event
 
 _SCAN_INTERVAL = timedelta(seconds=4)
-# A node without recipients turns off an older cursor. A newer one may be another node's.
-_ABANDONED_AFTER = timedelta(days=1)
+_ABANDONED_AFTER = NotificationLook.ABANDONED_AFTER
 # The least time for which a deleted schedule is remembered, and the most for another environment.
 _MIN_REMEMBERED, _MAX_REMEMBERED = timedelta(days=1), timedelta(days=90)
 _BATCH = 500
@@ -86,7 +87,8 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
     events = find_events(config, until - NotificationLook.OVERLAP, now)
     rows = _build_notifications(events, config, now) if events else []
     with transaction.atomic():
-        if NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until).update(until=now):
+        unchanged = NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until)
+        if unchanged.update(until=now, environment=current_environment().stamp):
             _close_alerts(
                 {each.schedule_id: each.at for each in events if each.event == Event.RECOVERED}
             )
@@ -98,8 +100,10 @@ def open_cursor() -> NotificationLook:
     cursors = NotificationLook.objects
     cursor = cursors.here().first()
     if cursor is None:
-        # An environment that has just begun to leave schedules out continues where it was.
-        return cursors.begin(_latest(cursors.all()) or database_now() - _SCAN_INTERVAL)
+        # It continues where it was on the shared cursor, unless that has long been left behind.
+        latest = _latest(cursors.all()) or database_now() - _SCAN_INTERVAL
+        shared = cursors.own_or_shared().filter(until__gt=latest - _ABANDONED_AFTER)
+        return cursors.begin(_latest(shared) or latest)
     if cursor.until == NotificationLook.OFF:
         cursor.until = database_now() - _SCAN_INTERVAL
         cursors.filter(pk=cursor.pk, until=NotificationLook.OFF).update(until=cursor.until)
@@ -119,6 +123,7 @@ def clean_up(config: Config) -> None:
         cursors.own_or_shared().scanning().filter(until__lt=limit).update(
             until=NotificationLook.OFF
         )
+    release_unused_labels(config)
     since = min(cursors.unscanned_since() or now, now - _MIN_REMEMBERED)
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     reported = DeletedSchedule.objects.here().filter(
@@ -159,16 +164,16 @@ def _rewind(until: datetime, now: datetime) -> None:
                 if (value := getattr(row, name)) and value > now:
                     setattr(row, name, value - step)
         Notification.objects.bulk_update(rows, fields, _BATCH)
-        Incident.objects.filter(opened_at__gt=now).update(opened_at=now)
-        Incident.objects.filter(alerted_at__gt=now).update(alerted_at=now)
-        Incident.objects.filter(cleared_at__gt=now).update(cleared_at=now)
+        for incidents in (Incident.objects, ParallelIncident.objects):
+            for name in ("opened_at", "alerted_at", "cleared_at"):
+                incidents.filter(**{f"{name}__gt": now}).update(**{name: now})
 
 
 def _close_alerts(ended: Mapping[int, datetime]) -> None:
     """Close the open alerts of these schedules at the given times."""
     if not ended:
         return
-    rows = Notification.objects.filter(schedule__in=inline_ids(ended), ended_at=None)
+    rows = Notification.objects.own().filter(schedule__in=inline_ids(ended), ended_at=None)
     times = {pk: [ended[schedule_id]] for pk, schedule_id in rows.values_list("pk", "schedule")}
     update_rows(Notification, ["ended_at"], times)
 
@@ -231,16 +236,18 @@ def label_of(row: Any) -> str:
 
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:
-    """Set when each unsaved notification is due."""
+    """Set when each unsaved notification is due, and that this environment sends it."""
+    environment = current_environment().stamp
     send_times = _next_send_times({row.recipient for row in rows}, config, now)
     for row in rows:
         row.planned_at = row.due_at = send_times[row.recipient]
+        row.environment = environment
 
 
 def _next_send_times(names: Collection[str], config: Config, now: datetime) -> dict[str, datetime]:
     """Return each recipient's next send time, keeping messages NOTIFY_GATHER_SECONDS apart."""
     gather = timedelta(seconds=config.notify_gather_seconds)
-    planned = Notification.objects.filter(recipient__in=names, planned_at__gt=now - gather)
+    planned = Notification.objects.own().filter(recipient__in=names, planned_at__gt=now - gather)
     last = dict(planned.order_by().values_list("recipient").annotate(Max("planned_at")))
     return {
         name: now if name not in last else last[name] if last[name] > now else last[name] + gather

@@ -10,7 +10,8 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from distcron_app.database.rejections import escaped, rejection, write_apart
-from distcron_app.models import Incident, Notification
+from distcron_app.models import Notification
+from distcron_app.models.incidents import BaseIncident
 
 logger = logging.getLogger("distcron.notifications")
 
@@ -40,7 +41,7 @@ def _insert(rows: Sequence[Any]) -> None:
 
 def _insert_escaped(row: Any, _cause: str) -> None:
     row.facts = {name: _in_ascii(value) for name, value in row.facts.items()}
-    if isinstance(row, Incident):
+    if isinstance(row, BaseIncident):
         row.recipients = _in_ascii(row.recipients)
     else:
         row.job_label = _in_ascii(row.job_label, _LABEL_LENGTH)

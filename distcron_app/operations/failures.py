@@ -154,11 +154,15 @@ def _obsolete() -> Q:
 def _drop_unsent_alerts(error: FailureKey) -> None:
     """Drop the outage's emails and chat alerts, which may have been held back for an hour."""
     programs = [name for name, each in get_config().channels.items() if each.is_for_programs]
-    alerts = Notification.objects.waiting().filter(
-        tries=0,
-        event__in=Notification.FAILURE_EVENTS,
-        job_label=error.label,
-        cause=error.fingerprint,
+    alerts = (
+        Notification.objects.here()
+        .waiting()
+        .filter(
+            tries=0,
+            event__in=Notification.FAILURE_EVENTS,
+            job_label=error.label,
+            cause=error.fingerprint,
+        )
     )
     unprotected(alerts.exclude(recipient__in=programs)).delete()
 

@@ -193,7 +193,7 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     active = here.filter(state=Schedule.State.ACTIVE)
     # The last run of a finished schedule can still be open.
     runs = Run.objects.filter(schedule__state__in=[Schedule.State.ACTIVE, Schedule.State.EXHAUSTED])
-    runs = runs.monitored().filter(requested_in=None)
+    runs = runs.monitored().own()
     in_celery = runs.filter(state=Run.State.CLAIMED, node=None, due_at__lt=celery_late)
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
     # Only these can be held up; reading the history of every schedule would be slow.

@@ -26,7 +26,7 @@ from distcron_app.lifecycle import Finished, FinishResult
 from distcron_app.lifecycle.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent, timeout_at
 from distcron_app.models import Run, RunQuerySet
-from distcron_app.models.environments import starts_here
+from distcron_app.models.environments import is_own_run, starts_here, unless_label
 from distcron_app.scheduler import task_outcomes
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.task_calls import Caller
@@ -46,7 +46,8 @@ _BATCH = 500
 @compiled
 def _awaiting(environment: Environment) -> RunQuerySet:
     """Return the runs to track. One that was copied from another environment can be cancelled."""
-    is_tracked = starts_here(Run, environment) | Q(cancel_requested_at__isnull=False)
+    is_own = unless_label(is_own_run(environment), Run, environment)
+    is_tracked = starts_here(Run, environment) & is_own | Q(cancel_requested_at__isnull=False)
     return Run.objects.awaiting_task().filter(is_tracked).order_by()
 
 

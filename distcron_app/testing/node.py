@@ -165,7 +165,7 @@ class _InlineNode:
 
     def _finish_tasks(self) -> None:
         """Record the outcomes that Celery and Django tasks have reported, without waiting."""
-        for run in Run.objects.awaiting_task().here().select_related("schedule"):
+        for run in Run.objects.awaiting_task().here().own().select_related("schedule"):
             report = task_outcomes.check(run, utc_now(), self._config.task_result_seconds)
             if report is None or (result := finish_sent(report)) is None:
                 continue

@@ -20,7 +20,6 @@ from distcron_app.models import (
     ChainLink,
     Incident,
     Notification,
-    NotificationLook,
     Run,
     Schedule,
 )
@@ -278,13 +277,6 @@ class TestAlerts:
         enter("production")
         notifications.deliver(get_config())
         assert len(mailoutbox) == 1
-
-    def test_without_a_restriction_all_labels_share_one_cursor(self, enter):
-        make_schedule()
-        for name in ("blue", "green", ""):
-            enter(name)
-            scan(get_config())
-        assert NotificationLook.objects.get().pk == NotificationLook.ONLY
 
     @pytest.mark.slow
     def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):

@@ -49,10 +49,11 @@ class Sender(NamedTuple):
 
         A restored copy can have the very run, with the same token.
         """
-        if self.environment == current_environment().name:
+        name = current_environment().name
+        if self.environment == name:
             return True
         # Where the name is only a label, the nodes and workers of one database may differ in it.
-        is_binding = self.environment and Schedule.objects.binding_environment()
+        is_binding = self.environment and name and Schedule.objects.are_restricted()
         return self.database == _database() and not is_binding
 
     def is_in_this_database(self) -> bool:

@@ -46,7 +46,10 @@ class _Silence:
 
 
 class Alerts:
-    def __init__(self, cover: Callable[[str, Iterable[Run]], None]) -> None:
+    """The alerts of one environment."""
+
+    def __init__(self, environment: str, cover: Callable[[str, Iterable[Run]], None]) -> None:
+        self._environment = environment
         self._cover = cover
         self._outcomes: list[Outcome] = []
         self._silences: dict[_Silence, datetime] = {}
@@ -84,7 +87,7 @@ class Alerts:
 
     def edited(self, schedule: Schedule) -> None:
         for each in self._of(schedule):
-            each.owed &= schedule.recipients if schedule.runs_here else set()
+            each.owed &= schedule.recipients if schedule.runs_in(self._environment) else set()
 
     def silence(self, run: Run, by_job: bool, until: datetime) -> None:
         silence = _Silence(run.job if by_job else run.schedule, run.error)
@@ -121,7 +124,7 @@ class Alerts:
         if any(each.covers(outcome) and outcome.at < end for each, end in silences):
             outcome.is_silenced = True
             self._cover("silence", [outcome.run])
-        elif outcome.run.schedule.runs_here:
+        elif outcome.run.schedule.runs_in(self._environment):
             outcome.owed = outcome.run.schedule.recipients
 
     def _of(self, schedule: Schedule) -> list[Outcome]:
@@ -140,7 +143,10 @@ class Alerts:
         expect(unheard, f"{recipient} got a false or repeated alert: {message.text}")
         outcome = self._most_likely(unheard, recipient)
         schedule = outcome.run.schedule
-        expect(schedule.runs_here, f"{recipient} heard {outcome} in the wrong environment.")
+        expect(
+            schedule.runs_in(self._environment),
+            f"{recipient} heard {outcome} in the wrong environment.",
+        )
         expect(not outcome.is_silenced, f"{recipient} heard {outcome}, which was silenced.")
         if outcome.event == "late":
             expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")

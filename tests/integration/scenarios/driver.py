@@ -112,15 +112,18 @@ def new_project(webhook: WebhookServer) -> Iterator[Driver]:
     mail.outbox.clear()
     webhook.posts.clear()
     with override_settings(DISTCRON=configuration), transaction.atomic():
-        with frozen_clock(START) as clock:
-            yield Driver(clock, webhook)
+        with frozen_clock(START) as clock, contextlib.ExitStack() as stack:
+            yield Driver(clock, webhook, stack)
         transaction.set_rollback(True)
 
 
 class Driver:
     """Has a method for each step of the model, which returns True if the product refused it."""
 
-    def __init__(self, clock: FrozenClock, webhook: WebhookServer) -> None:
+    def __init__(
+        self, clock: FrozenClock, webhook: WebhookServer, stack: contextlib.ExitStack
+    ) -> None:
+        self._stack = stack
         self._clock = clock
         self._webhook = webhook
         self._schedules: list[Schedule] = []
@@ -198,14 +201,9 @@ class Driver:
         words = ("--until", until.isoformat(), "--reason", "scenario", *["--by-job"] * by_job)
         return _command("silence", str(run.id), *words)
 
-    def visit_from_staging(self) -> None:
-        def refuse(seen: dict[str, Any]) -> Any:
-            expect(False, f"Staging started {seen['schedule_key']}.")
-
-        with override_settings(DISTCRON=settings.DISTCRON | {"ENVIRONMENT": "staging"}):
-            self.work(refuse)
-            messages = self.send_alerts()
-        expect(not messages, f"Staging sent {messages}.")
+    def enter(self, environment: str) -> None:
+        changed = settings.DISTCRON | {"ENVIRONMENT": environment}
+        self._stack.enter_context(override_settings(DISTCRON=changed))
 
     def stay_down_until(self, at: datetime) -> None:
         """Nothing happens without a node."""

@@ -62,6 +62,8 @@ class Generator:
         self._has_retries = rng.random() < 0.6
         self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
+        # Most schedules then run in both environments.
+        self._is_shared = rng.random() < 0.25
         # Alerts are combined, held back and silenced only if schedules keep failing alike.
         self._is_outage = rng.random() < 0.12
         if self._is_outage:
@@ -75,6 +77,8 @@ class Generator:
             for _ in range(self._random.choice(counts)):
                 (name,) = self._random.choices(_ACTIONS, self._weights)
                 yield from getattr(self, f"_{name}")()
+            if self._is_shared and self._chance(0.6):
+                yield from self._visit_staging()
             yield from self._follow_up()
             yield self._work()
 
@@ -113,6 +117,8 @@ class Generator:
     def _options(self, job: str, when: timedelta | datetime | None) -> dict[str, Any]:
         rng = self._random
         options: dict[str, Any] = {"job": job, "arguments": self._arguments()}
+        if self._is_shared and self._chance(0.7):
+            options["environments"] = "*"
         if self._has_retries:
             options["max_attempts"] = rng.choice((1, 2, 2, 3))
         if self._chance(0.5):
@@ -171,9 +177,9 @@ class Generator:
             is_past = each.is_one_off and each.when < self._model.now
             if is_past and is_retrying and self._chance(0.3):
                 yield Step("reschedule", each, self._on_grid(self._model.now) + MINUTE)
-            if not each.runs_here and self._chance(0.35):
+            if _is_elsewhere(each) and self._chance(0.35):
                 yield Step("edit", each, {"environments": ""})
-            if each.is_paused and each.runs_here and self._chance(0.35):
+            if each.is_paused and not _is_elsewhere(each) and self._chance(0.35):
                 missed = ["from_now", "from_now", "misfire", "latest"]
                 missed += ["all"] * (len(self._model.due_times(each)) < 5)
                 yield Step("resume", each, self._random.choice(missed))
@@ -247,13 +253,19 @@ class Generator:
             yield Step("silence", run, self._chance(0.7), until - GRID / 2)
 
     def _environment(self) -> Iterator[Step]:
-        model = self._model
-        if self._chance(0.5) and all(each.runs_here for each in model.schedules):
+        if self._chance(0.4) and not any(map(_is_elsewhere, self._model.schedules)):
             for each in self._pick(self._existing()):
                 yield Step("edit", each, {"environments": "qa"})
-        # Any environment recovers the runs of a dead node.
-        elif not any(run.state == "running" for run in model.runs):
-            yield Step("visit_from_staging")
+        else:
+            yield from self._visit_staging()
+
+    def _visit_staging(self) -> Iterator[Step]:
+        yield Step("enter", "staging")
+        if self._chance(0.7):
+            yield from self._random.choice((self._run_now, self._backfill, self._retry))()
+        if self._chance(0.8):
+            yield self._work()
+        yield Step("enter", "production")
 
     def _short_break(self) -> Iterator[Step]:
         duration = self._random.choice((3, 11, 25, 60)) * MINUTE
@@ -262,3 +274,7 @@ class Generator:
     def _long_break(self) -> Iterator[Step]:
         duration = self._random.choice((13, 25, 25, 60)) * 60 * MINUTE
         yield Step("stay_down_until", self._on_grid(self._model.now) + duration)
+
+
+def _is_elsewhere(schedule: Schedule) -> bool:
+    return not schedule.runs_in("production")

@@ -16,6 +16,7 @@ from tests.integration.scenarios.values import (
     BACKOFF,
     DAY,
     DEADLINE,
+    ENVIRONMENTS,
     JITTER,
     START,
     Run,
@@ -37,7 +38,8 @@ class Model:
         self.runs: list[Run] = []
         # The pairs of an origin and an event that have occurred.
         self.covered: set[tuple[str, str]] = set()
-        self.alerts = Alerts(self._cover)
+        self.environment = ENVIRONMENTS[0]
+        self.alerts = {name: Alerts(name, self._cover) for name in ENVIRONMENTS}
 
     # What users do. Each returns True if the product must refuse it.
 
@@ -56,15 +58,16 @@ class Model:
 
     def backfill(self, schedule: Schedule, first: datetime, last: datetime) -> None:
         for at in schedule.times(first - _TICK, last):
-            self._add(schedule, "backfill", at).is_requested_here = not schedule.runs_here
+            _bind(self._add(schedule, "backfill", at), self.environment)
 
     def retry(self, run: Run) -> bool:
         schedule = run.schedule
         if self._active(schedule) and _overlap(schedule) != "allow":
             return True
         run.state, run.due_at, run.first_started_at = "queued", self.now, None
-        run.is_requested_here = not schedule.runs_here
-        self.alerts.retried(run)
+        _bind(run, self.environment)
+        for alerts in self.alerts.values():
+            alerts.retried(run)
         self._cover("manual retry", [run])
         return False
 
@@ -79,22 +82,23 @@ class Model:
             return
         schedule.decided_until = self.now
         if missed == "from_now":
-            self._skip(self._add_scheduled(schedule, times[0]), "paused")
+            self._drop(schedule, times[0])
         else:
             self.backfill(schedule, times[-1 if missed == "latest" else 0], times[-1])
 
     def edit(self, schedule: Schedule, options: dict[str, Any]) -> None:
         self._cover("edit", self.open_runs(schedule))
         schedule.options |= options
-        self.alerts.edited(schedule)
-        if not schedule.runs_here:
+        for alerts in self.alerts.values():
+            alerts.edited(schedule)
+        if not schedule.runs_in(self.environment):
             self._cover("environment", self.open_runs(schedule))
 
     def reschedule(self, schedule: Schedule, when: timedelta | datetime) -> None:
         self._cover("edit", self.open_runs(schedule))
         due = self.due_times(schedule)
         if due and schedule.is_one_off and schedule.is_paused:
-            self._skip(self._add_scheduled(schedule, due[0]), "paused")
+            self._drop(schedule, due[0])
         schedule.when = when
         is_unaffected = due and schedule.times(due[0] - _TICK, self.now) == due
         schedule.decided_until = due[0] - _TICK if is_unaffected else self.now
@@ -120,18 +124,21 @@ class Model:
                 schedule.may_have_expired |= is_finished
 
     def silence(self, run: Run, by_job: bool, until: datetime) -> None:
-        self.alerts.silence(run, by_job, until)
+        for alerts in self.alerts.values():
+            alerts.silence(run, by_job, until)
         self._cover("silence", [run])
 
-    def visit_from_staging(self) -> None:
-        """Another environment's node starts nothing and sends nothing."""
+    def enter(self, environment: str) -> None:
+        """The following steps are those of this environment's users and nodes."""
+        self.environment = environment
         self._cover("environment", self.open_runs())
 
     # What happens in a node.
 
     def stay_down_until(self, at: datetime) -> None:
         if at - self.now > DAY:
-            self._cover("long break", [*self.open_runs(), *self.alerts.unreported_runs()])
+            unreported = self.alerts[self.environment].unreported_runs()
+            self._cover("long break", [*self.open_runs(), *unreported])
 
     def start_node(self) -> None:
         """Recover the run that the last node was executing, and end those that are too late."""
@@ -173,10 +180,10 @@ class Model:
     def begin(self, run: Run) -> None:
         run.state, run.attempt, run.waits_for = "running", run.attempt + 1, ""
         run.first_started_at = run.first_started_at or self.now
-        run.was_interrupted = False
+        run.was_interrupted, run.environment = False, self.environment
         if run.schedule.options.get("spread_seconds"):
             self._cover("jitter", [run])
-        if run.is_requested_here:
+        if run.is_bound:
             self._cover("environment", [run])
 
     def finish(self, run: Run, error: str, result: Any) -> None:
@@ -217,7 +224,7 @@ class Model:
             for run in self.open_runs()
             if run.state == "running" or (self._starts_here(run) and not self._is_blocked(run))
         ]
-        for each in filter(_is_on, self.schedules):
+        for each in filter(self._is_on, self.schedules):
             until = each.when if each.is_one_off else each.decided_until + timedelta(hours=1)
             times += each.times(each.decided_until, until)[:1]
         return min(times, default=None)
@@ -225,7 +232,7 @@ class Model:
     def has_unseen_decisions(self) -> bool:
         """Return whether the node may or may not have skipped or queued a run by now."""
         return any(map(self._awaits_policy, self.open_runs())) or any(
-            _is_on(each) and self.due_times(each) for each in self.schedules
+            self._is_on(each) and self.due_times(each) for each in self.schedules
         )
 
     # The rules.
@@ -238,12 +245,19 @@ class Model:
         options = schedule.options
         delivery = options.get("delivery", "at_most_once")
         run = Run(schedule, origin, at, options["job"], options["arguments"], delivery, self.now)
+        run.environment = self.environment
         self.runs.append(run)
         return run
 
     def _add_scheduled(self, schedule: Schedule, at: datetime) -> Run:
         origin = "catch-up" if self.now - at > MISFIRE_GRACE else "scheduled"
         return self._add(schedule, "one-off" if schedule.is_one_off else origin, at)
+
+    def _drop(self, schedule: Schedule, at: datetime) -> None:
+        """No node has claimed a time that a pause drops, so it belongs to no environment."""
+        run = self._add_scheduled(schedule, at)
+        run.environment = None
+        self._skip(run, "paused")
 
     def _request(
         self, schedule: Schedule, origin: str, at: datetime, arguments: dict | None, behind: bool
@@ -253,7 +267,7 @@ class Model:
             return True
         run = self._add(schedule, origin, at)
         run.arguments = arguments or run.arguments
-        run.is_requested_here = not schedule.runs_here
+        _bind(run, self.environment)
         if is_busy and _overlap(schedule) != "allow":
             run.waits_for = "overlap"
             self._cover("overlap", [run])
@@ -262,7 +276,7 @@ class Model:
     def _decide(self, schedule: Schedule) -> None:
         """Apply the misfire policy to the scheduled times that are due."""
         times = self.due_times(schedule)
-        if not times or not _is_on(schedule):
+        if not times or not self._is_on(schedule):
             return
         schedule.decided_until = times[-1]
         policy = schedule.options.get("misfire", "run_latest")
@@ -313,7 +327,7 @@ class Model:
         if len(waiting) < max(_QUEUE_LIMITS[policy], behind_backfill):
             run.waits_for = "overlap"
         else:
-            self.alerts.overlapped(run, ahead + waiting, self.now)
+            self.alerts[run.environment].overlapped(run, ahead + waiting, self.now)
             self._skip(run, "overlap")
 
     def _awaits_policy(self, run: Run) -> bool:
@@ -337,7 +351,13 @@ class Model:
         return [run for run in self.open_runs(schedule) if run.is_active]
 
     def _starts_here(self, run: Run) -> bool:
-        return run.is_requested_here or run.schedule.runs_here
+        if run.is_bound:
+            return run.environment == self.environment
+        return run.schedule.runs_in(self.environment)
+
+    def _is_on(self, schedule: Schedule) -> bool:
+        is_off = schedule.is_paused or schedule.is_deleted
+        return schedule.runs_in(self.environment) and not is_off
 
     def _is_blocked(self, run: Run) -> bool:
         if run.attempt or run.waits_for == "jitter":
@@ -375,7 +395,8 @@ class Model:
 
     def _end(self, run: Run, state: str, reason: str, result: Any = None) -> None:
         run.state, run.finished_at = state, self.now
-        self.alerts.ended(run, reason, self.now)
+        for name in [run.environment] if run.environment else ENVIRONMENTS:
+            self.alerts[name].ended(run, reason, self.now)
         if reason in ("paused", "environment"):
             return
         for event, follower in run.schedule.links:
@@ -393,7 +414,8 @@ class Model:
             "scheduled_at": parent.scheduled_at,
             "result": result,
         }
-        if not follower.runs_here:
+        _bind(run, parent.environment)
+        if not follower.runs_in(run.environment):
             self._skip(run, "environment")
         elif follower.is_paused:
             self._skip(run, "paused")
@@ -475,8 +497,10 @@ class Model:
         yield None
 
 
-def _is_on(schedule: Schedule) -> bool:
-    return schedule.runs_here and not schedule.is_paused and not schedule.is_deleted
+def _bind(run: Run, environment: str) -> None:
+    """A requested or chained run stays in its environment, unless its schedule sees to that."""
+    run.environment = environment
+    run.is_bound = (run.schedule.options.get("environments") or ENVIRONMENTS[0]) != environment
 
 
 def _overlap(schedule: Schedule) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from tests.integration.scenarios.alerts import LONGEST_DELAY
 from tests.integration.scenarios.generator import Generator
 from tests.integration.scenarios.model import Model
-from tests.integration.scenarios.values import Run, Step, expect, show
+from tests.integration.scenarios.values import ENVIRONMENTS, Run, Step, expect, show
 
 if TYPE_CHECKING:
     from tests.integration.scenarios.driver import Driver
@@ -26,12 +26,16 @@ class Scenario:
 
     def play(self) -> None:
         """Raise Mismatch at the first difference between the product and the model."""
-        self._send_alerts()
+        for name in reversed(ENVIRONMENTS):
+            self._perform(Step("enter", name))
+            self._send_alerts()
         for step in self._generator.steps():
             self._perform(step)
-        while self._driver and self.model.alerts.has_work():
-            self._send_alerts()
-            self._move_to(self.model.now + LONGEST_DELAY)
+        for name, alerts in self.model.alerts.items():
+            self._perform(Step("enter", name))
+            while self._driver and alerts.has_work():
+                self._send_alerts()
+                self._move_to(self.model.now + LONGEST_DELAY)
 
     def _note(self, text: str) -> None:
         self.log.append(f"{show(self.model.now)}  {text}")
@@ -101,4 +105,4 @@ class Scenario:
         messages = self._driver.send_alerts()
         for each in messages:
             self._note(f"  {each.recipient} hears '{each.event}' of {each.key} (#{each.run_id})")
-        self.model.alerts.delivered(messages, self.model.now)
+        self.model.alerts[self.model.environment].delivered(messages, self.model.now)

@@ -15,6 +15,8 @@ JITTER = timedelta(seconds=4)
 BACKOFF = timedelta(seconds=425)
 DEADLINE = timedelta(seconds=185)
 
+# They share the database. The first is the default of schedules.
+ENVIRONMENTS = ("production", "staging")
 DEFAULT_RECIPIENTS = ("ops@example.com", "hook")
 
 ORIGINS = ("scheduled", "catch-up", "one-off", "manual", "run --at", "backfill", "chain")
@@ -66,9 +68,8 @@ class Schedule:
     def is_one_off(self) -> bool:
         return isinstance(self.when, datetime)
 
-    @property
-    def runs_here(self) -> bool:
-        return not self.options.get("environments")
+    def runs_in(self, environment: str) -> bool:
+        return (self.options.get("environments") or ENVIRONMENTS[0]) in ("*", environment)
 
     @property
     def recipients(self) -> set[str]:
@@ -101,8 +102,9 @@ class Run:
     # The expected ctx.parent, and the run that it describes.
     parent: dict[str, Any] | None = None
     parent_run: Run | None = None
-    # A user requested it here although its schedule is limited to another environment.
-    is_requested_here: bool = False
+    # Where its chained runs and alerts belong, and whether it may start nowhere else.
+    environment: str | None = None
+    is_bound: bool = False
     attempt: int = 0
     recoveries: int = 0
     was_interrupted: bool = False

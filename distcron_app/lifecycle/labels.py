@@ -1,0 +1,16 @@
+"""Runs of an ENVIRONMENT label that is no longer in use; see ``notifications.handover``."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from django.db.models import Q
+
+from distcron_app.models import Run
+
+
+def remove_label(name: str, since: datetime) -> None:
+    """Leave the label's open runs, and those that have ended ``since``, to any environment."""
+    runs = Run.objects.filter(Q(finished_at=None) | Q(finished_at__gte=since), environment=name)
+    # By id, because no index has the label, and MySQL would lock each row that it reads.
+    Run.objects.filter(pk__in=list(runs.values_list("pk", flat=True))).update(environment=None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +35,11 @@ class DistcronConfig(AppConfig):
 
     def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
         super().__init__(app_name, app_module)
+        if sys.argv[1:2] == ["runscheduler"]:
+            # Django has yet to load the models and the other apps, which can take seconds.
+            from distcron_app.early_signals import exit_on_stop_signals
+
+            exit_on_stop_signals(only_if_discarded=True)
         exclude_from_query_caches(self.label)
         # Here, to come before the receivers of every app's ready().
         post_migrate.connect(_create_default_groups, sender=self, dispatch_uid="distcron_roles")

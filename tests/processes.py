@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 
@@ -10,3 +11,11 @@ def is_running(pid):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:
         return False
+
+
+# Runs a command as in a container. Its only child is process 1, whose exit code it passes on.
+AS_PROCESS_1 = ("unshare", "--map-current-user", "--pid", "--mount-proc", "--kill-child")
+
+
+def may_unshare() -> bool:
+    return subprocess.run([*AS_PROCESS_1, "true"], capture_output=True).returncode == 0

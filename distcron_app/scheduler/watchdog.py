@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from distcron_app.clock import Clock
+from distcron_app.early_signals import exit_now
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.console import EventLog
 
@@ -55,7 +56,8 @@ class Watchdog:
         self._wake = wake
         self._stalled_seconds = 0.0
         self._stopping_seconds = 0.0
-        self._on_stop: Callable[[], None] = lambda: None
+        # Until the node registers. The main thread may be in a driver that is connecting.
+        self._on_stop: Callable[[], None] = exit_now if until_exit else lambda: None
         self._seconds_to_exit = math.inf
         self.stop_signals = 0
 

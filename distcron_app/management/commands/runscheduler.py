@@ -33,6 +33,7 @@ from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.limits import limit_connections
+from distcron_app.early_signals import exit_on_stop_signals
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import preload
@@ -138,6 +139,7 @@ class Command(BaseCommand):
         )
 
     def execute(self, *args: Any, **options: Any) -> str | None:
+        exit_on_stop_signals(only_if_discarded=not self._owns_process)
         # A continuous node logs its events at every verbosity.
         self._is_quiet = bool(options.get("once")) and options.get("verbosity") == 0
         if options.get("once") and options.get("reload"):

@@ -18,9 +18,11 @@ class SystemConfig(AppConfig):
             harmful_jobs,
             loop_jobs,
             observer,
+            slow_start,
             stubborn_jobs,
         )
 
+        slow_start.install()
         failpoints.install()
         observer.install()
         guard_removal.install()

@@ -4,8 +4,10 @@ Only paths, addresses, the user and the host name are replaced. The open-file li
 if this machine's hard limit is below it.
 """
 
+import contextlib
 import getpass
 import http.client
+import json
 import os
 import re
 import resource
@@ -32,6 +34,7 @@ from tests.docs import ROOT, code_blocks, example
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT
 from tests.hosts.web import PASSWORD, Browser, Document, create_admin, is_listening, serve
+from tests.processes import AS_PROCESS_1, may_unshare
 from tests.services import HOST, free_port
 
 GUIDE = "docs/how-to/deployment.md"
@@ -107,6 +110,7 @@ def localize(host, text, ports=None):
         "/srv/mysite": str(host.path),
         "/var/log/supervisor": str(host.path),
         "/etc/ssl/mysite": f"{host.path}/tls",
+        "/tmp/supervisor": f"{host.path}/supervisor",
         "/tmp/alive": f"{host.path}/alive",
         "user=mysite": f"user={getpass.getuser()}",
         "mysite.example.org": HOST,
@@ -229,6 +233,82 @@ def test_procfile_migrates_serves_and_drains_under_honcho(host):
     honcho.popen.wait(TIMEOUT)
 
 
+SLOW_VIEW = """
+    from django.http import HttpResponse
+
+    def slow(request):
+        import pathlib, time
+        pathlib.Path("requested").touch()
+        while not pathlib.Path("finish").exists():
+            time.sleep(0.05)
+        return HttpResponse("finished")
+
+    urlpatterns.append(path("slow", slow))
+"""
+
+
+def start_container(host):
+    """Return the process and gunicorn's port. Without PID namespaces, tini is not process 1."""
+    port = free_port()
+    host.write("container.conf", localize(host, snippet("ini", "; container"), {"8000": str(port)}))
+    command = json.loads(snippet("dockerfile").partition("CMD")[2])
+    # As in a container, the output is a pipe: Supervisor opens /dev/stdout again.
+    piped = ("bash", "-c", 'exec "$@" > >(cat) 2>&1', "bash")
+    return host.spawn(*piped, *(AS_PROCESS_1 if may_unshare() else ()), *command), port
+
+
+def descendant(pid, prefix):
+    """Return the oldest process below ``pid`` whose command line matches, as this test sees it."""
+    if re.match(prefix, Path(f"/proc/{pid}/cmdline").read_text()):
+        return int(pid)
+    found = (
+        descendant(each, prefix)
+        for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    )
+    return next(filter(None, found), None)
+
+
+@pytest.mark.parametrize(
+    ("target", "signum", "code"),
+    [
+        ("tini", signal.SIGTERM, 0),
+        (".*gunicorn", signal.SIGKILL, 137),
+        (".*runscheduler", signal.SIGKILL, 137),
+    ],
+)
+def test_one_container_drains_what_is_left_and_exits(host, target, signum, code):
+    host.append("mysite/urls.py", SLOW_VIEW)
+    host.manage("migrate")
+    container, port = start_container(host)
+    host.wait_for(lambda: is_listening(port), "gunicorn")
+    node_pid(host)
+    with contextlib.closing(http.client.HTTPConnection(HOST, port, TIMEOUT)) as client:
+        client.request("GET", "/slow")
+        host.wait_for((host.path / "requested").exists, "the request")
+
+        def stop():
+            os.kill(descendant(container.pid, target), signum)
+            if "gunicorn" not in target:
+                host.wait_for(lambda: "Handling signal: term" in container.output, "the web drain")
+
+        if "runscheduler" in target:
+            stop()
+            (host.path / "finish").touch()
+        else:
+            assert_drains(host, stop)
+        if "gunicorn" not in target:
+            assert client.getresponse().read() == b"finished"
+    assert container.popen.wait(TIMEOUT) == code
+    if code:
+        assert "(terminated by SIGKILL; not expected)" in container.output
+
+
+def test_one_container_exits_if_the_node_cannot_start(host):
+    container, _port = start_container(host)
+    assert container.popen.wait(TIMEOUT) == 137
+    assert "exited: scheduler (exit status 6; not expected)" in container.output
+
+
 def test_crontab_line_runs_a_job_and_gives_cron_nothing_to_mail(host):
     host.add_settings(example(GUIDE, "settings.py, for cron"))
     host.manage("migrate")
@@ -275,6 +355,17 @@ def test_stop_timeouts_leave_time_for_the_drain():
     manifests = "".join(code_blocks(GUIDE, "yaml"))
     periods = re.findall(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifests)
     assert [int(seconds) > drain_seconds + 15 for seconds in periods] == [True] * 3
+    assert (
+        re.findall(r"stopwaitsecs=(\d+)", snippet("ini", "; container"))
+        == [f"{drain_seconds + 15:.0f}"] * 2
+    )
+
+
+def test_every_container_recipe_has_an_init_process():
+    manifests = code_blocks(GUIDE, "yaml")
+    assert [bool(re.search("(init|shareProcessNamespace): true", each)) for each in manifests] == [
+        True
+    ] * 3
 
 
 def test_every_recipe_sets_the_same_open_file_limit():

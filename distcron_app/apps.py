@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
 from django.core.checks import CheckMessage, register
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_save
 
 from distcron_app.database.long_lists import allow_long_lists
 from distcron_app.database.query_caches import exclude_from_query_caches
@@ -16,12 +16,14 @@ from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import pauses
+    from distcron_app.models import loading
     from distcron_app.operations import roles
     from distcron_app.queries import last_success
     from distcron_app.transfer import code_schedules, sync
 else:
     code_schedules = deferred("distcron_app.transfer.code_schedules")
     last_success = deferred("distcron_app.queries.last_success")
+    loading = deferred("distcron_app.models.loading")
     pauses = deferred("distcron_app.lifecycle.pauses")
     roles = deferred("distcron_app.operations.roles")
     sync = deferred("distcron_app.transfer.sync")
@@ -51,14 +53,18 @@ class DistcronConfig(AppConfig):
         from distcron_app.jobs import builtin as builtin_jobs  # noqa: F401
         from distcron_app.jobs import celery_tasks as celery_jobs  # noqa: F401
         from distcron_app.jobs import history, registry
+        from distcron_app.models.fields import keep_text_in_xml
         from distcron_app.models.replanning import occurrences_dropped
 
         allow_long_lists(self.get_models())
+        keep_text_in_xml(self.get_models())
         history.use_query(lambda context: last_success.last_success_at(context))
         registry.autodiscover()
         registry.register_django_tasks()
         register(_check_definitions, "distcron")
         occurrences_dropped.connect(_skip_dropped)
+        for name in ("Backfill", "Calendar", "CalendarEntry", "Run", "Schedule"):
+            pre_save.connect(_before_save, sender=self.get_model(name))
         post_migrate.connect(_sync_after_migrate, sender=self, dispatch_uid="distcron_sync")
 
 
@@ -71,6 +77,11 @@ def _check_definitions(**options: Any) -> list[CheckMessage]:
 
 def _skip_dropped(**options: Any) -> None:
     pauses.skip_dropped(**options)
+
+
+def _before_save(instance: Any, raw: bool, using: str, **_options: Any) -> None:
+    if raw:
+        loading.before_raw_save(instance, using)
 
 
 def _create_default_groups(**options: Any) -> None:

@@ -15,6 +15,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models.sql.compiler import SQLCompiler
 from django.utils import timezone
 
+from distcron_app.database.serialization import calling_serializer
+
 if TYPE_CHECKING:
     _DateTimeField = models.DateTimeField[Any, Any]
 else:
@@ -58,6 +60,13 @@ class InstantField(_DateTimeField):
             # With USE_TZ=False, PostgreSQL returns the session's local time, with fold set.
             value = value.replace(tzinfo=ZoneInfo(connection.timezone_name))
         return value.astimezone(UTC)
+
+    def value_from_object(self, obj: models.Model) -> Any:
+        value = super().value_from_object(obj)
+        # Django's JSON encoder keeps milliseconds. A rounded time would be another occurrence.
+        if isinstance(value, datetime) and value.microsecond % 1000 and calling_serializer():
+            return value.isoformat()
+        return value
 
     def clean(self, value: Any, model_instance: models.Model | None) -> Any:
         value = self.to_python(value)

@@ -12,6 +12,8 @@ def stamp():
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
         ("distcron", "0025_deleted_schedules"),
     ]

@@ -16,6 +16,7 @@ from distcron_app.conf.routes import page_url
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import starts_here
+from distcron_app.models.fields import HistoryKey
 from distcron_app.models.schedules import Schedule
 
 
@@ -121,7 +122,7 @@ class Backfill(PrimaryModel):
         FAILED = "failed", _("include failed, cancelled and lost runs")
         ALL = "all", _("all, including successful runs")
 
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,

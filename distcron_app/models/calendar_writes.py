@@ -14,6 +14,7 @@ from django.apps import apps
 from django.db import transaction
 
 from distcron_app.models.base import PrimaryQuerySet
+from distcron_app.models.fields import from_dump
 
 if TYPE_CHECKING:
     from distcron_app.models.calendars import Calendar, CalendarEntry
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
 
 class CalendarQuerySet(PrimaryQuerySet["Calendar"]):
     """Makes bulk changes to calendars take effect."""
+
+    def get_by_natural_key(self, name: str) -> Calendar:
+        return self.filter(name=name).first() or self.get(name=from_dump(name))
 
     def update(self, **values: Any) -> int:
         with _revising(self.db, self.values_list("pk", flat=True)):
@@ -36,6 +40,11 @@ class CalendarQuerySet(PrimaryQuerySet["Calendar"]):
 
 class CalendarEntryQuerySet(PrimaryQuerySet["CalendarEntry"]):
     """Makes bulk changes to excluded days take effect."""
+
+    def get_by_natural_key(self, name: str, first: str, last: str, summary: str) -> CalendarEntry:
+        # No constraint forbids duplicates.
+        same = self.filter(calendar__name=name, first=first, last=last, summary=summary)
+        return same.earliest("pk")
 
     def update(self, **values: Any) -> int:
         owners = dict(self.values_list("pk", "calendar"))

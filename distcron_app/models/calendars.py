@@ -14,10 +14,12 @@ from django.db import models, transaction
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
+from distcron_app.database.serialization import calling_serializer
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.models.base import PrimaryModel
 from distcron_app.models.calendar_writes import CalendarEntryQuerySet, CalendarQuerySet
+from distcron_app.models.fields import KeptId, to_dump
 from distcron_app.models.relations import related_rows
 from distcron_app.models.zones import zone_or_default
 
@@ -41,6 +43,7 @@ def default_timezone() -> str:
 class Calendar(PrimaryModel):
     """A named set of excluded days: weekdays, and entries of one day or a range."""
 
+    id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
     name = models.CharField(_("name"), max_length=100, unique=True)
     timezone = models.CharField(
         _("time zone"),
@@ -75,6 +78,9 @@ class Calendar(PrimaryModel):
             self.revision = uuid.uuid4()
             super().save(*args, **options)
             self.schedules.replan_active()
+
+    def natural_key(self) -> tuple[str]:
+        return (to_dump(self.name, calling_serializer()),)
 
     def clean(self) -> None:
         """Validate the time zone and the weekdays."""
@@ -182,6 +188,9 @@ class CalendarEntry(PrimaryModel):
         """Save the entry and replan the schedules of its calendar."""
         super().save(*args, **options)
         self.calendar.save()
+
+    def natural_key(self) -> tuple[str, str, str, str]:
+        return self.calendar.name, str(self.first), str(self.last), self.summary
 
     def delete(self, *args: Any, **options: Any) -> tuple[int, dict[str, int]]:
         """Delete the entry and replan the schedules of its calendar."""

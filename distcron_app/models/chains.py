@@ -11,7 +11,8 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.instants import InstantField
 from distcron_app.errors import ChainCycle
-from distcron_app.models.base import Choices, PrimaryModel
+from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
+from distcron_app.models.fields import HistoryKey
 from distcron_app.models.runs import Run
 from distcron_app.models.schedules import Schedule
 
@@ -35,6 +36,13 @@ class ChainGraph(PrimaryModel):
     def lock(cls) -> None:
         """Lock the graph until the end of the current transaction, which must be open."""
         cls.objects.select_for_update().get_or_create(pk=cls.ONLY)
+
+
+class ChainLinkQuerySet(PrimaryQuerySet["ChainLink"]):
+    """Finds links by the keys of their schedules."""
+
+    def get_by_natural_key(self, key: str, event: str, follower_key: str) -> ChainLink:
+        return self.get(schedule__key=key, event=event, follower__key=follower_key)
 
 
 class ChainLink(PrimaryModel):
@@ -62,6 +70,8 @@ class ChainLink(PrimaryModel):
         verbose_name=_("schedule to trigger"),
     )
 
+    objects = ChainLinkQuerySet.as_manager()  # type: ignore[misc]
+
     class Meta:
         verbose_name = _("chain link")
         verbose_name_plural = _("chain links")
@@ -85,6 +95,9 @@ class ChainLink(PrimaryModel):
             ChainGraph.lock()
             self._check_cycle()
             super().save(*args, **options)
+
+    def natural_key(self) -> tuple[str, str, str]:
+        return self.schedule.key, self.event, self.follower.key
 
     def clean(self) -> None:
         """Reject a link that would form a cycle."""
@@ -130,7 +143,7 @@ class ChainStart(PrimaryModel):
     )
     # The parent's attempt: after a manual retry, the parent ends a second time.
     attempt = models.PositiveIntegerField(_("attempt"))
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,

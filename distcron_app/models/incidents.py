@@ -9,6 +9,7 @@ from django.utils.translation import pgettext_lazy
 from distcron_app.conf.environments import STAMP_LENGTH
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel
+from distcron_app.models.fields import HistoryKey
 from distcron_app.models.schedules import Schedule
 
 
@@ -64,7 +65,7 @@ class ParallelIncident(BaseIncident):
     """The incident of a further environment on the same database."""
 
     id = models.BigAutoField(primary_key=True)
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="+"
     )
 

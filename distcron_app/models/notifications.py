@@ -18,6 +18,7 @@ from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import is_own_alert, runs_elsewhere, runs_here, unless_label
+from distcron_app.models.fields import HistoryKey
 from distcron_app.models.incidents import Incident
 from distcron_app.models.schedules import Schedule
 
@@ -119,7 +120,7 @@ class Notification(PrimaryModel):
     # These stay open until a run succeeds, which sends a recovery notification.
     FAILURE_EVENTS = (Event.FAILED, Event.LOST)
 
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,

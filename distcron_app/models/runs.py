@@ -26,6 +26,7 @@ from distcron_app.models.environments import (
     unless_label,
 )
 from distcron_app.models.failures import FailureSilence, JobSilence
+from distcron_app.models.fields import HistoryKey
 from distcron_app.models.indexes import UniqueIndex
 from distcron_app.models.job_targets import job_target
 from distcron_app.models.nodes import Node
@@ -302,7 +303,7 @@ class Run(PrimaryModel):
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
 
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,
@@ -679,7 +680,7 @@ class RunDay(PrimaryModel):
     always add up. Runs of a dropped partition are added in batches, some time after the drop.
     """
 
-    schedule = models.ForeignKey(
+    schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,

@@ -18,12 +18,15 @@ from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS, runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
+from distcron_app.models.fields import DELETED
 from distcron_app.models.replanning import TICK
 from distcron_app.models.replanning_queryset import ReplanningQuerySet
 
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule
 
+# Added to the id of a dump's deleted schedule if another schedule has that id here.
+FOREIGN_IDS = 2**52
 _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "state_reason")
 
 
@@ -31,6 +34,14 @@ _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "stat
 @compat.old_members
 class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     """Schedule filters, and writes that do not count as edits."""
+
+    def get_by_natural_key(self, key: str, deleted_id: int | str | None = None) -> Schedule:
+        """Return the schedule with this key, or an unsaved stand-in for a deleted one."""
+        if deleted_id is None or key != DELETED:
+            return self.get(key=key)
+        holder = self.filter(pk=deleted_id).first()
+        is_taken = holder is not None and (not holder.is_in_code or holder.runs.exists())
+        return self.model(pk=int(deleted_id) % FOREIGN_IDS + (FOREIGN_IDS if is_taken else 0))
 
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules for which ``Schedule.runs_here`` is true."""

@@ -29,6 +29,7 @@ from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone, exclusions_of
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
+from distcron_app.models.fields import KeptId
 from distcron_app.models.normalization import normalized
 from distcron_app.models.policies import Policies
 from distcron_app.models.schedule_fields import (
@@ -108,6 +109,7 @@ class Schedule(Policies):
     # The stored row, if the caller of clean() has read it already.
     known_row: Schedule | None = None
 
+    id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
     key = models.SlugField(
         _("key"),
         max_length=100,
@@ -376,6 +378,9 @@ class Schedule(Policies):
 
     def get_absolute_url(self) -> str:
         return page_url("schedule", self.pk)
+
+    def natural_key(self) -> tuple[str]:
+        return (self.key,)
 
     def get_state_display(self) -> str:  # type: ignore[no-redef]
         # Django's implementation builds a dictionary of all choices on each call.

@@ -1,7 +1,10 @@
 """Rebuild the app's tables at a given migration, and describe them."""
 
+import functools
+
 from django.core.management import call_command
-from django.db import connection
+from django.core.management.color import no_style
+from django.db import connection, transaction
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
@@ -48,6 +51,30 @@ def migrate():
     if plan:
         call_command("migrate", verbosity=0)
     return [migration.name for migration, _backwards in plan]
+
+
+@functools.cache
+def released_apps(release):
+    """Return the models as the released code knows them."""
+    loader = MigrationLoader(None, replace_migrations=False)
+    return loader.project_state(release.last_migration).apps
+
+
+def insert_released_rows(release):
+    """Insert the stored values with plain SQL, so that no current code converts them."""
+    quote = connection.ops.quote_name
+    with (
+        connection.constraint_checks_disabled(),
+        transaction.atomic(),
+        connection.cursor() as cursor,
+    ):
+        for label, row in release.rows:
+            table = quote(released_apps(release).get_model(label)._meta.db_table)
+            columns, values = ", ".join(map(quote, row)), ", ".join(["%s"] * len(row))
+            cursor.execute(f"INSERT INTO {table} ({columns}) VALUES ({values})", list(row.values()))
+        loaded = {released_apps(release).get_model(label) for label in release.labels}
+        for statement in connection.ops.sequence_reset_sql(no_style(), loaded):
+            cursor.execute(statement)
 
 
 def describe_schema():

@@ -24,6 +24,7 @@ import pymysql
 import pytest
 from celery.schedules import crontab
 from django import forms
+from django.core import serializers
 from django.core.cache.backends.redis import RedisCache, RedisCacheClient
 from django.core.exceptions import ValidationError
 from django.db import connections, transaction
@@ -41,7 +42,7 @@ from distcron_app.jobs import capture, celery_app, command_line, command_parser,
 from distcron_app.jobs import connections as job_connections
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
-from distcron_app.models import Schedule
+from distcron_app.models import Run, Schedule
 from distcron_app.scheduler import watchdog
 from distcron_app.scheduler.workers import dedicated, forking, forkserver, pool_job
 from distcron_app.testing import run_job
@@ -317,6 +318,20 @@ def migration_state(monkeypatch):
     assert vars(state)["apps"] is rendered and callable(state.reload_models)
     squashed.CreateModels(*squashed.Migration.tables[:2]).state_forwards("distcron", state)
     assert state.apps is rendered and len(rendered.get_models()) == 2
+
+
+@listed(CONTRACTS, "sys._getframe")
+def calling_serializer(monkeypatch):
+    schedule = make_schedule(notes="\x1b")
+    dump = serializers.serialize("xml", [schedule], use_natural_primary_keys=True)
+    (loaded,) = serializers.deserialize("xml", dump)
+    assert (loaded.object.pk, loaded.object.notes) == (schedule.pk, "\x1b")
+
+
+@listed(CONTRACTS, "ForeignKey.forward_related_accessor_class")
+def related_accessor(monkeypatch):
+    (dumped,) = serializers.serialize("python", [Run(schedule_id=7)], use_natural_foreign_keys=True)
+    assert dumped["fields"]["schedule"] == ("deleted", 7)
 
 
 @listed(CONTRACTS, "Query.get_compiler")

@@ -1,6 +1,5 @@
 """Data and export documents written by each release work with the current code."""
 
-import functools
 import io
 import json
 import os
@@ -13,15 +12,13 @@ import pytest
 from django.apps import apps
 from django.contrib.auth.models import User
 from django.core.management import call_command
-from django.core.management.color import no_style
-from django.db import connection, models, transaction
-from django.db.migrations.loader import MigrationLoader
+from django.db import connection, models
 from django.urls import reverse
 
 from distcron_app import lifecycle
 from distcron_app.models import IdempotencyKey, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
-from tests.integration.schemas import migrate, rebuild_tables
+from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -39,13 +36,6 @@ def _use_recorded_settings(settings):
         "ENVIRONMENT": "production",
         "MANAGEMENT_COMMANDS": ["check"],
     }
-
-
-@functools.cache
-def released_apps(release):
-    """Return the models as the released code knows them."""
-    loader = MigrationLoader(None, replace_migrations=False)
-    return loader.project_state(release.last_migration).apps
 
 
 @pytest.fixture
@@ -67,23 +57,6 @@ def ctl(*arguments):
 
 def authorization(release):
     return {"Authorization": f"Bearer {release.read('api-token.txt').strip()}"}
-
-
-def insert_released_rows(release):
-    """Insert the stored values with plain SQL, so that no current code converts them."""
-    quote = connection.ops.quote_name
-    with (
-        connection.constraint_checks_disabled(),
-        transaction.atomic(),
-        connection.cursor() as cursor,
-    ):
-        for label, row in release.rows:
-            table = quote(released_apps(release).get_model(label)._meta.db_table)
-            columns, values = ", ".join(map(quote, row)), ", ".join(["%s"] * len(row))
-            cursor.execute(f"INSERT INTO {table} ({columns}) VALUES ({values})", list(row.values()))
-        loaded = {released_apps(release).get_model(label) for label in release.labels}
-        for statement in connection.ops.sequence_reset_sql(no_style(), loaded):
-            cursor.execute(statement)
 
 
 def decode(field, stored):

@@ -1,0 +1,18 @@
+"""Recognize a call from one of Django's serializers.
+
+They use the same methods of a field as forms and queries do, and have no hook for a value that
+differs only in a dump.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from django.core.serializers.base import Deserializer, Serializer
+
+
+def calling_serializer() -> Serializer | Deserializer | None:
+    """Return the serializer or deserializer that directly called the caller, if one did."""
+    owner = sys._getframe(2).f_locals.get("self")
+    # Not isinstance(), which would evaluate a lazy object.
+    return owner if issubclass(type(owner), Serializer | Deserializer) else None

@@ -1,0 +1,169 @@
+"""Fit the rows that ``loaddata`` saves among the stored ones.
+
+``migrate`` has already created the schedules in code, with other ids than in the dump. Until
+something refers to such a schedule, it gives way, so that the dump's rows keep their ids.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import connections, models, transaction
+from django.db.models import Max
+from django.db.models.functions import Cast
+
+from distcron_app.database.sequences import skip_ids
+from distcron_app.models.audit import AuditEntry
+from distcron_app.models.calendars import Calendar, CalendarEntry
+from distcron_app.models.deletions import DeletedSchedule
+from distcron_app.models.fields import FormerId
+from distcron_app.models.runs import Run
+from distcron_app.models.schedule_queryset import FOREIGN_IDS
+from distcron_app.models.schedules import Schedule
+from distcron_app.models.timetables import clear_calendar_caches
+
+
+def before_raw_save(instance: models.Model, using: str) -> None:
+    """Choose the id of a loaded row, and make room for it."""
+    load = _Load.current(using)
+    load.kinds.add(type(instance))
+    if isinstance(instance, Schedule):
+        load.place_schedule(instance)
+    elif isinstance(instance, Calendar):
+        load.place_calendar(instance)
+    elif isinstance(instance, CalendarEntry):
+        load.revise(instance.calendar_id)
+    elif isinstance(instance, Run):
+        load.protect_history(instance)
+
+
+@dataclasses.dataclass
+class _Load:
+    """The raw saves of one transaction."""
+
+    using: str
+    kinds: set[type[models.Model]] = dataclasses.field(default_factory=set)
+    new_calendars: set[int] = dataclasses.field(default_factory=set)
+    # The ids of loaded schedules, and those that were checked for loaded runs.
+    settled: set[int | None] = dataclasses.field(default_factory=set)
+
+    @classmethod
+    def current(cls, using: str) -> _Load:
+        for _savepoints, callback, _robust in connections[using].run_on_commit:
+            if isinstance(load := getattr(callback, "__self__", None), cls):
+                return load
+        load = cls(using)
+        transaction.on_commit(load.finish, using=using, robust=True)
+        return load
+
+    def finish(self) -> None:
+        """Keep new rows from inheriting the history of deleted ones, whose ids Django reuses."""
+        if Run in self.kinds:
+            self.kinds.add(Schedule)
+        for model in self.kinds - {CalendarEntry}:
+            skip_ids(model, self._highest_id(model), self.using)
+
+    def place_schedule(self, loaded: Schedule) -> None:
+        rows = self._rows(Schedule)
+        is_natural = isinstance(loaded.pk, FormerId)
+        same = rows.filter(key=loaded.key).first()
+        other = rows.filter(pk=loaded.pk).first() if loaded.pk is not None else None
+        if loaded.pk is not None and (same is None or same != other):
+            # With ids, the project's rows may be loaded first, and then mean the loaded schedule.
+            unused = [row for row in (same, other) if row and _is_unused(row, is_natural)]
+            is_taken = {same, other} - {None, *unused}
+            if is_natural and (is_taken or self._has_foreign_history(loaded)):
+                loaded.pk = same.pk if same else self._highest_id(Schedule) + 1
+            else:
+                if other in unused:
+                    self._move(other, self._highest_id(Schedule) + 1)
+                if same and same in unused:
+                    self._move_audit_entries(same, loaded.pk)
+                    with connections[self.using].cursor() as cursor:
+                        cursor.execute("DELETE FROM distcron_schedule WHERE id = %s", [same.pk])
+        if same is not None:
+            # Jobs have passed the stored token to other systems, which refuse a smaller one.
+            loaded.fencing_token = max(loaded.fencing_token, same.fencing_token)
+        loaded.pk = loaded.pk and int(loaded.pk)
+        self.settled.add(loaded.pk)
+
+    def protect_history(self, run: Run) -> None:
+        """Move a schedule that the dump lacks off the id of one that had been deleted."""
+        if Schedule in self.kinds and run.schedule_id not in self.settled:
+            self.settled.add(run.schedule_id)
+            other = self._rows(Schedule).filter(pk=run.schedule_id).exclude(job=run.job).first()
+            if other and other.is_in_code and not other.runs.exists():
+                self._move(other, self._highest_id(Schedule) + 1)
+
+    def place_calendar(self, loaded: Calendar) -> None:
+        rows = self._rows(Calendar)
+        if isinstance(loaded.pk, FormerId):
+            same, former = rows.filter(name=loaded.name).first(), int(loaded.pk)
+            is_taken = rows.filter(pk=former).exists()
+            loaded.pk = same.pk if same else self._highest_id(Calendar) + 1 if is_taken else former
+        if loaded.pk is not None and rows.filter(pk=loaded.pk).exists():
+            loaded.revision = uuid.uuid4()
+            self.new_calendars.discard(loaded.pk)
+        else:
+            self.new_calendars.add(loaded.pk)
+        clear_calendar_caches()
+
+    def revise(self, calendar_id: int) -> None:
+        """Make every process forget its copy of a calendar."""
+        if calendar_id not in self.new_calendars:
+            self._rows(Calendar).filter(pk=calendar_id).update(revision=uuid.uuid4())
+        clear_calendar_caches()
+
+    def _rows(self, model: type[models.Model]) -> models.QuerySet[Any]:
+        return models.QuerySet(model, using=self.using).order_by()
+
+    def _has_foreign_history(self, loaded: Schedule) -> bool:
+        runs = self._rows(Run).filter(schedule=int(loaded.pk))
+        return runs.exists() and not runs.filter(schedule_name=loaded.name).exists()
+
+    def _move(self, schedule: Any, pk: int) -> None:
+        self._move_audit_entries(schedule, pk)
+        self._rows(Schedule).filter(pk=schedule.pk).update(id=pk)
+
+    def _move_audit_entries(self, schedule: Any, pk: int) -> None:
+        # The dump's entries, which are loaded first, are about another schedule with this id.
+        self._rows(AuditEntry).filter(
+            object_type="schedule",
+            object_id=str(schedule.pk),
+            object_label=str(schedule)[:200],
+            at__gte=schedule.created_at,
+        ).update(object_id=str(int(pk)))
+
+    def _highest_id(self, model: type[models.Model]) -> int:
+        """Return the highest id that a row has or refers to."""
+        columns = [(model, "pk"), *((key.model, key.attname) for key in _keys_to(model))]
+        if model is Schedule:
+            columns.append((DeletedSchedule, "pk"))
+        found = [
+            self._rows(table).filter(**{f"{name}__lt": FOREIGN_IDS}).aggregate(id=Max(name))
+            for table, name in columns
+            if table._meta.app_label == model._meta.app_label
+        ]
+        entries = self._rows(AuditEntry).filter(
+            object_type=model._meta.model_name, object_id__regex=r"^[0-9]{1,15}$"
+        )
+        found.append(entries.aggregate(id=Max(Cast("object_id", models.BigIntegerField()))))
+        return max(each["id"] or 0 for each in found)
+
+
+def _is_unused(schedule: Schedule, counts_project: bool) -> bool:
+    """Return whether a sync has created the schedule, and no row refers to it."""
+    return schedule.is_in_code and not any(
+        models.QuerySet(key.model, using=schedule._state.db).filter(**{key.name: schedule}).exists()
+        for key in _keys_to(Schedule)
+        if counts_project or key.model._meta.app_label == Schedule._meta.app_label
+    )
+
+
+def _keys_to(model: type[models.Model]) -> Iterator[Any]:
+    for each in model._meta.get_fields(include_hidden=True):
+        if isinstance(each, models.ManyToOneRel):
+            yield each.field

@@ -14,7 +14,10 @@ _HOLIDAY = (
     r"(public|bank)?holiday|dayoff|offday|off|closed|non(working|business)(day)?|excluded?"
     r"|(hari)?libur|tanggalmerah|tutup"
 )
-_WORKING_DAY = r"(work|working|business|trading)day|working|open|(hari)?kerja|buka|masuk"
+_WORKING_DAY = (
+    r"(work|working|business|trading)day|working|open|no[tn]?a?holiday"
+    r"|(hari)?kerja|buka|masuk|(bukan|tidak)(hari)?libur"
+)
 _HEADING = re.compile(
     rf"(?P<before>is|apakah)?((?P<holiday>{_HOLIDAY})|{_WORKING_DAY})(?P<after>flag|ind|yn|yesno)?"
 )

@@ -20,12 +20,14 @@ from distcron_app.models import (
     RunQuerySet,
     Schedule,
 )
+from distcron_app.queries.locks.foreign import held_up
 from distcron_app.queries.maintenance import current_period
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import (
     escape_control_characters,
 )
+from distcron_app.queries.stalls import Cause, Stall
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
 from distcron_app.queries.time_explanations.types import (
     Detail,
@@ -205,6 +207,11 @@ def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
     """Return the code and sentence for a run that is due but not claimed."""
     if period := current_period(members.maintenance):
         return "due_maintenance", period.describe(_("Due, but maintenance mode is on."))
+    level = inquiry.schedule.lock_level
+    if _is_strict(level) and held_up({inquiry.schedule.pk: 0}):
+        return "due_lock_away", Stall(inquiry.schedule.pk, Cause.FOREIGN_LOCK, None).describe(
+            inquiry.schedule
+        )
     if any(node.serves(inquiry.schedule.queue) for node in members.waiting):
         return "due_trigger", _("Due, and waiting for the next trigger to start a node.")
     if not members.alive:
@@ -216,7 +223,6 @@ def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
     if not candidates:
         why = _("Due, but no active node serves the queue “%s”.")
         return "due_queue", why % inquiry.schedule.queue
-    level = inquiry.schedule.lock_level
     alerts = [node.alert for node in candidates if level in node.alert]
     if _is_strict(level) and len(alerts) == len(candidates):
         why = _("Due, but waiting: %s.") % escape_control_characters(alerts[0]).rstrip(".")

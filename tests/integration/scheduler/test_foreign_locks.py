@@ -32,6 +32,7 @@ from distcron_app.scheduler.health import NodeHealth
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CONFIG, Counting, Member
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [
     pytest.mark.django_db,
@@ -248,6 +249,15 @@ class TestStalls:
         }
         assert only_late.pk not in stalls
         assert "NAMESPACE" in stalls[scheduled.pk].describe(scheduled)
+
+    def test_explain_names_the_setting(self, backend, frozen_clock, monkeypatch):
+        monkeypatch.setattr("distcron_app.locks.levels.STRICT_PARTS", frozenset({"memory"}))
+        schedule = make_schedule()
+        frozen_clock.advance((schedule.next_run_at - database_now()).total_seconds())
+        take(backend, schedule_lock_name(schedule.pk))
+        frozen_clock.advance(4)
+        at = schedule.next_run_at.isoformat()
+        assert "NAMESPACE" in ctl("explain", schedule.key, "--at", at).out
 
 
 def test_work_left_behind_is_what_was_due_and_no_live_node_continues(frozen_clock):

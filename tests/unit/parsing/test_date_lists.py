@@ -132,6 +132,7 @@ def test_a_guessed_encoding_is_noted(encoding):
         ",date,is_holiday\n0,2027-01-01,1.0\n1,2027-01-02,0.0",
         "date,Public holiday?\n2027-01-01,x\n2027-01-02,\n2027-01-03",
         "Kalender 2027\ntanggal,hari libur\n1 Januari 2027,ya\n2 Januari 2027,tidak",
+        "date,name,not_holiday\n2027-01-01,,no\n2027-01-04,Monday,yes",
         "date,is_weekend,is_working_day\n2027-01-01,0,no\n2027-01-02,1,yes",
         "date\tname\tis_holiday\n2027-01-01\t\t1\n2027-01-02\tStocktaking\t0",
     ],

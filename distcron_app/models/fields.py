@@ -133,7 +133,8 @@ else:
             return f"{_ID_PREFIX if is_natural else ''}{obj.pk}"
 
         def to_python(self, value: Any) -> Any:
-            if isinstance(value, str) and value.startswith(_ID_PREFIX) and calling_serializer():
+            # From any caller: Django also writes and reads many-to-many links through this field.
+            if isinstance(value, str) and re.fullmatch(rf"{_ID_PREFIX}[0-9]{{1,19}}", value):
                 return FormerId(value.removeprefix(_ID_PREFIX))
             return super().to_python(value)
 

@@ -10,6 +10,7 @@ from django.contrib.admin.sites import all_sites
 from django.contrib.auth.models import Permission
 from django.contrib.contenttypes.fields import GenericForeignKey, GenericRelation
 from django.contrib.contenttypes.models import ContentType
+from django.core import serializers
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection, models, transaction
 from django.db.models.signals import pre_delete
@@ -180,6 +181,19 @@ class TestSchedules:
             assert "Invoices (1): paid" in delete(user, schedule), delete
         assert keys() == {"close"}
         assert not AuditEntry.objects.filter(verb="delete").exists()
+
+    @pytest.mark.parametrize("format", ["json", "xml"])
+    @pytest.mark.parametrize("foreign", [False, True])
+    def test_a_many_to_many_link_survives_a_natural_dump(self, project, format, foreign):
+        schedule = make_schedule("close")
+        note = project.model("Note", schedules=models.ManyToManyField(Schedule)).objects.create()
+        note.schedules.add(schedule)
+        natural = {"use_natural_primary_keys": True, "use_natural_foreign_keys": foreign}
+        text = serializers.serialize(format, [note], **natural)
+        note.schedules.clear()
+        for loaded in serializers.deserialize(format, text):
+            loaded.save()
+        assert note.schedules.get() == schedule
 
     def test_a_receiver_can_remove_a_do_nothing_reference(self, project):
         invoice = project.invoice(make_schedule("close"), models.DO_NOTHING)

@@ -35,9 +35,12 @@ class RedisTimeouts(Clock):
         return event.wait(min(seconds, 5 * _POLL_SECONDS))
 
     def wait_for_reply(self, sock):
-        poll = select.poll()
-        poll.register(sock, select.POLLIN)
         for _ in range(round(HANG_SECONDS / _POLL_SECONDS)):
+            if (descriptor := sock.fileno()) < 0:
+                # Another thread has closed it. The read then raises OSError, as on any socket.
+                return
+            poll = select.poll()
+            poll.register(descriptor, select.POLLIN)
             if poll.poll(_POLL_SECONDS * 1000):
                 return
             if self.is_hung(sock.port):

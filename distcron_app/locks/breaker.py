@@ -122,10 +122,17 @@ class CircuitBreaker(LockBackend):
         logger.warning("locks_unavailable backend=%s cause=%r", self.name, error.cause)
 
     def _probe(self, closing: threading.Event) -> None:
+        is_logged = False
         while not self._clock.wait(closing, _PROBE_SECONDS):
             try:
                 self._backend.ping()
             except LockUnavailable:
+                continue
+            except Exception:
+                # Only this thread ends an outage. An error is expected if close() cut the ping off.
+                if not (is_logged or closing.is_set()):
+                    logger.exception("locks_probe_failed backend=%s", self.name)
+                    is_logged = True
                 continue
             self._record_recovery(closing)
             return

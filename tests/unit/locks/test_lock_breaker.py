@@ -167,6 +167,36 @@ def test_no_caller_waits_for_a_probe_that_hangs(breaker, backend, clock, monkeyp
     wait_for(lambda: breaker.state == "closed", what="the breaker to close")
 
 
+def test_probe_outlives_an_unexpected_error(breaker, backend, clock, monkeypatch, caplog):
+    disable(breaker, backend)
+    errors = [ValueError("second"), ValueError("first")]
+
+    def ping() -> float:
+        if errors:
+            raise errors.pop()
+        return 0.0
+
+    monkeypatch.setattr(backend, "ping", ping)
+    for _ in range(3):
+        clock.advance(1.0)
+    wait_for(lambda: breaker.state == "closed", what="the breaker to close")
+    assert [str(record.exc_info[1]) for record in caplog.records if record.exc_info] == ["first"]
+
+
+def test_probe_that_closing_interrupts_ends_quietly(breaker, backend, clock, monkeypatch, caplog):
+    disable(breaker, backend)
+
+    def interrupted() -> float:
+        breaker.close()
+        raise ValueError("I/O operation on closed file.")
+
+    monkeypatch.setattr(backend, "ping", interrupted)
+    clock.advance(1.0)
+    wait_for(lambda: not probes(), what="the end of the probe")
+    assert breaker.state == "closed"
+    assert not [record for record in caplog.records if record.exc_info]
+
+
 def test_reclosed_breaker_needs_two_failures_to_open(breaker, backend, clock):
     disable(breaker, backend)
     backend.is_down = False

@@ -27,6 +27,8 @@ submit("0 8 * * *").save()
 (run,) = run_until(timedelta(days=1))
 assert (run.scheduled_at.hour, run.result) == (1, f"sent to customer {customer.pk}")
 
+assert Schedule.objects.tagged(f"customer-{customer.pk}").get().key == customer.digest_key
+
 schedules.pause(customer.digest_key, reason="On holiday")
 submit("0 9 * * *").save()
 assert Schedule.objects.values_list("cron", "state").get() == ("0 9 * * *", "paused")

@@ -31,7 +31,7 @@ from playwright.sync_api import (
 from distcron_app import urls
 from distcron_app.models import AuditEntry
 from distcron_app.views.cache import clear_caches
-from tests.browser.seed import seed
+from tests.browser.seed import seed, seed_shops
 
 CHROMIUM = os.environ.get("CHROMIUM", "/usr/bin/chromium")
 # Resolve the bundled nginx configuration's server name to this machine.
@@ -99,6 +99,13 @@ def _clear_view_caches() -> None:
 def rows() -> dict[str, Any]:
     """Seed a week of sample data and return the notable rows."""
     return seed()
+
+
+@pytest.fixture(params=[10, 2000], ids="{}-schedules".format)
+def shops(request: pytest.FixtureRequest) -> int:
+    """Seed a small and a large project with ``seed_shops()``, and return its size."""
+    seed_shops(request.param)
+    return int(request.param)
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from distcron_app import __version__
+from distcron_app import cron as cron_rule
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     Attempt,
@@ -21,6 +22,7 @@ from distcron_app.models import (
     RunOutput,
     Schedule,
 )
+from distcron_app.schedules import Entry, apply
 
 TRACEBACK = """Traceback (most recent call last):
   File "/srv/shop/billing/jobs.py", line 41, in close_invoices
@@ -78,6 +80,36 @@ def seed(now: datetime | None = None) -> dict[str, Any]:
     _deployments(now)
     _notifications(notable["failed"], now)
     return notable
+
+
+def seed_shops(size: int) -> None:
+    """Create ``size`` schedules in the project's time zone, without runs.
+
+    Four are the project's own. Each customer has two, and 4, 42 and 420 are always customers.
+    """
+    job = "project.demo.heartbeat"
+    entries = [
+        Entry(key, job, cron_rule(rule), name=name)
+        for key, name, rule in (
+            ("bank-import", "Bank import", "0 2 * * *"),
+            ("clean-up", "Billing clean up", "30 3 * * *"),
+            ("month-end", "Month end", "0 18 LW * *"),
+            ("sync-stock", "Sync stock", "0 */4 * * *"),
+        )
+    ]
+    customers = list(dict.fromkeys([4, 42, 420, *range(1, size)]))[: (size - len(entries)) // 2]
+    entries += [
+        Entry(
+            f"{kind}-{number}",
+            job,
+            cron_rule(f"{number % 60} {hour} * * *"),
+            name=f"{kind.title()} for Shop {number}",
+            tags=f"customer-{number}",
+        )
+        for number in customers
+        for kind, hour in (("digest", 8), ("export", 23))
+    ]
+    apply(entries)
 
 
 def _nodes(now: datetime) -> list[Node]:

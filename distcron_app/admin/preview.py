@@ -39,7 +39,8 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.models.timed_pauses import resumes_at
+from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import Timetable
 from distcron_app.timetable.grammar import equivalent
@@ -228,7 +229,7 @@ def _next_times(schedule: Schedule, now: datetime) -> list[datetime]:
     if schedule.max_runs is not None:
         remaining = min(remaining, schedule.max_runs - schedule.runs_planned)
     found: list[datetime] = []
-    instant = schedule.first_after(now)
+    instant = schedule.first_after(resumes_at(schedule, now) or now)
     while instant is not None and remaining > 0 and len(found) < _COUNT:
         found.append(instant)
         remaining -= not schedule.excluded(instant)
@@ -254,7 +255,7 @@ def _notes(
         notes.append(Note(text=warning))
     texts = _concurrency_key_notes(data, schedule)
     if schedule.state == Schedule.State.PAUSED:
-        texts.insert(0, _("The schedule is paused: nothing runs until it is resumed."))
+        texts.insert(0, describe_pause(schedule))
     if times:
         texts = [
             *_midnight_notes(schedule, times[0], second_zone),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Iterable, Mapping
+import itertools
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +25,7 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
-from distcron_app.models import one_off_skips, replanning, schedule_validation
+from distcron_app.models import one_off_skips, replanning, schedule_validation, timed_pauses
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone, exclusions_of
 from distcron_app.models.deletions import DeletedSchedule
@@ -549,14 +550,18 @@ class Schedule(Policies):
         )
 
     def upcoming(self, count: int) -> list[datetime]:
-        """Return up to ``count`` scheduled times from ``next_run_at``, if it runs here."""
+        """Return up to ``count`` of the next scheduled times, if it runs here.
+
+        They start at ``next_run_at``, or with the runs after a timed pause. Times that the holiday
+        calendar skips are included, and do not count towards ``max_runs``.
+        """
         times: list[datetime] = []
-        if self.max_runs is not None:
-            count = min(count, self.max_runs - self.runs_planned)
-        instant = self.next_run_at if self.state == self.State.ACTIVE and self.runs_here else None
-        while instant is not None and len(times) < count:
+        left = count if self.max_runs is None else self.max_runs - self.runs_planned
+        for instant in itertools.islice(self._next_times(), max(0, count)):
+            if left <= 0:
+                break
             times.append(instant)
-            instant = self.first_after(instant)
+            left -= self.max_runs is None or not self.excluded(instant)
         return times
 
     def planning_start(self, now: datetime, history: replanning.History | None = None) -> datetime:
@@ -645,6 +650,17 @@ class Schedule(Policies):
             fields |= PLAN_FIELDS
         self.version += 1
         return frozenset(fields | {"version", "updated_at"})
+
+    def _next_times(self) -> Iterator[datetime]:
+        if not self.runs_here:
+            return
+        instant = self.next_run_at if self.state == self.State.ACTIVE else None
+        if resumed := timed_pauses.resumption(self):
+            yield from resumed.catch_up
+            instant = self.first_after(resumed.at)
+        while instant is not None:
+            yield instant
+            instant = self.first_after(instant)
 
     def _canonical_text(self) -> str:
         if self.kind != self.Kind.CRON:

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
 from distcron_app.models import Schedule
+from distcron_app.models.timed_pauses import resumption
 from distcron_app.queries.runs import newest_runs
 from distcron_app.queries.schedule_health import read_last_outcomes
 from distcron_app.queries.schedules import overdue_cutoff
@@ -74,6 +75,8 @@ def badge(schedule: Schedule, now: datetime, *, is_blocked: bool = False) -> Saf
 def feed(schedule: Schedule, now: datetime) -> str:
     """Render the next runs as iCalendar (RFC 5545), with a stable UID per scheduled time."""
     lines = ["BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//distcron//EN"]
+    resumed = resumption(schedule, now)
+    delayed = resumed.catch_up if resumed else {}
     for at in schedule.upcoming(_FEED_RUNS):
         if schedule.excluded(at):
             continue
@@ -81,7 +84,7 @@ def feed(schedule: Schedule, now: datetime) -> str:
             "BEGIN:VEVENT",
             f"UID:{quote(schedule.key, safe='')}-{at:%Y%m%dT%H%M%SZ}@distcron",
             f"DTSTAMP:{now:%Y%m%dT%H%M%SZ}",
-            f"DTSTART:{at:%Y%m%dT%H%M%SZ}",
+            f"DTSTART:{delayed.get(at, at):%Y%m%dT%H%M%SZ}",
             f"SUMMARY:{_escaped(schedule.name)}",
             "END:VEVENT",
         ]

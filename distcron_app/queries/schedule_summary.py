@@ -22,13 +22,16 @@ _DUE_SOON = timedelta(hours=1)
 # Bound the work of replacing upcoming times that a holiday calendar skips.
 _MAX_UPCOMING_GROUPS = 200
 _MAX_SKIPPING_SCHEDULES = 200
+# Bound the work of finding the runs after timed pauses.
+_MAX_RESUMING_SCHEDULES = 2000
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class UpcomingTime:
     """A time at which ``count`` schedules are due. ``name`` is the first of their names.
 
-    ``schedule_id`` and ``timezone`` are only meaningful if ``count`` is 1.
+    ``schedule_id`` and ``timezone`` are only meaningful if ``count`` is 1. ``spread_seconds`` is
+    the longest start jitter.
     """
 
     at: datetime
@@ -36,6 +39,7 @@ class UpcomingTime:
     schedule_id: int
     name: str
     timezone: str
+    spread_seconds: int
 
     @property
     def others(self) -> int:
@@ -70,6 +74,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
     active, cutoff = Q(state=Schedule.State.ACTIVE) & runs_here(), overdue_cutoff(now)
     conditions = {
         "paused": Q(state=Schedule.State.PAUSED) & runs_here(),
+        "resuming": Q(state=Schedule.State.PAUSED, paused_until__isnull=False) & runs_here(),
         "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
         "overdue": active & Q(next_run_at__lt=cutoff),
         "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
@@ -83,12 +88,21 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         schedules = Schedule.objects.filter(conditions[status]).order_by(order, "pk")
         return list(schedules[:limit]) if counts[status] else []
 
+    upcoming = _upcoming(Schedule.objects.filter(active, next_run_at__gte=cutoff))
+    if counts.pop("resuming"):
+        resuming = Schedule.objects.filter(conditions["resuming"]).order_by("paused_until", "name")
+        if len(upcoming) >= limit > 0:
+            last = max(upcoming[limit - 1].at, now + _DUE_SOON)
+            resuming = resuming.filter(paused_until__lte=last)
+        resumed = list(_next_runs(resuming, _MAX_RESUMING_SCHEDULES))
+        counts["soon"] += sum(time.at <= now + _DUE_SOON for time in resumed)
+        upcoming = _merged([*upcoming, *resumed])
     return ScheduleSummary(
         counts=counts,
         overdue=first("overdue", "next_run_at"),
         invalid=first("invalid", "name"),
         paused=first("paused", "name"),
-        upcoming=_upcoming(Schedule.objects.filter(active, next_run_at__gte=cutoff))[:limit],
+        upcoming=upcoming[:limit],
     )
 
 
@@ -117,21 +131,42 @@ def _upcoming(planned: ScheduleQuerySet) -> list[UpcomingTime]:
     groups = planned.order_by("next_run_at").values_list(
         "next_run_at", "calendar_action", "calendar", "calendar__revision"
     )
-    rows = groups.annotate(Count("pk"), Min("id"), Min("name"), Min("timezone"))
+    rows = groups.annotate(
+        Count("pk"), Min("id"), Min("name"), Min("timezone"), Max("spread_seconds")
+    )
     times, skipping = [], Q()
-    for at, action, calendar, revision, count, pk, name, zone in rows[:_MAX_UPCOMING_GROUPS]:
+    for at, action, calendar, revision, count, pk, name, zone, spread in rows[
+        :_MAX_UPCOMING_GROUPS
+    ]:
         if calendar and action == Schedule.Excluded.SKIP and _is_excluded(at, calendar, revision):
             skipping |= Q(next_run_at=at, calendar=calendar, calendar_action=action)
         else:
-            times.append(UpcomingTime(at=at, count=count, schedule_id=pk, name=name, timezone=zone))
+            times.append(
+                UpcomingTime(
+                    at=at,
+                    count=count,
+                    schedule_id=pk,
+                    name=name,
+                    timezone=zone,
+                    spread_seconds=spread,
+                )
+            )
     if skipping:
-        times += _after_skips(planned.filter(skipping))
+        skipped = planned.filter(skipping).order_by("next_run_at", "name")
+        times += _next_runs(skipped, _MAX_SKIPPING_SCHEDULES)
+    return _merged(times)
+
+
+def _merged(times: Sequence[UpcomingTime]) -> list[UpcomingTime]:
     merged: dict[datetime, UpcomingTime] = {}
     for time in sorted(times, key=lambda time: (time.at, time.name)):
-        first = merged.get(time.at)
-        merged[time.at] = (
-            dataclasses.replace(first, count=first.count + time.count) if first else time
-        )
+        first = merged.setdefault(time.at, time)
+        if first is not time:
+            merged[time.at] = dataclasses.replace(
+                first,
+                count=first.count + time.count,
+                spread_seconds=max(first.spread_seconds, time.spread_seconds),
+            )
     return list(merged.values())
 
 
@@ -142,9 +177,8 @@ def _is_excluded(at: datetime, calendar_id: int, revision: UUID) -> bool:
         return False  # The next sweep marks the calendar's schedules invalid.
 
 
-def _after_skips(schedules: ScheduleQuerySet) -> Iterator[UpcomingTime]:
-    ordered = schedules.select_related("calendar").order_by("next_run_at", "name")
-    for schedule in ordered[:_MAX_SKIPPING_SCHEDULES]:
+def _next_runs(schedules: ScheduleQuerySet, limit: int) -> Iterator[UpcomingTime]:
+    for schedule in schedules.select_related("calendar")[:limit]:
         if at := next_effective_run(schedule):
             yield UpcomingTime(
                 at=at,
@@ -152,4 +186,5 @@ def _after_skips(schedules: ScheduleQuerySet) -> Iterator[UpcomingTime]:
                 schedule_id=schedule.pk,
                 name=schedule.name,
                 timezone=schedule.timezone,
+                spread_seconds=schedule.spread_seconds,
             )

@@ -18,6 +18,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
+from distcron_app.models.timed_pauses import resumption
 from distcron_app.queries.command_search import is_job, job_contains, mentions_command
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import zone
@@ -107,24 +108,36 @@ def _equals(column: Left | str, text: str) -> Exact[str]:
 
 
 def next_effective_run(schedule: Schedule) -> datetime | None:
-    """Return the next scheduled time that the holiday calendar does not skip, or None.
+    """Return the time of the next run, after any holidays or timed pause, or None.
 
     A schedule that does not run in this environment has none.
     """
-    at: datetime | None = schedule.next_run_at if schedule.runs_here else None
+    if not schedule.runs_here:
+        return None
+    try:
+        resumed = resumption(schedule)
+        if resumed is None:
+            is_active = schedule.state == Schedule.State.ACTIVE
+            return _skip_holidays(schedule, schedule.next_run_at) if is_active else None
+        if resumed.catch_up:
+            return min(resumed.catch_up.values())
+        return _skip_holidays(schedule, schedule.first_after(resumed.at))
+    except TimetableError:
+        return None  # The next sweep marks the schedule invalid.
+
+
+def _skip_holidays(schedule: Schedule, at: datetime | None) -> datetime | None:
+    """Return the first scheduled time from ``at`` on that the holiday calendar does not skip."""
     if schedule.calendar is None:
         return at
-    try:
-        calendar_zone = zone(schedule.calendar.timezone)
-        for _day in range(_MAX_SKIPPED_DAYS):
-            if at is None or not schedule.excluded(at):
-                return at
-            # Calendars exclude whole days, and one day can have 86,400 scheduled times.
-            next_day = at.astimezone(calendar_zone).date() + timedelta(days=1)
-            midnight = datetime.combine(next_day, time(), calendar_zone).astimezone(UTC)
-            at = schedule.first_after(max(at, midnight - timedelta(microseconds=1)))
-    except TimetableError:
-        pass  # The next sweep marks the schedule invalid.
+    calendar_zone = zone(schedule.calendar.timezone)
+    for _day in range(_MAX_SKIPPED_DAYS):
+        if at is None or not schedule.excluded(at):
+            return at
+        # Calendars exclude whole days, and one day can have 86,400 scheduled times.
+        next_day = at.astimezone(calendar_zone).date() + timedelta(days=1)
+        midnight = datetime.combine(next_day, time(), calendar_zone).astimezone(UTC)
+        at = schedule.first_after(max(at, midnight - timedelta(microseconds=1)))
     return None
 
 

@@ -352,14 +352,9 @@ def _first_rows(page: RunListPage) -> RunListPage:
 def _upcoming(schedule: Schedule) -> list[run_explanations.UpcomingRun]:
     try:
         times = schedule.upcoming(_UPCOMING_COUNT)
-        found = run_explanations.upcoming_runs(schedule, times, runs_left=_runs_left(schedule))
-        return list(found)
+        return list(run_explanations.upcoming_runs(schedule, times))
     except TimetableError:
         return []
-
-
-def _runs_left(schedule: Schedule) -> int | None:
-    return None if schedule.max_runs is None else schedule.max_runs - schedule.runs_planned
 
 
 def _warnings(schedule: Schedule, now: datetime, runs: Sequence[Run]) -> list[TimetableWarning]:

@@ -17,6 +17,7 @@ from distcron_app.queries.run_explanations.states import (
 )
 from distcron_app.queries.run_explanations.upcoming import (
     UpcomingRun,
+    describe_pause,
     describe_pause_policy,
     describe_unserved_queue,
     upcoming_runs,
@@ -33,6 +34,7 @@ __all__ = [
     "describe_backfill_pace",
     "describe_cancellation",
     "describe_chain_parent",
+    "describe_pause",
     "describe_pause_policy",
     "describe_trigger",
     "describe_unserved_queue",

@@ -10,12 +10,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.models import Node, Schedule
+from distcron_app.models.timed_pauses import resumes_at, resumption
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class UpcomingRun:
-    """A future scheduled time, with its due time after start jitter and any warnings.
+    """A future scheduled time, with its due time after start jitter or a pause, and any warnings.
 
     ``excluded`` is the reason why it will be skipped, or "".
     """
@@ -30,7 +31,8 @@ def upcoming_runs(
     schedule: Schedule, instants: Iterable[datetime], *, runs_left: int | None = None
 ) -> Iterator[UpcomingRun]:
     """Yield an UpcomingRun for each scheduled time, until the run limit is reached."""
-    timetable = schedule.timetable()
+    timetable, resumed = schedule.timetable(), resumption(schedule)
+    delayed = resumed.catch_up if resumed else {}
     for at in instants:
         if runs_left is not None and runs_left <= 0:
             return
@@ -38,9 +40,17 @@ def upcoming_runs(
         if why:
             yield UpcomingRun(scheduled_at=at, due_at=at, excluded=why)
             continue
+        due_at = delayed.get(at) or schedule.spread(at)
         warnings = tuple(timetable_warnings(timetable, at))
-        yield UpcomingRun(scheduled_at=at, due_at=schedule.spread(at), marks=warnings)
+        yield UpcomingRun(scheduled_at=at, due_at=due_at, marks=warnings)
         runs_left = None if runs_left is None else runs_left - 1
+
+
+def describe_pause(schedule: Schedule) -> str:
+    """Say that a paused schedule runs nothing, and whether it resumes by itself."""
+    if resumes_at(schedule):
+        return _("The schedule is paused. The times shown are those after it resumes.")
+    return _("The schedule is paused: nothing runs until it is resumed.")
 
 
 def zone_data_warning(alive: Iterable[Node]) -> str:

@@ -226,12 +226,9 @@ def _schedule_response(
 
 
 def _upcoming(schedule: Schedule) -> list[dict[str, Any]]:
-    runs_left = None if schedule.max_runs is None else schedule.max_runs - schedule.runs_planned
     zone = zone_or_default(schedule.timezone)
     try:
-        runs = run_explanations.upcoming_runs(
-            schedule, schedule.upcoming(_UPCOMING), runs_left=runs_left
-        )
+        runs = run_explanations.upcoming_runs(schedule, schedule.upcoming(_UPCOMING))
         return [serialize_occurrence(schedule, run, zone) for run in runs]
     except TimetableError:
         return []

@@ -130,18 +130,13 @@ def _streak(failures: int) -> Cell:
 
 
 def _next(status: ScheduleStatus, zone: str) -> str:
-    until = status.schedule.paused_until
-    if until is not None:
-        return _("until %s") % times.format_short_datetime(until, zone, status.now)
     at = status.next_effective_run_at
-    if at is None or status.schedule.state != Schedule.State.ACTIVE:
-        return "-"
-    return times.format_short_datetime(at, zone, status.now)
+    return times.format_short_datetime(at, zone, status.now) if at else "-"
 
 
 def _time_until_next(status: ScheduleStatus) -> str:
     at = status.next_effective_run_at
-    return format_relative(at, status.now) if at and status.schedule.state == "active" else ""
+    return format_relative(at, status.now) if at else ""
 
 
 def _print_summary(console: Console, options: dict[str, Any], keys: Sequence[str]) -> None:

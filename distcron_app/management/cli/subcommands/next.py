@@ -25,6 +25,7 @@ from distcron_app.management.cli.schedule_fields import (
     validate_cron_lines,
 )
 from distcron_app.models import Schedule
+from distcron_app.models.timed_pauses import resumes_at
 from distcron_app.queries.json_schema import (
     COUNT,
     OCCURRENCE,
@@ -35,7 +36,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.run_explanations import UpcomingRun, upcoming_runs
+from distcron_app.queries.run_explanations import UpcomingRun, describe_pause, upcoming_runs
 from distcron_app.queries.run_search import run_page, runs_matching
 from distcron_app.queries.schedules import schedule_warnings
 from distcron_app.queries.serializers import rule_text, serialize_occurrence
@@ -183,6 +184,9 @@ def _scheduled_times(
         # --from is inclusive.
         after = _start(start, schedule.timezone) - timedelta(microseconds=1)
         scheduled_at = schedule.first_after(after)
+    elif resumes_at(schedule) and schedule.runs_here:
+        yield from schedule.upcoming(count)
+        return
     else:
         # A due occurrence that no node has claimed yet still comes next.
         planned_at = schedule.next_run_at if schedule.runs_here else None
@@ -215,7 +219,7 @@ def _show_table(
         for occurrence in upcoming
     ]
     columns = [Column(title="") for _place in range(4)] + [Column(title="", flexible=True)]
-    if not schedule.spread_seconds:  # the start column would be redundant without start jitter
+    if all(each.due_at == each.scheduled_at for each in upcoming):  # no start column
         rows, columns = [[*row[:3], row[4]] for row in rows], [*columns[:3], columns[4]]
     console.table(columns, rows, has_header=False)
 
@@ -257,7 +261,7 @@ def _print_state(console: Console, schedule: Schedule, *, is_empty: bool) -> Non
     elif is_empty:
         console.info(_("No upcoming runs."))
     if schedule.state == Schedule.State.PAUSED:
-        console.info(_("The schedule is paused: nothing runs until it is resumed."), "yellow")
+        console.info(describe_pause(schedule), "yellow")
 
 
 def _serialize_preview(preview: _Preview) -> dict[str, Any]:

@@ -158,8 +158,8 @@ def _upcoming(status: ScheduleStatus, zone_name: str) -> str:
         return ""
     lines = []
     for occurrence in upcoming_runs(status.schedule, scheduled_times):
-        at, excluded = occurrence.scheduled_at, occurrence.excluded
-        note = _("⤼ skipped: %s") % excluded if excluded else format_relative(at, status.now)
+        at, due, excluded = occurrence.scheduled_at, occurrence.due_at, occurrence.excluded
+        note = _("⤼ skipped: %s") % excluded if excluded else format_relative(due, status.now)
         lines.append(f"{times.format_datetime(at, zone_name)}  {note}")
     return "\n".join(lines)
 

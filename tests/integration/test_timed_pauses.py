@@ -1,0 +1,148 @@
+"""Every page and command shows the runs after a timed pause, as a node runs them."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from distcron_app import schedules
+from distcron_app.models import Calendar, Run, Schedule
+from distcron_app.queries.badges import feed
+from distcron_app.queries.run_explanations import upcoming_runs
+from distcron_app.queries.schedule_summary import summarize_schedules
+from distcron_app.queries.schedules import next_effective_run
+from distcron_app.testing import frozen_clock, run_until
+from tests.factories import make_schedule
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+# A Sunday.
+NOW = datetime(2090, 3, 5, 20, 10, tzinfo=UTC)
+RESUME = datetime(2090, 3, 6, 2, 30, tzinfo=UTC)
+END = datetime(2090, 3, 6, 5, 30, tzinfo=UTC)
+MISFIRE = {"on_resume": "misfire"}
+RUN_ALL = MISFIRE | {"misfire": "run_all", "catchup_window_seconds": 86_400}
+
+
+@pytest.fixture(autouse=True)
+def clock():
+    with frozen_clock(NOW) as frozen:
+        yield frozen
+
+
+def paused(key="close", until=RESUME, **values):
+    make_schedule(key, **{"cron": "0 * * * *", "timezone": "UTC"} | values)
+    schedules.pause(key, reason="Stocktaking", until=until)
+    return Schedule.objects.get(key=key)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "hours"),
+    [
+        ({}, [3, 4, 5]),
+        ({"cron": "30 * * * *"}, [3, 4, 5]),
+        ({"max_runs": 2}, [3, 4]),
+        ({"ends_at": RESUME}, []),
+        ({"starts_at": RESUME + timedelta(hours=1)}, [4, 5]),
+        ({"spread_seconds": 600}, [3, 4, 5]),
+        (MISFIRE, [2, 3, 4, 5]),
+        (MISFIRE | {"cron": "30 * * * *"}, [2, 3, 4, 5]),
+        (MISFIRE | {"max_runs": 2}, [2, 3]),
+        (MISFIRE | {"misfire": "skip"}, [3, 4, 5]),
+        (RUN_ALL | {"misfire": "skip", "misfire_grace_seconds": 6000}, [1, 2, 3, 4, 5]),
+        (MISFIRE | {"start_deadline_seconds": 600}, [3, 4, 5]),
+        (MISFIRE | {"kind": "once", "cron": "", "run_at": RESUME - timedelta(hours=1)}, [1]),
+        (RUN_ALL | {"catchup_max": 2}, [1, 2, 3, 4, 5]),
+        (RUN_ALL | {"catchup_max": 3, "catchup_per_minute": 2}, [0, 1, 2, 3, 4, 5]),
+        (RUN_ALL | {"max_runs": 2}, [21, 22]),
+        (RUN_ALL | {"weekdays": "7"}, [0, 1, 2, 3, 4, 5]),
+        (RUN_ALL | {"weekdays": "1"}, [21, 22, 23]),
+    ],
+    ids=str,
+)
+def test_the_predicted_runs_are_those_that_a_node_starts(values, hours):
+    values = dict(values)
+    if weekdays := values.pop("weekdays", ""):
+        values["calendar"] = Calendar.objects.create(name="x", weekdays=weekdays, timezone="UTC")
+    schedule = paused(**values)
+    upcoming = upcoming_runs(schedule, schedule.upcoming(20))
+    predicted = [run for run in upcoming if run.due_at <= END and not run.excluded]
+    next_run = next_effective_run(schedule)
+
+    run_until(END)
+
+    started = Run.objects.filter(started_at__isnull=False).order_by("scheduled_at")
+    assert [run.scheduled_at.hour for run in started] == hours
+    assert [(run.scheduled_at, run.due_at) for run in predicted] == [
+        (run.scheduled_at, run.started_at) for run in started
+    ]
+    if not schedule.spread_seconds:
+        assert next_run == (started[0].started_at if hours else None)
+
+
+def test_a_pause_without_an_end_has_no_runs():
+    schedule = paused(until=None)
+
+    assert (schedule.upcoming(3), next_effective_run(schedule)) == ([], None)
+
+
+def test_a_schedule_that_left_the_code_during_the_pause_has_no_runs():
+    paused()
+    Schedule.objects.mark_removed_from_code(NOW + timedelta(minutes=1))
+
+    assert Schedule.objects.get().upcoming(3) == []
+
+
+def test_a_pause_that_no_node_has_ended_has_no_runs_in_the_past(clock):
+    schedule = paused()
+    clock.move_to(END)
+
+    assert next_effective_run(schedule) == datetime(2090, 3, 6, 6, tzinfo=UTC)
+
+
+def test_the_pages_show_the_first_run_after_the_pause(admin_client):
+    schedule = paused()
+
+    for path in ("/cron/", "/cron/schedules/", schedule.get_absolute_url()):
+        html = admin_client.get(path).text
+        assert 'datetime="2090-03-06T03:00:00.000Z"' in html, path
+        assert "holidays skipped" not in html
+
+
+@pytest.mark.parametrize("command", [["next", "close"], ["show", "close"], ["list"]])
+def test_the_commands_show_the_first_run_after_the_pause(command):
+    paused()
+
+    out = ctl(*command, "--utc").out
+
+    assert "03:00" in out
+    assert "21:00" not in out
+
+
+def test_json_keeps_the_stored_time_apart_from_the_next_run():
+    paused()
+
+    (listed,) = ctl("list", "--json").data["schedules"]
+
+    assert listed["next_run_at"] is None
+    assert listed["next_effective_run_at"] == "2090-03-06T03:00:00Z"
+
+
+def test_the_feed_has_a_missed_run_at_the_end_of_the_pause():
+    lines = feed(paused(**MISFIRE), NOW).splitlines()
+
+    starts = [line for line in lines if line.startswith("DTSTART")]
+    assert starts[:2] == ["DTSTART:20900306T023000Z", "DTSTART:20900306T030000Z"]
+
+
+def test_the_overview_counts_a_resuming_schedule_with_the_others():
+    paused(until=NOW + timedelta(minutes=5))
+    make_schedule(cron="0 * * * *")
+
+    summary = summarize_schedules(NOW, 1)
+
+    assert [(time.at.hour, time.count) for time in summary.upcoming] == [(21, 2)]
+    assert summary.counts["soon"] == 2

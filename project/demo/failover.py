@@ -53,8 +53,9 @@ class Failover:
 
     def _kill_running_node(self, now: datetime, next_counted_at: datetime) -> None:
         schedule = Schedule.objects.get(key=SLOW_REPORT)
+        # A later attempt is what an earlier demo left, and has used up a recovery.
         run = (
-            Run.objects.filter(schedule_id=schedule.pk, state=Run.State.RUNNING)
+            Run.objects.filter(schedule_id=schedule.pk, state=Run.State.RUNNING, attempt=1)
             .select_related("node")
             .first()
         )

@@ -145,7 +145,10 @@ def assert_drains(host, stop):
     host.create_schedules(waiting="billing.wait_for_file")
     host.wait_for((host.path / "started").exists, "the job to start")
     stop()
-    sql = "SELECT id FROM distcron_node WHERE state = %s"
+    sql = (
+        "SELECT n.id FROM distcron_node n JOIN distcron_run r ON r.node_id = n.id"
+        " WHERE n.state = %s AND r.job = 'billing.wait_for_file'"
+    )
     host.wait_for(lambda: host.query(sql, ["draining"]), "the drain")
     (host.path / "finish").touch()
     host.wait_for(lambda: host.query(sql, ["left"]), "the node to leave")
@@ -212,11 +215,13 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     assert "open file limit" in host.run("sh", "-c", doctor, check=False).stdout
     (worker,) = children(nginx)
     programs = children(supervisor)
-    assert [open_file_limit(pid) for pid in (worker, *programs)] == [OPEN_FILES] * 3
+    assert [open_file_limit(pid) for pid in (worker, *programs)] == [OPEN_FILES] * 4
+    names = "SELECT DISTINCT name FROM distcron_node WHERE state = 'active'"
+    host.wait_for(lambda: len(host.query(names)) == 2, "two nodes with different names")
 
     assert_drains(host, supervisor.popen.terminate)
     assert supervisor.popen.wait(TIMEOUT) == 0
-    assert "stopped: mysite-scheduler (exit status 0)" in supervisor.output
+    assert len(re.findall(r"stopped: node-\d \(exit status 0\)", supervisor.output)) == 2
 
 
 def test_procfile_migrates_serves_and_drains_under_honcho(host):

@@ -70,6 +70,17 @@ def test_quickstart_runs_its_job(project: Path) -> None:
     assert "Closing 50 invoices" in python(project, "manage.py", "schedulerctl", *tail)
 
 
+def test_quickstart_creates_a_user_before_it_opens_the_dashboard() -> None:
+    text = (ROOT / QUICKSTART).read_text()
+    assert text.index("manage.py createsuperuser") < text.index("manage.py runserver")
+
+
+def test_deployment_guide_names_both_ways_to_configure_redis() -> None:
+    text = (ROOT / "docs/how-to/deployment.md").read_text()
+    assert "`REDIS_URL`" in text
+    assert "`REDIS_ALIAS`" in text
+
+
 def test_catch_all_route_does_not_hide_the_dashboard() -> None:
     module = ModuleType("urls")
     module.urlpatterns = [re_path("", HttpResponse)]

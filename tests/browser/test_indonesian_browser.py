@@ -41,9 +41,9 @@ def test_schedule_is_created_paused_and_resumed_in_indonesian(sign_in: SignIn) -
     page.locator("#id_job").focus()
     page.keyboard.type("heartbeat")
     page.keyboard.press("Tab")
-    page.get_by_role("button", name="Hari kerja 09.00").focus()
+    page.get_by_role("button", name="Hari kerja 09:00").focus()
     page.keyboard.press("Enter")
-    expect(page.locator("[data-distcron-preview]")).to_contain_text("Pukul 09.00, Senin s.d. Jumat")
+    expect(page.locator("[data-distcron-preview]")).to_contain_text("Pukul 09:00, Senin s.d. Jumat")
     assert english_on(page) == set()
     press(page, "Simpan")
     expect(page.locator(".success")).to_be_visible()
@@ -61,7 +61,7 @@ def test_schedule_is_created_paused_and_resumed_in_indonesian(sign_in: SignIn) -
     page.get_by_role("link", name="Lanjutkan…").click()
     page.locator("#id_missed").select_option("misfire")
     press(page, "Lanjutkan")
-    expect(paused).to_contain_text("Pukul 09.00")
+    expect(paused).to_contain_text("Pukul 09:00")
     for path in (schedule.get_absolute_url(), "/cron/schedules/", "/cron/runs/"):
         page.goto(path)
         assert english_on(page) == set(), path

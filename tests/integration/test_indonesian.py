@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from django.apps import apps
+from django.contrib import admin
 from django.contrib.auth.models import User
 from django.test import Client, override_settings
 from django.urls import reverse
@@ -21,7 +23,7 @@ from tests.browser.seed import seed
 from tests.factories import make_node, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, hold, redis_locks, remove_ttl
 from tests.integration.schedulerctl import ctl
-from tests.integration.visible_text import DASHBOARD, english_in, english_words
+from tests.integration.visible_text import DASHBOARD, Visible, english_in, english_words
 
 pytestmark = pytest.mark.django_db
 
@@ -90,6 +92,26 @@ def test_question_about_schedules_is_indonesian(
     path: str, reader: Client, rows: dict[str, Any]
 ) -> None:
     assert english_on(reader.get(f"/cron/{path}")) == set()
+
+
+@pytest.mark.slow
+def test_pages_write_every_time_with_a_colon(reader: Client, rows: dict[str, Any]) -> None:
+    addresses = [reverse(f"distcron:{name}") for name in DASHBOARD]
+    addresses += [rows[name].get_absolute_url() for name in ("schedule", "failed")]
+    for model in apps.get_app_config("distcron").get_models():
+        if admin.site.is_registered(model) and (
+            row := model._meta.managed and model.objects.first()
+        ):
+            prefix = f"admin:distcron_{model._meta.model_name}"
+            addresses.append(reverse(f"{prefix}_changelist"))
+            addresses += [
+                reverse(f"{prefix}_{page}", args=[row.pk]) for page in ("change", "history")
+            ]
+    for address in addresses:
+        visible = Visible()
+        visible.feed(reader.get(address).text)
+        dotted = re.findall(r"(?<![\w.])[0-2]?\d\.[0-5]\d(?![\w.])", " ".join(visible.texts))
+        assert dotted == [], address
 
 
 def test_revert_is_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> None:
@@ -342,7 +364,7 @@ def test_list_of_the_command_has_indonesian_titles(rows: dict[str, Any]) -> None
 def test_json_of_the_command_stays_as_it_is(rows: dict[str, Any]) -> None:
     schedule = ctl("list", "--json", "--lang", "id").data["schedules"][0]
     assert (schedule["key"], schedule["state"]) == ("greet-team", "active")
-    assert schedule["words"] == "Pukul 09.00, Senin s.d. Jumat"
+    assert schedule["words"] == "Pukul 09:00, Senin s.d. Jumat"
 
 
 def test_node_logs_its_events_in_indonesian() -> None:

@@ -171,15 +171,20 @@ def test_first_lines_of_the_jobs_can_be_translated() -> None:
 @pytest.mark.parametrize(
     ("rule", "expected"),
     [
-        ("0 9 * * 1-5", "Pukul 09.00, Senin s.d. Jumat"),
-        ("0 0 13 * 5", "Pukul 00.00 pada tanggal 13 atau setiap Jumat"),
+        ("0 9 * * 1-5", "Pukul 09:00, Senin s.d. Jumat"),
+        ("0 0 13 * 5", "Pukul 00:00 pada tanggal 13 atau setiap Jumat"),
         ("*/7 * * * *", "Pada menit 0, 7, 14, 21, 28, dan 4 lainnya setiap jam"),
-        ("0 0 1 */3 *", "Pukul 00.00 tanggal 1 Januari, April, Juli, dan Oktober"),
-        ("15,45 6 * * *", "Pukul 06.15 dan 06.45 setiap hari"),
-        ("23 0-20/2 * * *", "Setiap 2 jam dari pukul 00.23 sampai 20.23"),
+        ("0 0 1 */3 *", "Pukul 00:00 pada tanggal 1 Januari, April, Juli, dan Oktober"),
+        ("15,45 6 * * *", "Pukul 06:15 dan 06:45 setiap hari"),
+        ("23 0-20/2 * * *", "Setiap 2 jam dari pukul 00:23 sampai 20:23"),
         ("*/5 * * * *", "Setiap 5 menit"),
-        ("0 9 * * 1#2", "Pukul 09.00 pada Senin kedua setiap bulan"),
-        ("0 2 L * *", "Pukul 02.00 tanggal terakhir setiap bulan"),
+        ("0 9 * * 1#2", "Pukul 09:00 pada Senin kedua setiap bulan"),
+        ("0 2 L * *", "Pukul 02:00 pada hari terakhir setiap bulan"),
+        ("0 2 LW * *", "Pukul 02:00 pada hari kerja terakhir setiap bulan"),
+        ("0 2 LW 3 *", "Pukul 02:00 pada hari kerja terakhir Maret"),
+        ("0 2 15W * *", "Pukul 02:00 pada hari kerja terdekat dengan tanggal 15"),
+        ("0 2 1,L * *", "Pukul 02:00 pada tanggal 1 dan hari terakhir setiap bulan"),
+        ("0 2 L * 5", "Pukul 02:00 pada hari terakhir atau setiap Jumat"),
     ],
 )
 def test_cron_expression_is_described_in_indonesian(rule: str, expected: str) -> None:
@@ -194,7 +199,7 @@ def test_interval_and_one_off_schedule_are_described_in_indonesian() -> None:
         assert describe(interval, timezone="Asia/Jakarta") == "Setiap 2 menit"
         assert (
             describe(once, timezone="Asia/Jakarta")
-            == "Sekali, pukul 09.30 tanggal 30 November 2026 (Asia/Jakarta)"
+            == "Sekali, pukul 09:30 tanggal 30 November 2026 (Asia/Jakarta)"
         )
 
 

@@ -248,7 +248,9 @@ def _day_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:
         _("last weekday") if day == _LONGEST_MONTH else _("weekday nearest the %s") % ordinal(day)
         for day in summary.nearest_weekdays
     ]
-    return format_ranges(summary.days, ordinal, join, more=last)
+    words = format_ranges(summary.days, ordinal, join, more=last)
+    # Translators: a noun for the numbers, if needed. "last day" and the like stand without it.
+    return pgettext("numbered days of the month", "%s") % words if summary.days else words
 
 
 def _weekday_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:

@@ -146,15 +146,12 @@ def nth_weekday(nth: int, weekday: int) -> str:
 
 
 def clock_time(minute: int) -> str:
-    params = {"hour": minute // 60, "minute": minute % 60}
-    return pgettext("time of day", "%(hour)02d:%(minute)02d") % params
+    """Return "09:30" in every language, as timestamps, charts and time inputs show it."""
+    return f"{minute // 60:02d}:{minute % 60:02d}"
 
 
 def exact_time(at: datetime) -> str:
-    if not at.second:
-        return clock_time(at.hour * 60 + at.minute)
-    params = {"hour": at.hour, "minute": at.minute, "second": at.second}
-    return pgettext("time of day", "%(hour)02d:%(minute)02d:%(second)02d") % params
+    return f"{at:%H:%M:%S}" if at.second else f"{at:%H:%M}"
 
 
 def long_date(day: datetime) -> str:

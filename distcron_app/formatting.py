@@ -1,10 +1,10 @@
-"""Durations, state icons and hints, shared by the dashboard, the admin and the command line."""
+"""Durations, state icons, hints and errors, shared by the pages and the command line."""
 
 from __future__ import annotations
 
 import re
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from django.utils import formats
 from django.utils.translation import gettext as _
@@ -149,3 +149,26 @@ def split_command(hint: str) -> tuple[str, str]:
     """
     match = _COMMAND.search(hint)
     return (hint[: match.start()], match[0]) if match else (hint, "")
+
+
+def labelled_error(label: object, message: object, *, synonym: object = "") -> str:
+    """Put a field's label before its error, so that the field is named once.
+
+    Many errors start with their subject, because they are also shown without a label.
+
+    >>> labelled_error("Time zone", "Time zone 'Mars': unknown.")
+    "Time zone 'Mars': unknown."
+    >>> labelled_error("cron", "Cron expression: too long.", synonym="cron expression")
+    'cron: too long.'
+    """
+    text = str(message)
+    if not label or text.startswith((f"{label}: ", f"{label} ")):
+        return text
+    subject = rf"(?i)^{re.escape(str(synonym or label))}(: | (?=['\"]))"
+    return f"{label}: {re.sub(subject, '', text)}"
+
+
+def field_error(model: Any, name: str, message: object) -> str:
+    """Put the name that a model's field has in code and files before its error."""
+    titles = (field.verbose_name for field in model._meta.fields if field.name == name)
+    return labelled_error(name, message, synonym=next(titles, ""))

@@ -117,6 +117,9 @@ class RunNow(AdminAction):
     name = "run"
     icon = "M5 3.5l7 4.5-7 4.5z"
 
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        return {"tested_id": schedule_ids[0] if len(schedule_ids) == 1 else None}
+
     def perform(self, submission: Submission) -> None:
         run_schedules(
             submission.batch,

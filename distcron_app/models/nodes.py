@@ -87,7 +87,12 @@ class Node(PrimaryModel):
         indexes = [models.Index(fields=["state", "expires_at"], name="distcron_node_lease")]
 
     def __str__(self) -> str:
-        return f"{self.name} {str(self.id)[:8]}"
+        return self.label_of(self.name, self.id)
+
+    @staticmethod
+    def label_of(name: str, node_id: object) -> str:
+        """Return a node's name with the start of its id, which tells nodes of one name apart."""
+        return f"{name} {str(node_id)[:8]}".strip()
 
     @property
     def software(self) -> str:

@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
 from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
-from distcron_app.models import Incident, Notification, Run
+from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
 from distcron_app.queries.run_explanations import escape_control_characters
@@ -212,7 +212,7 @@ class _EventFormatter:
         yield _("Detected") if self.row.problem else since, self._local_time(data["since"])
         if data.get("attempt", 0) > 1:
             yield _("Attempts"), str(data["attempt"])
-        yield _("Node"), data.get("node", "")
+        yield _("Node"), Node.label_of(data.get("node", ""), data.get("node_id", ""))
         yield _("Owner"), data["owner"]
         yield _("Resumes"), self._local_time(data.get("until"))
         yield _("Runbook"), data["runbook"]

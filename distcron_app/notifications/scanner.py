@@ -293,6 +293,7 @@ def _event_details(
             "error": run.error,
             "attempt": run.attempt,
             "node": node.name if node else "",
+            "node_id": str(node.pk) if node else "",
         }
     if detected.cause == Run.CATCHING_UP:
         # As the error, which every format shows, also if an older node sends the message.

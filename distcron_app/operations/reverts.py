@@ -9,6 +9,7 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import CannotRevert, StaleVersion
+from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.masking import MASK
 from distcron_app.jobs.restoring import ExposedSecret
@@ -51,7 +52,10 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
     try:
         schedule.full_clean()
     except ValidationError as error:
-        problems = (f"{name}: {' '.join(texts)}" for name, texts in error.message_dict.items())
+        problems = (
+            field_error(Schedule, name, " ".join(texts))
+            for name, texts in error.message_dict.items()
+        )
         raise CannotRevert(" ".join(problems)) from error
     if schedule.is_in_code:
         schedule.compare_with_code(code_values)

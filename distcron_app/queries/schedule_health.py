@@ -20,6 +20,13 @@ class LastOutcomes:
     success: Run | None
     is_failing: bool
 
+    @property
+    def is_success_of_older_run(self) -> bool:
+        """Return whether a run succeeded after the failure, but is too old to end it."""
+        failed_at = self.failure and self.failure.finished_at
+        succeeded_at = self.success and self.success.finished_at
+        return bool(self.is_failing and failed_at and succeeded_at and succeeded_at > failed_at)
+
 
 def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     """Return the schedule's last outcomes in one query."""

@@ -253,6 +253,7 @@ def serialize_run(run: Run) -> dict[str, Any]:
         "cancel_cause": run.cancel_cause,
         "attempt": run.attempt,
         "node": node and node.name,
+        "node_id": run.node_id and str(run.node_id),
         "trigger": run.trigger,
         "scheduled_at": iso(run.instant),
         "scheduled_time": iso(run.scheduled_time),
@@ -312,7 +313,8 @@ def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -
 def _serialize_attempt(attempt: Attempt, with_traceback: bool) -> dict[str, Any]:
     return {
         "number": attempt.number,
-        "node": run_explanations.node_label(attempt) or None,
+        "node": run_explanations.node_name(attempt) or None,
+        "node_id": attempt.node_id and str(attempt.node_id),
         "started_at": iso(attempt.started_at),
         "ended_at": iso(attempt.ended_at),
         "reason": attempt.reason,

@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo
 from django import template
 from django.conf import settings
 from django.templatetags import i18n
+from django.urls import NoReverseMatch
 from django.utils import formats
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString, mark_safe
@@ -27,6 +28,7 @@ from distcron_app.formatting import (
     format_approximate,
     format_duration,
     format_relative,
+    labelled_error,
     split_command,
     state_icon,
 )
@@ -313,6 +315,18 @@ def admin_address(context: Mapping[str, Any], name: str, *args: Any) -> str:
 
 
 @register.simple_tag(takes_context=True)
+def alert_test_url(context: Mapping[str, Any], schedule_id: int | None) -> str:
+    """Return the page that sends a test alert, or "" if the user cannot open it."""
+    if not context["perms"]["distcron"]["change_schedule"]:
+        return ""
+    try:
+        url = page_url("test_alert")
+    except NoReverseMatch:  # an admin site without the dashboard
+        return ""
+    return f"{url}?schedule={schedule_id}" if schedule_id else url
+
+
+@register.simple_tag(takes_context=True)
 def admin_form_url(context: Mapping[str, Any], name: str, *args: Any) -> str:
     """Return the URL of an admin form that returns to this page, or "" without admin access."""
     url = admin_url(name, *args, sites=context.get("admin_sites", ()))
@@ -396,6 +410,11 @@ def as_json(value: Any) -> str:
     return run_explanations.escape_control_characters(
         json.dumps(value, indent=2, ensure_ascii=False, default=str)
     )
+
+
+@register.filter
+def with_label(error: object, label: object) -> str:
+    return labelled_error(label, error)
 
 
 @register.filter

@@ -11,6 +11,7 @@ from django.core.exceptions import ValidationError
 from django.db import models, transaction
 from django.utils.translation import gettext as _
 
+from distcron_app.formatting import field_error
 from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.timetable.events import Event
 from distcron_app.transfer.values import comparable, field_value, unknown_keys
@@ -113,7 +114,10 @@ def _validate(instance: models.Model) -> None:
         instance.clean_fields(exclude=["calendar"])
         instance.clean()
     except ValidationError as error:
-        problems = (f"{name}: {' '.join(texts)}" for name, texts in error.message_dict.items())
+        problems = (
+            field_error(instance, name, " ".join(texts))
+            for name, texts in error.message_dict.items()
+        )
         raise ValueError(" ".join(problems)) from None
 
 

@@ -9,6 +9,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments
+from distcron_app.formatting import field_error
 from distcron_app.jobs.restoring import ExposedSecret
 from distcron_app.models import Schedule
 from distcron_app.operations.saving import keep_arguments
@@ -47,7 +48,7 @@ def sync_errors(
         return (_exposure(definition, stored) or _key_conflict_message(definition.key),)
     if error := _override_error(definition, stored):
         return (error,)
-    return tuple(f"{field}: {problem}" for field, problem in definition.problems)
+    return tuple(field_error(Schedule, field, problem) for field, problem in definition.problems)
 
 
 def _changed_fields(stored: Schedule, definition: Schedule) -> tuple[str, ...]:

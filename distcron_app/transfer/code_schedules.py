@@ -19,6 +19,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app import conf
 from distcron_app.errors import InvalidArguments, TimetableError
+from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
@@ -80,8 +81,8 @@ def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) ->
         return []  # Reported by another check; validating lock levels needs valid settings.
     return [
         definition_problem(
-            _("Schedule %(key)r: %(field)s: %(problem)s")
-            % {"key": schedule.key, "field": field, "problem": problem},
+            _("Schedule %(key)r: %(problem)s")
+            % {"key": schedule.key, "problem": field_error(Schedule, field, problem)},
             hint=_("The schedule is not synced until its definition is fixed."),
             obj=schedule.job.source,
             id=E031 if field == _KEY else E030,

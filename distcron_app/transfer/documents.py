@@ -16,6 +16,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
+from distcron_app.formatting import field_error
 from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, Schedule
@@ -258,7 +259,9 @@ def _read_entry(
         try:
             parts[name] = read(columns.pop(name, None))
         except ValueError as error:
-            return ImportEntry(key=parts["key"], origin=origin, problem=f"{name}: {error}")
+            return ImportEntry(
+                key=parts["key"], origin=origin, problem=field_error(Schedule, name, error)
+            )
     if columns.get("name", parts["key"]) in ("", None):
         columns["name"] = parts["key"]
     timing = [name for name in KIND_BY_FIELD if columns.get(name)]

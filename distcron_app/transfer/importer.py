@@ -19,6 +19,7 @@ from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import cause_of
 from distcron_app.errors import StaleVersion, TimetableError
+from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.command_names import command_arguments, is_command, stored_job
@@ -68,7 +69,7 @@ class FieldError:
     def __str__(self) -> str:
         # The message for an unknown field names it already, escaped and truncated.
         is_whole = self.code == "unknown_field" or self.field == NON_FIELD_ERRORS
-        return self.message if is_whole else f"{self.field}: {self.message}"
+        return self.message if is_whole else field_error(Schedule, self.field, self.message)
 
 
 @compat.old_members

@@ -16,7 +16,7 @@ from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 from distcron_app.forms.filters import RunFilters
 from distcron_app.jobs import registry
 from distcron_app.models import Run
-from distcron_app.queries.run_explanations import node_label
+from distcron_app.queries.run_explanations import node_name
 from distcron_app.queries.run_search import PAGE_SIZE, RunSearch
 from distcron_app.views.page import Page
 
@@ -101,7 +101,7 @@ def _serialize(run: Run) -> dict[str, Any]:
     computed = {
         "schedule": run.schedule and run.schedule.key,
         "arguments": registry.masked_arguments(run.arguments, run.job),
-        "node": node_label(run) or None,
+        "node": node_name(run) or None,
         "backfill": run.backfill_id,
         "scheduled_at": run.instant,
     }

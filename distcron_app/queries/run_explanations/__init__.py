@@ -14,6 +14,7 @@ from distcron_app.queries.run_explanations.states import (
     describe_trigger,
     explain_run,
     node_label,
+    node_name,
 )
 from distcron_app.queries.run_explanations.upcoming import (
     UpcomingRun,
@@ -41,6 +42,7 @@ __all__ = [
     "escape_control_characters",
     "explain_run",
     "node_label",
+    "node_name",
     "upcoming_runs",
     "zone_data_warning",
 ]

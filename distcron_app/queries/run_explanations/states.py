@@ -187,11 +187,16 @@ def describe_chain_parent(start: ChainStart) -> str:
     return _("Triggered by run %(run)d of “%(key)s”, which failed.") % params
 
 
-def node_label(run: Any) -> str:
+def node_name(run: Any) -> str:
     """Return the node name of a run or attempt, or a short id if the node was deleted."""
-    if run.node is not None:
-        return str(run.node.name)
-    return str(run.node_id)[:8] if run.node_id else ""
+    return str(run.node.name) if run.node is not None else node_label(run)
+
+
+def node_label(run: Any) -> str:
+    """Return the name and short id of the node, for people. Nodes on one host share a name."""
+    if run.node_id is None:
+        return ""
+    return Node.label_of(run.node.name if run.node else "", run.node_id)
 
 
 def describe_cancellation(run: Run) -> str:

@@ -20,7 +20,7 @@ from distcron_app.queries.run_explanations import (
     describe_trigger,
     escape_control_characters,
     explain_run,
-    node_label,
+    node_name,
 )
 from distcron_app.queries.runs import blocking_schedule, read_chain_start
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
@@ -176,9 +176,10 @@ def _run_code(run: Run) -> str:
 
 
 def _run_details(run: Run) -> Iterator[Detail]:
-    node = node_label(run)
+    node = node_name(run)
     if node:
         yield Detail(code="node", label=_("node"), value=node)
+        yield Detail(code="node_id", label=_("node ID"), value=str(run.node_id))
     if run.state == Run.State.QUEUED:
         yield Detail(code="due_at", label=_("starts at"), value=run.due_at)
     for code, label, value in (

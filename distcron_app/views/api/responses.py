@@ -25,7 +25,9 @@ from distcron_app.errors import (
     StaleVersion,
     UnknownJob,
 )
+from distcron_app.formatting import field_error
 from distcron_app.jobs.masking import mask, masked_data
+from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.queries.serializers import json_document
@@ -107,9 +109,7 @@ def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> A
         }
         for problem in problems[:_MAX_PROBLEMS]
     ]
-    text = " ".join(
-        f"{item['field']}: {item['message'].removeprefix(item['field'] + ': ')}" for item in items
-    )
+    text = " ".join(field_error(Schedule, item["field"], item["message"]) for item in items)
     return ApiError(code, text, problems=items)
 
 

@@ -167,6 +167,7 @@ class TestRun:
             "backfill": None,
             "attempt": 0,
             "node": None,
+            "node_id": None,
             "started_at": None,
             "over_limit_at": None,
             "finished_at": None,

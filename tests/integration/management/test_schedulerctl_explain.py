@@ -158,6 +158,7 @@ class TestARowExists:
             "rule": "At 02:00 every day",
             "run": run.pk,
             "node": "web-1",
+            "node_id": str(run.node_id),
             "decided_at": decided_at,
             "finished_at": decided_at,
             "blocked_by": 88001,

@@ -234,7 +234,7 @@ class TestMessage:
             "OSError: no route to host",
             "Scheduled time: Mon 02 Mar 2026 02:00 WIB",
             "Attempts: 3",
-            "Node: web-2",
+            f"Node: web-2 {str(run.node_id)[:8]}",
             "Owner: finance",
             "Runbook: https://wiki.example.com/invoices",
             f"Details: https://cron.example.com/cron/runs/{run.pk}/",

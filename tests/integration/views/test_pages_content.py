@@ -144,7 +144,7 @@ def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
     html = shown(
         admin_client, make_past_run(own, "lost", reason="node_died", node=make_node("web-4"))
     )
-    assert "web-4 stopped" in html
+    assert re.search(r"web-4 \w{8} stopped", html)
     assert "unknown whether" in html
     assert "not restarted" in html
     assert "Check whether" in html
@@ -199,7 +199,7 @@ def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) 
     own = make_past_run(
         make_schedule("close"), "running", node=make_node("web-9", lease_seconds=-1)
     )
-    assert "web-9 is not responding" in shown(admin_client, own)
+    assert f"{own.node} is not responding" in shown(admin_client, own)
 
 
 def test_late_report_is_marked(admin_client: Client) -> None:

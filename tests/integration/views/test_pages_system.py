@@ -43,7 +43,7 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
     make_node("web-4", state="draining", running=3, drain_until=now + timedelta(seconds=55))
     make_node("web-5", lease_seconds=-5)
     shown = words(admin_client, "/cron/nodes/")
-    rows = dict(zip(*[iter(re.split(r"(web-\d) host", shown)[1:])] * 2, strict=True))
+    rows = dict(zip(*[iter(re.split(r"(web-\d) \w{8} host", shown)[1:])] * 2, strict=True))
     assert f"alive Drain… {__version__}" in rows["web-1"]
     assert "812 −11 ms 88 MB" in rows["web-1"]
     assert f"0.0.9 ≠ {__version__}" in rows["web-2"]

@@ -220,7 +220,7 @@ class _RunWaiter:
         if run.is_over_limit:
             parts.append(_("timeout exceeded"))
         if run.node is not None:
-            parts.append(run.node.name)
+            parts.append(str(run.node))
         if run.progress_percent is not None:
             done = f"{bar(run.progress_percent, _BAR_CELLS)} {run.progress_percent:.0f} %"
             parts.append(" ".join(filter(None, (done, self._remaining(run)))))

@@ -226,7 +226,7 @@ class _Tail:
         if event == "ended" and run.duration_seconds is not None:
             parts.append(format_duration(run.duration_seconds))
         if run.node is not None:
-            parts.append(run.node.name)
+            parts.append(str(run.node))
         if event != "started":
             parts.append(run.error or str(run.get_reason_display() if run.reason else ""))
         out = self._console.out

@@ -1,0 +1,145 @@
+"""Errors name their field once, runs name one node, and pages explain what could surprise."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.contrib.auth.models import User
+from django.core.exceptions import ValidationError
+from django.test import Client
+from django.urls import reverse
+from django.utils.translation import override
+
+from distcron_app import cron, schedules
+from distcron_app.database.instants import database_now
+from distcron_app.models import Run
+from distcron_app.queries.serializers import serialize_run
+from distcron_app.transfer.importer import FieldError
+from tests.factories import make_node, make_past_run, make_schedule, make_user
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def root(client: Client) -> Client:
+    client.force_login(User.objects.create_superuser("root"))
+    return client
+
+
+@pytest.mark.parametrize(
+    ("language", "label"), [("en", "Cron expression"), ("id", "Ekspresi cron")]
+)
+@pytest.mark.parametrize("text", ["every day", "@reboot", "0 0 30 2 *", "0 0 * * $", "99 * * * *"])
+def test_preview_names_the_cron_field_once(
+    root: Client, language: str, label: str, text: str
+) -> None:
+    root.cookies["django_language"] = language
+    data = {"kind": "cron", "cron": text, "timezone": "UTC"}
+    page = root.post(reverse("admin:distcron_schedule_preview"), data)
+    (error,) = re.findall(r'class="errorlist">\s*<li>(.*?)</li>', page.text)
+    assert error.count(label) == 1
+
+
+def test_preview_names_the_time_zone_field_once(root: Client) -> None:
+    data = {"kind": "cron", "cron": "0 2 * * *", "timezone": "Mars/Olympus"}
+    page = root.post(reverse("admin:distcron_schedule_preview"), data)
+    (error,) = re.findall(r'class="errorlist">\s*<li>(.*?)</li>', page.text)
+    assert "Time zone: Time zone" not in error
+    assert "Mars/Olympus" in error
+
+
+@pytest.mark.parametrize(
+    ("language", "field", "message", "expected"),
+    [
+        ("en", "cron", "Cron expression: too long.", "cron: too long."),
+        ("id", "cron", "Ekspresi cron '@x': tidak dikenal.", "cron: '@x': tidak dikenal."),
+        ("en", "job", "Job 'x': not registered.", "job: 'x': not registered."),
+        ("en", "starts", "starts: schedule 'x' is missing.", "starts: schedule 'x' is missing."),
+        ("en", "job", "Jobs like this cannot run.", "job: Jobs like this cannot run."),
+    ],
+)
+def test_error_in_a_file_names_its_field_once(
+    language: str, field: str, message: str, expected: str
+) -> None:
+    with override(language):
+        assert str(FieldError(field, "invalid", message)) == expected
+
+
+def test_error_of_apply_names_its_field_once() -> None:
+    entry = schedules.Entry("a", "project.demo.heartbeat", cron("every day"))
+    with pytest.raises(ValidationError) as caught:
+        schedules.apply([entry])
+    assert caught.value.messages[0].startswith("cron: five fields expected")
+
+
+@pytest.fixture
+def twins() -> list[Run]:
+    """Return a run on each of two nodes with the same name."""
+    schedule = make_schedule("close")
+    return [make_past_run(schedule, node=make_node("web-1")) for _ in range(2)]
+
+
+@pytest.mark.parametrize(
+    "page", ["distcron:runs", "distcron:nodes", "admin:distcron_run_changelist"]
+)
+def test_pages_tell_nodes_of_one_name_apart(root: Client, twins: list[Run], page: str) -> None:
+    text = root.get(reverse(page)).text
+    assert all(f"web-1 {str(run.node_id)[:8]}" in text for run in twins)
+
+
+def test_cli_tells_nodes_of_one_name_apart(twins: list[Run]) -> None:
+    for run in twins:
+        label = f"web-1 {str(run.node_id)[:8]}"
+        assert label in ctl("runs").out
+        assert label in ctl("show", str(run.pk)).out
+
+
+def test_data_has_the_name_of_the_node_and_its_id_separately(twins: list[Run]) -> None:
+    data = serialize_run(twins[0])
+    assert (data["node"], data["node_id"]) == ("web-1", str(twins[0].node_id))
+
+
+def confirmation(client: Client, interface: str, pk: int) -> str:
+    if interface == "dashboard":
+        page = client.get(reverse("distcron:run_now", args=[pk]))
+    else:
+        data = {"action": "run_selected", "_selected_action": pk}
+        page = client.post(reverse("admin:distcron_schedule_changelist"), data, follow=True)
+    (note,) = re.findall(r'<p id="no-alert">(.*?)</p>', page.text)
+    return str(note)
+
+
+@pytest.mark.parametrize("interface", ["dashboard", "admin"])
+def test_run_now_says_that_it_does_not_alert_and_links_to_the_test(
+    root: Client, interface: str
+) -> None:
+    schedule = make_schedule(notify=["ops@example.com"])
+    note = confirmation(root, interface, schedule.pk)
+    assert "sends no alert" in note
+    (url,) = re.findall(r'href="(.*?)"', note)
+    assert "ops@example.com" in root.get(url).text
+
+
+@pytest.mark.parametrize("interface", ["dashboard", "admin"])
+def test_run_now_names_the_command_if_the_user_cannot_send_a_test(
+    client: Client, interface: str
+) -> None:
+    client.force_login(make_user("view_dashboard", "view_schedule", "run_schedule"))
+    note = confirmation(client, interface, make_schedule().pk)
+    assert "href" not in note
+    assert "schedulerctl test-alert" in note
+
+
+@pytest.mark.parametrize(("minutes_ago", "is_explained"), [(1, True), (30, False)])
+def test_success_after_the_failure_is_explained_while_the_schedule_is_failing(
+    root: Client, minutes_ago: int, is_explained: bool
+) -> None:
+    schedule = make_schedule()
+    make_past_run(schedule, finished_at=database_now() - timedelta(minutes=minutes_ago))
+    make_past_run(schedule, "failed")
+    page: Any = root.get(schedule.get_absolute_url())
+    assert ("This run is older than the failed one." in page.text) is is_explained

@@ -83,3 +83,6 @@ SCHEDULER_FIELDS = (PLAN_FIELDS - set(EDITABLE_FIELDS)) | {
     "fencing_token",
     "version",
 }
+
+# What the pages search. Arguments are left out, because they can hold secrets.
+SEARCHED_FIELDS = ("name", "key", "job", "tags", "owner", "notes")

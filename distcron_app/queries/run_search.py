@@ -20,6 +20,7 @@ from django.db.models.functions import Coalesce
 from django.db.models.lookups import Exact, In
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.database.text_search import contains
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
 from distcron_app.queries.command_search import is_job, mentions_command
@@ -336,18 +337,9 @@ def _text_condition(text: str) -> Q:
     if _is_run_id(text):
         return Q(id=int(text[1:]))
     # A run keeps the name that its schedule had at the time; the current name matches too.
-    schedules = Schedule.objects.filter(_contains(text, "name", "key")).order_by().values("pk")
-    condition = _contains(text, "error", "schedule_name", "job") | Q(
+    schedules = Schedule.objects.filter(contains(text, "name", "key")).order_by().values("pk")
+    condition = contains(text, "error", "schedule_name", "job") | Q(
         In(F("schedule_id"), Subquery(schedules))
     )
     condition |= mentions_command(text)
     return condition | Q(id=int(text)) if _RUN_ID.fullmatch(text) else condition
-
-
-def _contains(text: str, *columns: str) -> Q:
-    lookup = "icontains"
-    if any(not char.isascii() and char.lower() != char.upper() for char in text):
-        # SQLite, and PostgreSQL in the C locale, only fold the case of ASCII letters.
-        cases = (sorted({char, char.lower(), char.upper()}) for char in text)
-        lookup, text = "iregex", "".join(f"(?:{'|'.join(map(re.escape, case))})" for case in cases)
-    return functools.reduce(operator.or_, (Q((f"{column}__{lookup}", text)) for column in columns))

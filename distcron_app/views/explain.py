@@ -14,7 +14,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_datetime
 from distcron_app.queries.run_search import with_schedule_and_node
 from distcron_app.queries.runs import recent_runs
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.schedule_search import search_schedules
 from distcron_app.queries.time_explanations import TimeExplanation, explain_time
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import Page
@@ -74,9 +74,8 @@ class ExplainPage(Page):
 
     def _candidates(self, name: str) -> dict[str, Any]:
         """Return the schedules that match ``name``."""
-        matches = schedules_matching(text=name, now=self.membership.now)
         problem = _("No schedule has “%s” in its name, key, job, tags or owner.") % name
-        candidates = list(matches.order_by("name", "pk")[:_MAX_CANDIDATES])
+        candidates = list(search_schedules(name)[:_MAX_CANDIDATES])
         return {"candidates": candidates, "problem": "" if candidates or not name else problem}
 
 

@@ -28,7 +28,7 @@ from distcron_app.queries.runs import (
     read_run,
     triggered_runs,
 )
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.schedule_search import search_schedules
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.exports import MAX_EXPORT_ROWS
@@ -81,8 +81,7 @@ class RunsPage(Page):
         """Return the schedules that match a search, which may have no runs to find them by."""
         if not text or self.is_poll or not self.request.user.has_perm("distcron.view_schedule"):
             return {}
-        schedules = schedules_matching(text=text, now=self.membership.now)
-        matches = list(schedules.only("name").order_by("name", "pk")[: _MAX_SCHEDULES + 1])
+        matches = list(search_schedules(text).only("name")[: _MAX_SCHEDULES + 1])
         return {
             "matching_schedules": matches[:_MAX_SCHEDULES],
             "has_more_schedules": len(matches) > _MAX_SCHEDULES,

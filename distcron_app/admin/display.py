@@ -34,17 +34,16 @@ def display_zone(schedule: Schedule | None) -> tzinfo:
     return zone_or_default(schedule.timezone if schedule else "")
 
 
-def instant(value: datetime | None, tz: tzinfo | None = None) -> str:
+def instant(value: datetime | None, tz: tzinfo | None = None, *, has_zone: bool = True) -> str:
     """Render a time with its zone and its distance from now, or a dash for None."""
     if value is None:
         return "–"
+    clock, zone = local_time(value, tz or timezone.get_current_timezone()).rsplit(" ", 1)
     return format_html(
         '<time datetime="{}">{}</time> <span class="distcron-relative">{}</span>',
         value.astimezone(UTC).isoformat(),
         # Keeps the zone on the same line as the time.
-        "\N{NO-BREAK SPACE}".join(
-            local_time(value, tz or timezone.get_current_timezone()).rsplit(" ", 1)
-        ),
+        f"{clock}\N{NO-BREAK SPACE}{zone}" if has_zone else clock,
         relative_text(value),
     )
 

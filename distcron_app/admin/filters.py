@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.contrib import admin
-from django.db.models import Q
+from django.db.models import Count, Q
 from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy
@@ -61,6 +62,9 @@ def _overdue(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
 
 class DistinctValuesFilter(admin.AllValuesFieldListFilter):
     """Filters by a field's values. Hidden if all rows have the same value."""
+
+    # The labels are the values, with markup for line breaks.
+    shows_values = True
 
     def has_output(self) -> bool:
         return self.lookup_val is not None or len(self.lookup_choices) > 1
@@ -170,15 +174,20 @@ class OwnerFilter(_Filter):
 
 
 class TagFilter(_Filter):
-    """Filters by tag. Hidden if no schedule has one."""
+    """Filters by tag. Of many tags it offers the most used; the search leads to the others."""
 
     title = gettext_lazy("tag")
     parameter_name = "tag"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, Any]]:
-        tagged = Schedule.objects.exclude(tags="").order_by("tags").values_list("tags", flat=True)
-        words = {word for tags in tagged.distinct()[:_MAX_TAG_ROWS] for word in tags.split()}
-        return [(word, word) for word in sorted(words)[:_MAX_CHOICES]]
+        rows = Schedule.objects.exclude(tags="").values_list("tags").annotate(uses=Count("pk"))
+        uses: Counter[str] = Counter()
+        for tags, count in rows.order_by("-uses", "tags")[:_MAX_TAG_ROWS]:
+            uses.update(dict.fromkeys(tags.split(), count))
+        # Tags that tie at the limit, such as one for each customer, are all left out.
+        too_few = max(sorted(uses.values(), reverse=True)[_MAX_CHOICES:], default=0)
+        offered = {tag for tag, count in uses.items() if count > too_few}
+        return [(tag, tag) for tag in sorted(offered.union(filter(None, [self.value()])))]
 
     def queryset(self, request: HttpRequest, queryset: Any) -> Any:
         tag = self.value()

@@ -1,4 +1,4 @@
-"""The schedule list, with each schedule's health, next run and action buttons.
+"""The schedule list, with each schedule's timing, last outcome, next run and action buttons.
 
 A page takes a constant number of queries, and none of them scans all runs.
 """
@@ -11,8 +11,9 @@ import uuid
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from django.conf import settings
 from django.contrib import admin
-from django.contrib.admin.views.main import ChangeList
+from django.contrib.admin.views.main import ORDER_VAR, SEARCH_VAR, ChangeList
 from django.db.models import F, OrderBy, QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
@@ -25,18 +26,20 @@ from django.utils.translation import gettext_lazy, ngettext, pgettext
 
 from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
-from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.admin.sort_numbers import StableSortChangeList
 from distcron_app.formatting import format_duration
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
+from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.reasons import translate_reason
 
 if TYPE_CHECKING:
     from distcron_app import operations, transfer
     from distcron_app.admin import actions, schedule_actions
-    from distcron_app.queries import command_search, statistics
+    from distcron_app.queries import command_search, schedule_search, statistics
     from distcron_app.queries import runs as run_queries
+    from distcron_app.queries import schedules as schedule_queries
     from distcron_app.views.charting import sparklines
 
     _ScheduleAdmin = admin.ModelAdmin[Schedule]
@@ -46,6 +49,8 @@ else:
     command_search = deferred("distcron_app.queries.command_search")
     operations = deferred("distcron_app.operations")
     run_queries = deferred("distcron_app.queries.runs")
+    schedule_queries = deferred("distcron_app.queries.schedules")
+    schedule_search = deferred("distcron_app.queries.schedule_search")
     statistics = deferred("distcron_app.queries.statistics")
     transfer = deferred("distcron_app.transfer")
     sparklines = deferred("distcron_app.views.charting.sparklines")
@@ -54,6 +59,7 @@ else:
 
 # The buttons that every row shows. The other actions are in a menu.
 _PRIMARY_ACTIONS = ("run", "pause", "resume")
+_COLUMNS = ("name_listed", "last_run_listed", "next_run_listed", "actions_listed")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,11 +74,42 @@ class _ScheduleListRow:
     may_view_runs: bool
     dashboard_url: str
 
+    @property
+    def active_state(self) -> SafeString | None:
+        """Render the state of the newest claimed or running run, if there is one."""
+        active = next((run.state for run in self.runs if run.state in Run.ACTIVE_STATES), None)
+        return display.named_state(active, str(Run.State(active).label)) if active else None
 
-class ScheduleChangeList(OfferedChangeList):
+    @property
+    def streak(self) -> int:
+        """Return the number of consecutive failures."""
+        return statistics.count_consecutive_failures(self.runs)
+
+    @property
+    def failing_text(self) -> str:
+        return _("failed %d times in a row") % self.streak if self.streak > 1 else _("failed")
+
+
+class ScheduleChangeList(StableSortChangeList):
     """Loads the recent runs of a page of schedules, in five queries."""
 
     model_admin: ScheduleListAdmin
+    default_columns = _COLUMNS
+    numbered_columns = ("state_listed", _COLUMNS[0], "runs_listed", *_COLUMNS[1:])
+
+    def searched_tag(self) -> dict[str, str] | None:
+        """Return the tag that was searched for, and the query that filters by it instead."""
+        name = filters.TagFilter.parameter_name
+        is_offered = filters.TagFilter in self.list_filter and name not in self.params
+        if not is_offered or not (tag := schedule_search.searched_tag(self.query)):
+            return None
+        return {"name": tag, "query": self.get_query_string({SEARCH_VAR: None, name: tag})}
+
+    def get_ordering(self, request: HttpRequest, queryset: QuerySet[Any]) -> list[Any]:
+        ordering = super().get_ordering(request, queryset)
+        if not self.query.strip() or self.params.get(ORDER_VAR):
+            return ordering
+        return [schedule_search.relevance(self.query), *ordering]
 
     def get_results(self, request: HttpRequest) -> None:
         super().get_results(request)
@@ -122,18 +159,11 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     dashboard_list = "schedules"
     dashboard_detail = "schedule"
-    list_display = (
-        "state_listed",
-        "name_listed",
-        "runs_listed",
-        "last_run_listed",
-        "next_run_listed",
-        "actions_listed",
-    )
+    list_display: Any = _COLUMNS
     list_display_links = ("name_listed",)
     list_filter = (
-        filters.HealthFilter,
         "state",
+        filters.HealthFilter,
         filters.PausedFilter,
         filters.TagFilter,
         filters.OwnerFilter,
@@ -146,7 +176,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         "kind",
         "calendar",
     )
-    search_fields = ("name", "key", "job", "tags", "owner", "notes")
+    main_filter_count = 2
+    search_fields = SEARCHED_FIELDS
     search_help_text = gettext_lazy("Name, key, job, tags, owner or notes")
     when_empty = gettext_lazy("No schedules yet.")
     show_full_result_count = False
@@ -170,6 +201,9 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def get_search_results(
         self, request: HttpRequest, queryset: QuerySet[Schedule], search_term: str
     ) -> tuple[QuerySet[Schedule], bool]:
+        if tuple(self.get_search_fields(request)) == SEARCHED_FIELDS:
+            return queryset.filter(schedule_search.search_condition(search_term)), False
+        # A subclass has chosen its own fields.
         found, may_repeat = super().get_search_results(request, queryset, search_term)
         if search_term.strip():
             found |= queryset.filter(command_search.mentions_command(search_term))
@@ -184,38 +218,63 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     # --- columns ---
 
-    @admin.display(description=gettext_lazy("state"), ordering="state")
-    def state_listed(self, schedule: Any) -> SafeString:
-        runs = schedule.row.runs
-        content = [display.state(schedule)]
-        if not schedule.runs_here:
-            content.append(display.named_state("elsewhere", pgettext("state", "other environment")))
-        active = next((run.state for run in runs if run.state in Run.ACTIVE_STATES), None)
-        if active:
-            content.append(display.named_state(active, str(Run.State(active).label)))
-        if schedule.row.is_failing:
-            streak = statistics.count_consecutive_failures(runs)
-            text = _("failed %d times in a row") % streak if streak > 1 else _("failed")
-            content.append(display.named_state(Run.State.FAILED, text))
-        return format_html_join(SafeString("<br>"), "{}", zip(content))
-
     @admin.display(description=gettext_lazy("name"), ordering="name")
     def name_listed(self, schedule: Schedule) -> SafeString:
-        lines = [f"{schedule.in_words()} · {schedule.timezone}"]
-        if schedule.state != Schedule.State.ACTIVE and schedule.state_reason:
-            lines.append(translate_reason(schedule.state_reason))
-        if note := schedule.environment_note():
-            lines.append(note)
-        if schedule.paused_until:
-            ends = display.instant(schedule.paused_until, display.display_zone(schedule))
-            lines.append(format_html(_("until {}"), ends))
-        if schedule.is_in_code:
-            lines.append(_("Defined in code"))
-        if schedule.owner or schedule.tags:
-            tags = " ".join(f"#{word}" for word in schedule.tags.split())
-            lines.append(" ".join(filter(None, (schedule.owner, tags))))
-        content = format_html_join("", '<br><span class="distcron-quiet">{}</span>', zip(lines))
-        return format_html("<strong>{}</strong>{}", schedule.name, content)
+        zone = "" if schedule.timezone == settings.TIME_ZONE else schedule.timezone
+        return format_html(
+            '<strong>{name}</strong> <span class="distcron-quiet distcron-timing">'
+            '<span title="{words}">{words}</span>{zone}</span>',
+            name=schedule.name,
+            words=schedule.in_words(),
+            zone=zone and format_html(" <span>· {}</span>", zone),
+        )
+
+    @admin.display(description=gettext_lazy("Last run"), ordering=_NullsLast("last_run_id"))
+    def last_run_listed(self, schedule: Any) -> str:
+        row, run = schedule.row, schedule.row.last
+        if not run:
+            return _("never")
+        state = display.state(run)
+        if row.may_view_runs:
+            state = display.link(run, state, site=self.admin_site.name)
+        if row.is_failing and row.streak > 1:
+            markup = '<span class="distcron-bad" title="{}">\N{MULTIPLICATION SIGN}{}</span>'
+            streak = self._failures_link(
+                schedule, format_html(markup, row.failing_text, row.streak)
+            )
+            state = format_html("{} {}", state, streak)
+        if row.active_state and run.state not in Run.ACTIVE_STATES:
+            detail = row.active_state
+        elif row.is_failing and run.state not in Run.BROKEN_STATES:
+            detail = display.named_state(Run.State.FAILED, pgettext("state", "failing"))
+        else:
+            detail = display.relative(run.finished_at or run.due_at, display.display_zone(schedule))
+        return format_html("{} <div>{}</div>", state, detail)
+
+    @admin.display(description=gettext_lazy("next run"), ordering=_NullsLast("next_run_at"))
+    def next_run_listed(self, schedule: Schedule) -> str:
+        """Render the next run, or the state that prevents one."""
+        if not schedule.runs_here:
+            return _with_note(_elsewhere(), schedule.environment_note())
+        at = schedule_queries.next_effective_run(schedule)
+        time = display.instant(at, display.display_zone(schedule), has_zone=False)
+        if schedule.state == Schedule.State.ACTIVE:
+            return time
+        state = _with_note(display.state(schedule), translate_reason(schedule.state_reason))
+        return format_html("{} <div>{}</div>", state, time) if at else state
+
+    # --- columns that a subclass can add ---
+
+    @admin.display(description=gettext_lazy("state"), ordering="state")
+    def state_listed(self, schedule: Any) -> SafeString:
+        row = schedule.row
+        content = (
+            display.state(schedule),
+            None if schedule.runs_here else _elsewhere(),
+            row.active_state,
+            display.named_state(Run.State.FAILED, row.failing_text) if row.is_failing else None,
+        )
+        return format_html_join(SafeString("<br>"), "{}", zip(filter(None, content)))
 
     # ScheduleChangeList.get_ordering_field() defines this ordering.
     @admin.display(description=gettext_lazy("recent runs"), ordering="failures")
@@ -236,29 +295,15 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if not count:
             return ""
         text: str = ngettext("%d failed in 24 h", "%d failed in 24 h", count) % count
+        return self._failures_link(schedule, text)
+
+    def _failures_link(self, schedule: Any, text: str) -> str:
         if not schedule.row.may_view_runs:
             return text
         query = urlencode({"schedule__id__exact": schedule.pk, "state__in": "failed,lost"})
         return display.list_link(Run, query, text, site=self.admin_site.name)
 
-    @admin.display(description=gettext_lazy("Last run"), ordering=_NullsLast("last_run_id"))
-    def last_run_listed(self, schedule: Any) -> str:
-        run = schedule.row.last
-        if not run:
-            return _("never")
-        state = display.state(run)
-        if schedule.row.may_view_runs:
-            state = display.link(run, state, site=self.admin_site.name)
-        ago = display.relative(run.finished_at or run.due_at, display.display_zone(schedule))
-        return format_html("{} {}", state, ago)
-
-    @admin.display(description=gettext_lazy("next run"), ordering=_NullsLast("next_run_at"))
-    def next_run_listed(self, schedule: Schedule) -> str:
-        at = schedule.next_run_at if schedule.runs_here else None
-        content = display.instant(at, display.display_zone(schedule))
-        return (
-            format_html("{} {}", content, display.skipped(schedule.excluded(at))) if at else content
-        )
+    # --- buttons ---
 
     @admin.display(description=gettext_lazy("actions"))
     def actions_listed(self, schedule: Any) -> str:
@@ -361,3 +406,15 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     ) -> HttpResponseBase:
         ids = list(chosen.order_by("name", "pk").values_list("pk", flat=True))
         return actions.confirm(self, request, action, ids)
+
+
+def _elsewhere() -> SafeString:
+    return display.named_state("elsewhere", pgettext("state", "other environment"))
+
+
+def _with_note(state: SafeString, note: str) -> SafeString:
+    if not note:
+        return state
+    return format_html(
+        '{0} <div class="distcron-quiet distcron-reason" title="{1}">{1}</div>', state, note
+    )

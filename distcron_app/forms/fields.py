@@ -58,7 +58,7 @@ class ZonedDateTimeField(forms.CharField):
     """
 
     def __init__(self, *, is_end: bool = False, has_picker: bool = False, **options: Any) -> None:
-        attrs = {"autocomplete": "off", "spellcheck": "false", "placeholder": "2027-03-12"}
+        attrs = {"autocomplete": "off", "spellcheck": "false", "placeholder": _("YYYY-MM-DD")}
         widget = DateTimePicker() if has_picker else forms.TextInput(attrs=attrs)
         super().__init__(max_length=MAX_DATETIME_LENGTH, widget=widget, **options)
         self.is_end = is_end

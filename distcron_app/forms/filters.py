@@ -17,6 +17,7 @@ from django.utils.translation import gettext, pgettext_lazy
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
+from distcron_app.forms.list_filters import ListFilters
 from distcron_app.jobs import output_lines
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
@@ -29,6 +30,7 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
+from distcron_app.queries import schedule_search
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_search import RunListPage, RunSearch
 from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
@@ -39,11 +41,8 @@ _JOB_LENGTH = 500
 _MAX_ID = 2**63 - 1
 
 
-class SharedFilters(forms.Form):
+class SharedFilters(ListFilters):
     """The filters that select schedules, and runs through their schedule."""
-
-    # The fields that order or paginate a list without narrowing it.
-    VIEW_FIELDS = ("sort", "page", "limit", "before", "after", "top")
 
     tag = forms.CharField(label=_("Tag"), required=False, max_length=200)
     owner = forms.CharField(label=_("Owner"), required=False, max_length=150)
@@ -57,13 +56,6 @@ class SharedFilters(forms.Form):
         widget=forms.TextInput,
     )
     schedule_key = forms.CharField(label=_("Schedule key"), required=False, max_length=100)
-
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        for name in ("schedule_id", "schedule_key", "exact_job"):
-            # Links and programs use these. A page shows them only while they are set.
-            if name in self.fields and not self.data.get(name):
-                self.fields[name].widget = forms.HiddenInput()
 
     def shared(self) -> dict[str, Any]:
         """Return the valid form's shared filters as arguments for ``schedules_matching()``."""
@@ -115,6 +107,7 @@ class SharedFilters(forms.Form):
 class RunFilters(SharedFilters):
     """Run list filters. ``before``, ``after`` and ``top`` are pagination cursors (run ids)."""
 
+    LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure")
     field_order = (
         *(
             "q",
@@ -275,13 +268,6 @@ class RunFilters(SharedFilters):
         is_last = self.cleaned_data["sort"] == "oldest" and before is None and after is None
         return self.search().page(before=before, after=after, top=top, is_last=is_last, size=size)
 
-    @property
-    def is_narrowed(self) -> bool:
-        """Return whether any filter is set."""
-        hidden = ("before", "after", "top")
-        names = [name for name in self.fields if name not in hidden]
-        return any(self.data.get(name) for name in names)
-
 
 class TimelineFilters(forms.Form):
     """The timeline's time range and grouping."""
@@ -337,7 +323,7 @@ class CalendarFilters(forms.Form):
 
 
 class ScheduleFilters(SharedFilters):
-    """Schedule list filters and ordering."""
+    """Schedule filters and ordering. ``q`` is a phrase, as the HTTP API defines it."""
 
     STATES = (
         *Schedule.State.choices,
@@ -348,6 +334,7 @@ class ScheduleFilters(SharedFilters):
         ("never", _("never ran")),
     )
     EXACT_FIELDS = ("exact_job", "schedule_id", "schedule_key")
+    LINKED_FIELDS = EXACT_FIELDS
     FILTER_FIELDS = ("q", "state", "job", *EXACT_FIELDS, *SHARED_FILTERS, "queue", "node")
     field_order = FILTER_FIELDS
     ORDERS: ClassVar[dict[str, tuple[Any, ...]]] = {
@@ -362,7 +349,7 @@ class ScheduleFilters(SharedFilters):
         widget=forms.TextInput(
             attrs={
                 "type": "search",
-                "placeholder": _("Name, key, job, tag or owner"),
+                "placeholder": _("Name, key, job, tags, owner or notes"),
                 "data-dc-key": "/",
             }
         ),
@@ -394,10 +381,14 @@ class ScheduleFilters(SharedFilters):
 
     def schedules(self, now: datetime) -> ScheduleQuerySet:
         """Return the schedules that match the valid form, in the selected order."""
+        matches = self._matching(now, text=self.cleaned_data["q"])
+        return matches.order_by(*self.ORDERS[self.cleaned_data["sort"]])
+
+    def _matching(self, now: datetime, text: str = "") -> ScheduleQuerySet:
         data = self.cleaned_data
         is_blocked = data["state"] == Incident.Problem.BLOCKED
         schedules = schedules_matching(
-            text=data["q"],
+            text=text,
             state="" if is_blocked else data["state"],
             queue=data["queue"],
             job=data["job"],
@@ -408,7 +399,7 @@ class ScheduleFilters(SharedFilters):
         )
         if is_blocked:
             schedules = schedules.filter(pk__in=list(find_blocked(read_membership())))
-        return schedules.order_by(*self.ORDERS[data["sort"]])
+        return schedules
 
     def query(self, **overrides: str) -> str:
         """Return the valid form as a query string, without the page number."""
@@ -416,10 +407,21 @@ class ScheduleFilters(SharedFilters):
         data = self.cleaned_data | overrides
         return urlencode({name: data[name] for name in names if data[name]})
 
-    @property
-    def is_narrowed(self) -> bool:
-        """Return whether any filter is set."""
-        return any(self.data.get(name) for name in self.FILTER_FIELDS)
+
+class ScheduleListFilters(ScheduleFilters):
+    """The filters of the schedule list and its bulk actions. ``q`` is a search by words."""
+
+    def schedules(self, now: datetime) -> ScheduleQuerySet:
+        text, sort = self.cleaned_data["q"], self.cleaned_data["sort"]
+        first = [schedule_search.relevance(text)] if text and not sort else []
+        matches = self._matching(now).filter(schedule_search.search_condition(text))
+        return matches.order_by(*first, *self.ORDERS[sort])
+
+    def searched_tag(self) -> dict[str, str] | None:
+        """Return the tag that was searched for, and the query that filters by it instead."""
+        data = self.cleaned_data
+        tag = "" if data["tag"] else schedule_search.searched_tag(data["q"])
+        return {"name": tag, "query": f"?{self.query(q='', tag=tag)}"} if tag else None
 
 
 class FailureFilters(forms.Form):
@@ -458,7 +460,7 @@ class LogFilters(forms.Form):
     before = forms.IntegerField(required=False, min_value=0, widget=forms.HiddenInput)
 
 
-class PagedFilters(forms.Form):
+class PagedFilters(ListFilters):
     """Base filters for a newest-first list. ``before`` is the pagination cursor (an id)."""
 
     before = forms.IntegerField(
@@ -469,13 +471,10 @@ class PagedFilters(forms.Form):
         """Return the objects that match the valid form, newest first."""
         raise NotImplementedError
 
-    @property
-    def is_narrowed(self) -> bool:
-        """Return whether any filter is set."""
-        return any(self.data.get(field.name) for field in self.visible_fields())
-
 
 class AuditFilters(PagedFilters):
+    MAIN_FIELDS = ("object", "verb")
+
     actor = forms.CharField(label=_("User"), required=False, max_length=150)
     verb = forms.ChoiceField(
         label=pgettext_lazy("audit", "Action"),
@@ -513,6 +512,8 @@ class AuditFilters(PagedFilters):
 
 
 class NotificationFilters(PagedFilters):
+    MAIN_FIELDS = ("schedule", "state")
+
     schedule = forms.CharField(
         label=_("Schedule"),
         required=False,

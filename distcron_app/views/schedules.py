@@ -14,7 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
 from distcron_app.errors import ConfigurationError, TimetableError
-from distcron_app.forms.filters import ScheduleFilters
+from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Deployment, Notification, Run, Schedule
@@ -119,7 +119,7 @@ class SchedulesPage(Page):
     poll_seconds = SLOW_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        form = ScheduleFilters(self.request.GET)
+        form = ScheduleListFilters(self.request.GET)
         if not form.is_valid():
             return {"form": form, "rows": None, "status": 400}
         number = form.cleaned_data["page"] or 1
@@ -148,6 +148,7 @@ class SchedulesPage(Page):
             "previous": number - 1,
             "next": number + 1 if len(ids) > last else None,
             "query": form.query(),
+            "searched_tag": None if self.is_poll else form.searched_tag(),
             "by_name": form.query(sort=""),
             "by_next": form.query(sort="next"),
         }

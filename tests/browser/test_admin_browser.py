@@ -22,7 +22,8 @@ from distcron_app.models import (
 )
 from distcron_app.operations import roles
 from tests.browser.conftest import LOOKS, SignIn
-from tests.factories import make_schedule
+from tests.browser.seed import seed_shops
+from tests.factories import make_past_run, make_schedule
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -30,6 +31,12 @@ MODELS = ("schedule", "run", "attempt", "node", "auditentry", "calendar", "apito
 # Finds tables that overflow their container.
 CUT_OFF = """() => [...document.querySelectorAll('.results, .inline-related, .distcron-preview')]
   .filter((each) => each.scrollWidth > each.clientWidth).map((each) => each.className)"""
+# Counts the lines of text that fit in each cell, which is as high as its row.
+LINES = """(cells) => cells.map((cell) => {
+  const { paddingTop, paddingBottom, lineHeight } = getComputedStyle(cell);
+  const height = cell.clientHeight - parseFloat(paddingTop) - parseFloat(paddingBottom);
+  return Math.round(height / parseFloat(lineHeight));
+})"""
 
 
 # Omit forced colours, which Django's own header does not support.
@@ -61,6 +68,23 @@ def test_detail_pages_are_accessible(
         page.goto(reverse(f"admin:distcron_{row._meta.model_name}_change", args=[row.pk]))
         assert page.evaluate(CUT_OFF) == [], row
     page.goto(reverse("admin:distcron_schedule_history", args=[rows["schedule"].pk]))
+
+
+@pytest.mark.parametrize("locale", ["en", "id"])
+def test_a_schedule_takes_two_lines_between_both_sidebars(
+    sign_in: SignIn, rows: dict[str, Any], locale: str
+) -> None:
+    seed_shops(10)
+    make_schedule(name="Payroll", cron="0 17 1,15 jan,apr,jul,oct mon-fri", timezone="Europe/Riga")
+    for _number in range(12):
+        make_past_run(rows["schedule"], "failed")
+    page = sign_in(locale=locale, viewport={"width": 1280, "height": 800}).new_page()
+    page.goto(reverse("admin:distcron_schedule_changelist"))
+    expect(page.locator("#nav-sidebar")).to_be_visible()
+    expect(page.locator("#changelist-filter")).to_be_visible()
+    lines = page.locator("#result_list tbody th").evaluate_all(LINES)
+    assert lines == [2] * Schedule.objects.count()
+    assert page.evaluate(CUT_OFF) == []
 
 
 def test_a_new_token_is_copied_by_a_button(sign_in: SignIn) -> None:

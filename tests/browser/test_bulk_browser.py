@@ -31,6 +31,7 @@ def test_matching_runs_are_retried_over_several_requests(
     make_past_run(customers[0], "failed", job="removed")
     page = sign_in().new_page()
     page.goto("/cron/runs/")
+    page.get_by_text("More filters").click()
     page.get_by_label("Key prefix").fill("digest-")
     page.get_by_role("button", name="Filter", exact=True).click()
     page.get_by_role("link", name="Retry matching…").click()

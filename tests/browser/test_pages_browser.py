@@ -203,8 +203,6 @@ def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], n
     page.keyboard.press("p")  # a poll in between would change the relative times
     wide = page.evaluate(WORDS)
     page.set_viewport_size({"width": 320, "height": 800})
-    for folded in page.locator(".dc-collapsible > summary").all():
-        folded.click()
     narrow = page.evaluate(WORDS)
     assert wide
     assert [text for text in wide if text not in narrow] == []
@@ -220,29 +218,30 @@ def test_tables_do_not_overflow_a_medium_viewport(
         page.goto(reverse(f"distcron:{name}"))  # checks for horizontal scrolling
 
 
-@pytest.mark.parametrize("name", ["schedules", "runs", "audit"])
-def test_filters_are_collapsed_on_mobile_until_one_is_set(
-    sign_in: SignIn, rows: dict[str, Any], name: str
+@pytest.mark.parametrize("width", [360, 1280])
+@pytest.mark.parametrize(
+    ("name", "field"),
+    [("schedules", "owner"), ("runs", "owner"), ("audit", "actor"), ("notifications", "recipient")],
+)
+def test_a_folded_filter_is_set_and_removed_without_javascript(
+    sign_in: SignIn, rows: dict[str, Any], name: str, field: str, width: int
 ) -> None:
-    page = sign_in(java_script_enabled=False, viewport={"width": 360, "height": 800}).new_page()
-    path = reverse(f"distcron:{name}")
-    page.goto(path)
-    first = page.locator("tbody tr").first.bounding_box()
-    assert first is not None
-    assert first["y"] < 400
-    fields = page.locator("main").get_by_role("search").locator("input:visible")
-    assert fields.count() == 0
-    page.locator(".dc-collapsible > summary").click()
-    assert fields.count()
-    chosen = {"schedules": "state=active", "runs": "state=succeeded", "audit": "actor=ratna"}
-    page.goto(f"{path}?{chosen[name]}")
-    assert fields.count()
-    page.set_viewport_size({"width": 1280, "height": 800})
-    page.goto(path)
-    assert fields.count()
+    page = sign_in(java_script_enabled=False, viewport={"width": width, "height": 800}).new_page()
+    page.goto(reverse(f"distcron:{name}"))
+    count = page.locator("tbody tr").count()
+    assert page.locator("main [role=search] :is(.dc-field, fieldset):visible").count() == 2
+    page.get_by_text("More filters").click()
+    page.locator(f"[name={field}]").fill("nobody")
+    page.get_by_role("button", name="Apply").click()
+    expect(page.locator("tbody tr")).to_have_count(0)
+    expect(page.locator(f"[name={field}]")).to_be_hidden()
+    page.get_by_role("link", name="Remove filter").click()
+    expect(page.locator("tbody tr")).to_have_count(count)
 
 
-def test_search_shortcut_expands_collapsed_filters(sign_in: SignIn, rows: dict[str, Any]) -> None:
+def test_search_shortcut_prefers_the_lists_own_search(
+    sign_in: SignIn, rows: dict[str, Any]
+) -> None:
     page = sign_in(viewport={"width": 360, "height": 800}).new_page()
     page.goto("/cron/schedules/")
     page.keyboard.press("/")

@@ -176,3 +176,14 @@ def test_list_button_pauses_a_schedule_without_javascript(browser: Browser, site
     assert "Books are closed" in page.inner_text("#result_list")
     signed.context.close()
     context.close()
+
+
+def test_filters_are_offered_and_a_set_one_can_be_removed(browser: Browser, site: str) -> None:
+    page = signed_in(browser, site)
+    # A link, or an option whose value is the query or the tag.
+    offered = "a[href*='tag=billing'], option[value*='tag=billing'], option[data-name=tag]"
+    expect(page.locator(offered).first).to_be_attached()
+    page.goto(f"{LIST}?tag=billing&q=close")
+    page.get_by_role("link", name="Remove filter Tag: billing").click()
+    page.wait_for_url(f"**{LIST}?q=close")
+    page.context.close()

@@ -197,7 +197,6 @@ function moveFocus(step) {
 }
 
 function activate(target) {
-  target.closest(".dc-collapsible")?.setAttribute("open", "");
   if (target.matches("input")) target.focus();
   else target.click();
 }

@@ -14,7 +14,7 @@ from django.utils.translation import ngettext
 from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
-from distcron_app.forms.filters import ScheduleFilters
+from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
@@ -34,7 +34,7 @@ from distcron_app.views.page import add_message
 
 def selected_schedules(query: QueryDict, now: datetime) -> ScheduleQuerySet:
     """Return the selection of the schedule list: an ``id`` per row, or ``all`` and the filters."""
-    filters = ScheduleFilters(query)
+    filters = ScheduleListFilters(query)
     if _filter_errors(filters):
         return Schedule.objects.none()
     if query.get("all"):
@@ -50,7 +50,7 @@ def selected_batch(query: QueryDict, now: datetime) -> Batch:
     return select_schedules(schedules, reason, is_by_filter=bool(query.get("all")))
 
 
-def _filter_errors(filters: ScheduleFilters) -> list[tuple[str, str]]:
+def _filter_errors(filters: ScheduleListFilters) -> list[tuple[str, str]]:
     # Other filters cannot widen a selection of ids.
     is_by_id = not filters.data.get("all")
     return filters.selection_errors(filters.data if is_by_id else ("all", "id", "page"))
@@ -81,7 +81,7 @@ class BatchActionView(BatchView):
         return selected_batch(self.request.GET, self.membership.now)
 
     def filter_errors(self) -> list[tuple[str, str]]:
-        return _filter_errors(ScheduleFilters(self.request.GET))
+        return _filter_errors(ScheduleListFilters(self.request.GET))
 
     def missing_permission(self) -> str | None:
         return self.action.missing_permission(self.request.user, self.schedule or self.target)
@@ -106,7 +106,7 @@ class BatchActionView(BatchView):
             "rows": rows,
             "more": more,
             "is_all": is_all,
-            "filters": ScheduleFilters(self.request.GET).applied() if is_all else [],
+            "filters": ScheduleListFilters(self.request.GET).applied() if is_all else [],
             "jobs": count_jobs(ids) if is_all else [],
             "is_possible": bool(more) or not all(note for _schedule, note in rows),
             "query": self._list_query(),
@@ -127,7 +127,7 @@ class BatchActionView(BatchView):
     def _list_query(self) -> str:
         """Return the list's filters, which the form posts back in one field."""
         is_post = self.request.method == "POST"
-        filters = ScheduleFilters(
+        filters = ScheduleListFilters(
             QueryDict(self.request.POST.get("list", "")) if is_post else self.request.GET
         )
         return filters.query() if filters.is_valid() else ""

@@ -295,24 +295,23 @@ def test_runs_are_found_by_number_schedule_and_job(admin: Client) -> None:
 
 
 def test_the_last_run_is_the_last_that_ended(admin: Client) -> None:
-    """As in the dashboard, an active run is shown beside the state."""
+    """An active run is shown below it."""
     schedule = make_schedule()
     ended = make_run(schedule=schedule, state="succeeded")
     make_run(schedule=schedule, state="running", node=make_node())
     make_run(schedule=schedule, state="skipped", reason="overlap")
     page = admin.get(reverse(LIST)).text
     last = re.search(r"field-last_run_listed[^>]*>(.*?)</td>", page, re.DOTALL)
-    state = re.search(r"field-state_listed[^>]*>(.*?)</t[dh]>", page, re.DOTALL)
     assert last and reverse("admin:distcron_run_change", args=[ended.pk]) in last[1]
-    assert state and "running" in state[1]
+    assert "running" in last[1]
 
 
-def test_the_list_shows_state_rule_next_and_last_run(admin: Client) -> None:
+def test_the_list_shows_rule_next_and_last_run(admin: Client) -> None:
     schedule = make_schedule(name="Report", cron="30 2 1 1 *")
     run = make_run(schedule=schedule, state="failed", reason="error")
     page = admin.get(reverse(LIST)).text
-    assert "active" in page and "02:30\N{NO-BREAK SPACE}WIB" in page
-    assert "At 02:30 on the 1st of January · Asia/Jakarta" in page
+    assert " 02:30</time>" in page
+    assert "At 02:30 on the 1st of January" in page
     assert reverse("admin:distcron_run_change", args=[run.pk]) in page
     assert "failed" in page
 

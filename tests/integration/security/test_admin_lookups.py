@@ -104,6 +104,7 @@ def test_every_link_to_a_filtered_or_sorted_list_works(admin_client):
     make_schedule(queue="mail", timezone="UTC", state="paused", state_by="siti", owner="Ops")
     used = make_schedule(job="project.demo.invoice_close", calendar=calendar, tags="money")
     make_past_run(used, "failed", node=make_node())
+    make_past_run(used, "lost")
     urls = set()
     for model in MODELS:
         page = admin_client.get(list_url(model), {"_facets": "1"}).text

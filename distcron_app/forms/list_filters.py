@@ -1,0 +1,74 @@
+"""The layout of a list's filters: the main ones, the folded ones, and those that are set."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any, ClassVar
+from urllib.parse import urlencode
+
+from django import forms
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveFilter:
+    """A filter that is set. ``removal`` is the list's query string without it, with the "?"."""
+
+    label: str
+    value: str
+    removal: str
+
+
+class ListFilters(forms.Form):
+    """The query string of a list, as ``_filters.html`` shows it."""
+
+    # The fields that order or paginate a list without narrowing it.
+    VIEW_FIELDS = ("sort", "page", "limit", "before", "after", "top")
+    # The fields that are always visible. The others are folded away.
+    MAIN_FIELDS: ClassVar[tuple[str, ...]] = ("q", "state")
+    # Links and programs use these. A page shows them only while they are set.
+    LINKED_FIELDS: ClassVar[tuple[str, ...]] = ()
+
+    def main_fields(self) -> list[forms.BoundField]:
+        """Return the fields that are always visible."""
+        return [self[name] for name in self.MAIN_FIELDS]
+
+    def folded_fields(self) -> list[forms.BoundField]:
+        """Return the fields under "More filters"."""
+        unused = [name for name in self.LINKED_FIELDS if not self.data.get(name)]
+        others = (*self.MAIN_FIELDS, *self.VIEW_FIELDS, *unused)
+        return [field for field in self if field.name not in others]
+
+    @property
+    def is_unfolded(self) -> bool:
+        """Return whether a folded field needs correcting."""
+        return any(field.errors for field in self.folded_fields())
+
+    @property
+    def is_narrowed(self) -> bool:
+        """Return whether any filter is set."""
+        return any(name not in self.VIEW_FIELDS for name, _value in self._parameters())
+
+    def active(self) -> list[ActiveFilter]:
+        """Return each value that narrows the list. Removing one leads to the first page."""
+        kept = [
+            (name, value)
+            for name, value in self._parameters()
+            if name == "sort" or name not in self.VIEW_FIELDS
+        ]
+        return [
+            ActiveFilter(
+                label=str(self[name].label),
+                value=str(dict(getattr(self.fields[name], "choices", ())).get(value, value)),
+                removal=f"?{urlencode([each for each in kept if each != (name, value)])}",
+            )
+            for name, value in kept
+            if name != "sort"
+        ]
+
+    def _parameters(self) -> list[tuple[str, str]]:
+        """Return the values that the fields read, whether or not they are valid."""
+        found: list[tuple[str, str]] = []
+        for field in self:
+            values: Any = field.data if isinstance(field.data, list) else [field.data]
+            found += [(field.name, value) for value in values if value and value.strip()]
+        return list(dict.fromkeys(found))

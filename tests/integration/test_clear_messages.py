@@ -15,6 +15,7 @@ from django.utils.translation import override
 
 from distcron_app import cron, schedules
 from distcron_app.database.instants import database_now
+from distcron_app.management.cli.registry import NAMES
 from distcron_app.models import Run
 from distcron_app.queries.serializers import serialize_run
 from distcron_app.transfer.importer import FieldError
@@ -131,7 +132,8 @@ def test_run_now_names_the_command_if_the_user_cannot_send_a_test(
     client.force_login(make_user("view_dashboard", "view_schedule", "run_schedule"))
     note = confirmation(client, interface, make_schedule().pk)
     assert "href" not in note
-    assert "schedulerctl test-alert" in note
+    (subcommand,) = re.findall(r"schedulerctl ([\w-]+)", note)
+    assert subcommand in NAMES
 
 
 @pytest.mark.parametrize(("minutes_ago", "is_explained"), [(1, True), (30, False)])

@@ -224,6 +224,21 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     assert len(re.findall(r"stopped: node-\d \(exit status 0\)", supervisor.output)) == 2
 
 
+def test_readme_runs_two_nodes_with_django_redis_locks(host, redis):
+    settings = example("README.md", "settings.py, with django-redis")
+    host.add_settings(settings.replace("redis://127.0.0.1:6379/1", redis.url))
+    host.manage("migrate")
+    (program,) = code_blocks("README.md", "ini")
+    host.write("etc/supervisor/conf.d/scheduler.conf", localize(host, program))
+    host.write("supervisord.conf", SUPERVISORD_CONF)
+    supervisor = host.spawn("supervisord", "--nodaemon", "-c", "supervisord.conf")
+    nodes = "SELECT id FROM distcron_node WHERE state = 'active'"
+    host.wait_for(lambda: len(host.query(nodes)) == 2, "two nodes")
+    findings = json.loads(host.manage("schedulerctl", "doctor", "--json", check=False).stdout)
+    assert {each["code"]: each["level"] for each in findings["findings"]}["redis.lock"] == OK
+    assert_drains(host, supervisor.popen.terminate)
+
+
 def test_procfile_migrates_serves_and_drains_under_honcho(host):
     host.write("Procfile", localize(host, snippet("procfile")))
     host.run(HONCHO, "start", "release")

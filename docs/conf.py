@@ -59,10 +59,9 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
     if docname != root_doc:
         return
     index = (ROOT / "docs/README.md").read_text("utf-8")
-    index = f"## Start\n[](README.md){index}\n## Project\n"
-    index += (
-        "[](../CHANGELOG.md) [](../CONTRIBUTING.md) [](../SECURITY.md) [](../benchmarks/README.md)"
-    )
+    index = index.replace("## Start here\n", "## Start here\n[](README.md)")
+    index += "\n## Project\n[](../CHANGELOG.md) [](../CONTRIBUTING.md) [](../RELEASING.md)"
+    index += " [](../SECURITY.md) [](../benchmarks/README.md)"
     listed = {root_doc}
     for caption, text in re.findall(r"(?ms)^## (.*?)$(.*?)(?=^## |\Z)", index):
         links = re.findall(r"\]\(([\w./-]+)\.md[#)]", text)

@@ -1,4 +1,4 @@
-# Publishes a tag such as v1.2.3 to PyPI. CONTRIBUTING.md has the steps and the one-time set-up.
+# Publishes a tag such as v1.2.3 to PyPI. RELEASING.md has the steps and the one-time set-up.
 name: Release
 
 on:

@@ -73,8 +73,7 @@ def broker():
 
 
 def test_migrate_lose_a_node_and_go_back(broker, make_host):
-    *migration, _add = code_blocks(PAGE, "sh")
-    preview, node, apply, check, pause, start_beat = map(shlex.split, migration)
+    preview, node, apply, check, pause, start_beat = map(shlex.split, code_blocks(PAGE, "sh"))
     settings = f"{SETTINGS}CELERY_BROKER_URL = {broker.url!r}"
     host = make_host(BEAT, database="postgresql", redis=True, settings=settings, files=FILES)
     host.shell(ROW)

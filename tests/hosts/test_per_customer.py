@@ -4,7 +4,7 @@ import pytest
 
 from tests.docs import example
 
-PAGE = "docs/how-to/per-customer-schedules.md"
+PAGE = "docs/how-to/python-api.md"
 FILES = {name: example(PAGE, name) for name in ("shop/jobs.py", "shop/models.py", "shop/forms.py")}
 IMPORTS = """
 from distcron_app import schedules

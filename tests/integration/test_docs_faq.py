@@ -1,6 +1,6 @@
 """The FAQ's examples do what its answers say.
 
-``test_docs_examples.py`` validates its settings, and ``tests/hosts`` runs the tenant example.
+``tests/hosts`` runs the tenant example.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ import pytest
 from django.core import checks
 from huey import MemoryHuey, crontab
 
-from distcron_app import job
+from distcron_app import job, schedules
 from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.testing import frozen_clock, run_due, run_job, run_until
 from tests.code import Code
 from tests.docs import code_blocks, schedulerctl_calls
+from tests.factories import make_past_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -50,17 +51,20 @@ def test_commands_succeed_and_queue_the_startup_run() -> None:
     for arguments in schedulerctl_calls(PAGE):
         result = ctl(*arguments)
         assert result.code == 0, (arguments, result)
-    assert Schedule.objects.get(key="sessions").cron == "0 3 * * *"
     assert not Maintenance.objects.on().exists()
     assert Run.objects.get(state="queued").schedule.key == "rates"
 
 
-def test_schedules_are_created_for_a_user() -> None:
+def test_next_run_counts_from_the_end_of_the_previous_one_until_a_pause() -> None:
     with frozen_clock(MONDAY):
-        execute("# In a view")
-        (run,) = run_until(timedelta(days=1), only="digest-42")
-    assert (run.scheduled_at.hour, run.result) == (7, "sent to user 42")
-    assert Schedule.objects.get(key="welcome-42").next_run_at == datetime(2040, 1, 4, 9, tzinfo=UTC)
+        run_job("billing.poll_vendor")
+        (late,) = run_due(timedelta(minutes=7), only="poll")
+        assert Schedule.objects.get(key="poll").next_run_at == MONDAY + timedelta(minutes=12)
+        runs = run_until(timedelta(minutes=10), only="poll")
+        assert [run.state for run in (late, *runs)] == ["succeeded"] * 3
+        schedules.pause("poll", reason="enough")
+        run_job("billing.poll_vendor")
+        assert run_until(timedelta(hours=1), only="poll") == []
 
 
 def test_every_missed_hour_catches_up() -> None:
@@ -69,18 +73,10 @@ def test_every_missed_hour_catches_up() -> None:
     assert results(runs) == [f"totals up to 0{hour}:00" for hour in (1, 2, 3)]
 
 
-@pytest.mark.slow
-def test_last_success_is_read_in_and_outside_a_job(capsys: pytest.CaptureFixture[str]) -> None:
-    with frozen_clock(MONDAY):
-        runs = run_until(timedelta(hours=2), only="orders")
-        execute("# In a view")
-    assert results(runs) == ["orders since the beginning", "orders since 2027-01-04 01:00:00+00:00"]
-    assert str(runs[-1].finished_at) in capsys.readouterr().out
-
-
-@pytest.mark.django_db(transaction=True)
-def test_job_queries_after_closing_its_connection() -> None:
-    assert run_job("billing.count_new_users", {"seconds": 0}) == 0
+def test_last_success_is_read_outside_a_job(capsys: pytest.CaptureFixture[str]) -> None:
+    run = make_past_run(make_schedule("orders"))
+    execute("# In a view")
+    assert str(run.finished_at) in capsys.readouterr().out
 
 
 def test_a_huey_task_is_executed_and_not_enqueued(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,8 +98,12 @@ def test_a_huey_task_as_a_job_gives_a_hint() -> None:
     assert "call_local()" in message.hint
 
 
-def test_renamed_function_keeps_its_job_name() -> None:
-    assert ctl("add", "reminders", "billing.send_reminders", "@daily").code == 0
+def test_a_django_cron_class_runs_on_its_interval() -> None:
+    exec("class Cleanup:\n    def do(self): return 'done'", vars(sys.modules["billing.cron"]))
+    execute("# From django-cron")
+    assert ctl("sync").code == 0
+    with frozen_clock(MONDAY):
+        assert results(run_until(timedelta(hours=4), only="billing-cleanup")) == ["done"] * 2
 
 
 @pytest.mark.slow

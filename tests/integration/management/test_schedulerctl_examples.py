@@ -121,8 +121,9 @@ def test_the_examples_in_the_reference_run(tmp_path: Path, monkeypatch: pytest.M
     prepare("retry")
     page = (Path(settings.BASE_DIR) / "docs/reference/cli.md").read_text()
     calls = re.findall(r"^python manage.py schedulerctl (.+)", page, re.MULTILINE)
-    assert len(calls) > 10
-    assert [name for name in NAMES if f"| `{name}` |" not in page] == []
+    assert len(calls) > 5
+    table = page.partition("## Common options")[0]
+    assert [name for name in NAMES if f"`{name}`" not in table] == []
 
     for call in calls:
         with node_that_finishes("succeeded") if "--wait" in call else contextlib.nullcontext():

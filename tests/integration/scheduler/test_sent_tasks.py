@@ -35,7 +35,7 @@ from tests.integration.schedulerctl import ctl
 from tests.services import HOST, free_port
 
 pytestmark = pytest.mark.django_db
-PAGE = "docs/how-to/migrate-from-celery-beat.md"
+PAGE = "docs/how-to/celery-tasks.md"
 
 
 @pytest.fixture(autouse=True)

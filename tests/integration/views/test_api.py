@@ -241,9 +241,11 @@ def test_the_examples_of_the_document_work(live_server: Any, settings: Any) -> N
         make_schedule(key)
     make_node("web-1")
     page = (Path(settings.BASE_DIR) / "docs/reference/http-api.md").read_text().replace("\\\n", " ")
+    page = page.replace("billing.close_invoices", "project.demo.heartbeat")
     commands = re.findall(r"^curl (.*)$", page, re.MULTILINE)
-    assert len(commands) == 8
-    text = Program(*ACTS, *VIEWS).text
+    assert len(commands) == 9
+    edits = ("add_schedule", "change_schedule", "delete_schedule", "backfill_schedule")
+    text = Program(*ACTS, *VIEWS, *edits).text
     environment = {**os.environ, "CRON": f"{live_server.url}/cron", "TOKEN": text}
     for command in commands:
         done = subprocess.run(

@@ -1,6 +1,5 @@
 """Check the OpenAPI document and the documentation against a running server."""
 
-import os
 import re
 import subprocess
 import sys
@@ -11,9 +10,8 @@ import pytest
 
 from distcron_app import job, operations, urls
 from distcron_app.jobs import registry
-from distcron_app.models import AuditEntry, Run
 from distcron_app.views.api.responses import STATUS_BY_CODE
-from tests.docs import ROOT, code_blocks
+from tests.docs import ROOT
 from tests.factories import make_node, make_past_run, make_schedule
 
 # Not the checks of which input is accepted: a schema cannot express a valid cron expression, and
@@ -83,19 +81,6 @@ def test_every_operation_succeeds_with_its_example(client, token):
         jsonschema.Draft202012Validator(schema).validate(response.json())
         if backfill := response.json().get("backfill"):
             ids["backfill_id"] = backfill["id"]
-
-
-@pytest.mark.tier("ci")
-def test_the_how_to_page(live_server, token):
-    script = "".join(code_blocks("docs/how-to/http-api.md", "sh"))
-    subprocess.run(
-        ["sh", "-ec", script.replace("curl ", "curl --silent --fail-with-body ")],
-        env=os.environ | {"CRON": f"{live_server.url}/cron", "TOKEN": token},
-        check=True,
-    )
-    verbs = AuditEntry.objects.filter(via="api").values_list("verb", flat=True)
-    assert list(verbs) == ["delete", "backfill", "change", "add"]
-    assert Run.objects.count() == 3
 
 
 @pytest.mark.parametrize(

@@ -96,3 +96,13 @@ def outline(page: Path) -> tuple[list[str], list[tuple[int, set[str]]]]:
 def test_translation_has_the_same_sections_and_code(page: Path) -> None:
     (link,) = find(r"\[English\]\((.*?)\)", str(page))
     assert outline(page) == outline(page.parent / link)
+
+
+@pytest.mark.parametrize("page", INDONESIAN_PAGES, ids=lambda page: page.name)
+def test_translation_links_to_other_translations(page: Path) -> None:
+    translated = {
+        (each.parent / find(r"\[English\]\((.*?)\)", str(each))[0]).resolve()
+        for each in INDONESIAN_PAGES
+    }
+    links = find(r"(?<!\[English)\]\(([\w./-]+\.md)", str(page))
+    assert [link for link in links if (page.parent / link).resolve() in translated] == []

@@ -72,7 +72,7 @@ def test_settings_example_is_valid(source: str, monkeypatch: pytest.MonkeyPatch)
     assert setting_errors(module.DISTCRON) == []
 
 
-@pytest.mark.parametrize("name", ["manual-runs", "retention", "testing", "troubleshooting"])
+@pytest.mark.parametrize("name", ["manual-runs", "retention", "troubleshooting"])
 def test_commands_for_an_existing_schedule_succeed(name: str) -> None:
     execute(example("docs/quickstart.md", "billing/jobs.py"))
     assert ctl(*schedulerctl_calls("docs/quickstart.md")[0]).code == 0

@@ -18,7 +18,7 @@ from distcron_app import operations
 from distcron_app.conf.config import get_setting
 
 VIEWER, OPERATOR = "Cron viewer", "Cron operator"
-_FIRST = ("0001_initial", "squashed_0020")
+_FIRST = ("0001_initial", "000_schema_0020")
 
 _VIEW_PERMISSIONS = (
     operations.VIEW_DASHBOARD,

@@ -12,7 +12,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from tests.compatibility import RELEASES
 from tests.integration.schemas import describe_schema, drop_tables, migrate, rebuild_tables
 
-SQUASHED, RELEASED_NAME = "squashed_0020", "0000_squashed_0020"
+SQUASHED, RELEASED_NAME = "000_schema_0020", "0000_squashed_0020"
 
 
 def recorded():
@@ -82,14 +82,8 @@ class ProjectLoader(MigrationLoader):
         self.disk_migrations["shop", "0001_data"] = self.added
 
 
-def test_latest_comes_after_every_migration():
-    graph = ProjectLoader(None, "__latest__").graph
-    ours = {key for key in graph.nodes if key[0] == "distcron"}
-    assert ours < set(graph.forwards_plan(("shop", "0001_data")))
-
-
-@pytest.mark.parametrize("name", ["__first__", "0001_initial", RELEASED_NAME])
-def test_early_dependencies_get_the_squashed_tables(name):
+@pytest.mark.parametrize("name", ["__first__", "__latest__", "0001_initial", RELEASED_NAME])
+def test_dependencies_get_the_squashed_tables(name):
     plan = ProjectLoader(None, name).graph.forwards_plan(("shop", "0001_data"))
     assert ("distcron", SQUASHED) in plan
 
@@ -109,6 +103,35 @@ def test_history_with_a_projects_migration_is_consistent(name, last):
     loader = ProjectLoader(connection, name)
     loader.check_consistent_history(connection)
     assert loader.detect_conflicts() == {}
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
+    current = describe_schema()
+    rebuild_tables(("distcron", "0023_last_success"))
+    for app, name in (("distcron", RELEASED_NAME), ("shop", "0001_data")):
+        MigrationRecorder(connection).record_applied(app, name)
+
+    for step in (["auth"], ["distcron", "0025"], [], ["distcron", "0023"], []):
+        loader = ProjectLoader(connection, "__latest__")
+        loader.check_consistent_history(connection)
+        assert loader.detect_conflicts() == {}
+        call_command("migrate", *step, verbosity=0)
+    ProjectLoader(connection, "__latest__").check_consistent_history(connection)
+    assert (describe_schema(), migrate()) == (current, [])
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("name", [RELEASED_NAME, "0023", "0025"])
+def test_partial_migrate_is_completed_by_the_next(name):
+    current = describe_schema()
+    drop_tables()
+    call_command("migrate", "distcron", name, verbosity=0)
+    assert "distcron_schedule" in describe_schema()
+    assert migrate()
+    assert describe_schema() == current
 
 
 @pytest.mark.tier("ci")

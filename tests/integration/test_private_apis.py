@@ -312,7 +312,7 @@ def transaction_state(monkeypatch):
 
 @listed(CONTRACTS, "ProjectState.reload_models")
 def migration_state(monkeypatch):
-    squashed = import_module("distcron_app.migrations.squashed_0020")
+    squashed = import_module("distcron_app.migrations.000_schema_0020")
     state = ProjectState()
     rendered = state.apps
     assert vars(state)["apps"] is rendered and callable(state.reload_models)

@@ -1,7 +1,8 @@
 """Create the schema of a new database in one step. Existing databases use the replaced migrations.
 
-The name has no number: Django takes the first root by name for ``__first__``, the first leaf for
-``__latest__``, and a prefix such as ``0001`` must stay unambiguous on the command line.
+Django takes the first root by name for ``__first__``, and the first leaf for ``__latest__``. This
+name sorts between ``0001_initial`` and later leaves, so both mean what a database of 0.2.0 has
+applied; otherwise Django would refuse to upgrade it. A prefix such as ``0001`` stays unambiguous.
 """
 
 import uuid

@@ -20,6 +20,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.forms import RESET_PREFIX
+from distcron_app.forms.repeat import controls
 from distcron_app.models import OVERRIDABLE_FIELDS, Notification, Schedule
 
 # The template puts the preview after the first, and groups the second under "Advanced".
@@ -28,16 +29,8 @@ _ADVANCED_CLASS = "distcron-advanced"
 
 _HIDDEN = ("seen_version", "idempotency_key")
 _JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
-_TIMING = (
-    "kind",
-    ("plain_at", "plain_weekdays", "plain_day"),
-    ("interval_seconds", "interval_anchor"),
-    ("calendar_every", "calendar_unit"),
-    ("calendar_date", "calendar_time"),
-    "run_at",
-    "cron",
-    "timezone",
-)
+_HOLIDAYS = ("calendar", "calendar_action")
+_TIMING = ("kind", *controls.ROWS, "timezone", *_HOLIDAYS)
 _RETRIES = (
     "max_attempts",
     ("backoff", "backoff_delays"),
@@ -89,12 +82,10 @@ _ADVANCED = (
         ("total_timeout_seconds", "kill_grace_seconds", "isolation", "memory_limit_mb"),
     ),
     (
-        gettext_lazy("Date range, holidays, start jitter and DST"),
+        gettext_lazy("Date range, start jitter and DST"),
         (
             ("starts_at", "ends_at"),
             "max_runs",
-            "calendar",
-            "calendar_action",
             "spread_seconds",
             "spread_by",
             "spread_key",
@@ -142,7 +133,7 @@ def editable(schedule: Schedule | None) -> list[Any]:
 def readable(schedule: Schedule) -> list[Any]:
     """Return the read-only fieldsets, without the fields that have their default."""
     names = [name for _title, fields in (*_POLICIES, *_ADVANCED) for name in _names(fields)]
-    customized = list(_non_default(schedule, names))
+    customized = list(_non_default(schedule, [*_HOLIDAYS, *names]))
     return [
         (_("Job"), {"fields": ["name", "key", "job_shown", "arguments_shown"]}),
         (_("Schedule"), {"fields": ["rule_shown"]}),

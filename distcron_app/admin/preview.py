@@ -35,6 +35,7 @@ from distcron_app.forms import (
     zone_clock_text,
 )
 from distcron_app.forms.commands import job_name
+from distcron_app.forms.repeat.controls import CONTROLS
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
@@ -126,21 +127,26 @@ def build_preview(
         return Preview(blank=True, errors=[], notes=[], rows=[])
     if not form.is_valid():
         return Preview(errors=_errors(form), fix=_suggest_fix(form.data), notes=[], rows=[])
-    schedule: Schedule = form.instance
+    return _describe(form.instance, form.data, now, planned)
+
+
+def _describe(
+    schedule: Schedule, data: Mapping[str, Any], now: datetime, planned: datetime | None = None
+) -> Preview:
     second_zone = _second_zone(data, schedule)
     times = _next_times(schedule, now)
     rows = _rows(schedule, times, second_zone)
     return Preview(
         errors=[],
         words=schedule.in_words(),
-        rule=schedule.cron if _is_rewritten(form.data, schedule) else "",
+        rule=schedule.cron if _is_rewritten(data, schedule) else "",
         zone=schedule.timezone,
         other_zone=str(second_zone),
         moved=_next_run_change(schedule, planned, times),
         clocks=_dst_note(schedule, now),
         notes=[
-            *_crontab_notes(form.data),
-            *_notes(form.data, schedule, times, second_zone, now),
+            *_crontab_notes(data),
+            *_notes(data, schedule, times, second_zone, now),
         ],
         rows=rows,
     )
@@ -152,12 +158,24 @@ def render(request: HttpRequest, instance: Schedule | None) -> SafeString:
     return render_to_string(_TEMPLATE, context, request)
 
 
+def render_stored(request: HttpRequest, schedule: Schedule) -> SafeString:
+    """Return the preview of a schedule as it is stored."""
+    try:
+        content = _describe(schedule, {"kind": schedule.kind, "cron": schedule.cron}, utc_now())
+    except TimetableError as error:
+        content = Preview(errors=[("", str(error))], notes=[], rows=[])
+    return render_to_string(_TEMPLATE, {"preview": content}, request)
+
+
 def render_fragments(request: HttpRequest, instance: Schedule | None) -> SafeString:
     """Render all parts of the form that depend on the input, for the script to swap in."""
     posted = request.POST
     data = ScheduleForm.normalize_data(posted)
+    content = build_preview(data, instance)
+    if content.rule and data.get("kind") != Schedule.Kind.CRON:
+        data["cron"] = content.rule  # in case the user switches to the cron expression
     context: dict[str, Any] = {
-        "preview": build_preview(data, instance),
+        "preview": content,
         "panel": build_panel(data),
         "clock": zone_clock_text(data.get("timezone")),
         "values": json.dumps(
@@ -197,7 +215,7 @@ def _is_rewritten(data: Mapping[str, Any], schedule: Schedule) -> bool:
 def _errors(form: TimingForm) -> list[tuple[str, str]]:
     return [
         (_label(form, name), str(message))
-        for name in (*TIMING_FIELDS, NON_FIELD_ERRORS)
+        for name in dict.fromkeys(["kind", *CONTROLS, *TIMING_FIELDS, NON_FIELD_ERRORS])
         for message in form.errors.get(name, ())
     ]
 
@@ -256,6 +274,8 @@ def _notes(
     texts = _concurrency_key_notes(data, schedule)
     if schedule.state == Schedule.State.PAUSED:
         texts.insert(0, describe_pause(schedule))
+    if environment := schedule.environment_note():
+        texts.insert(0, environment)
     if times:
         texts = [
             *_midnight_notes(schedule, times[0], second_zone),
@@ -288,7 +308,7 @@ def _crontab_notes(data: Mapping[str, Any]) -> list[Note]:
     return [Note(text=text, label=label, value=button_value({"job": job.name}))]
 
 
-def _second_zone(data: QueryDict, schedule: Schedule) -> tzinfo:
+def _second_zone(data: Mapping[str, Any], schedule: Schedule) -> tzinfo:
     """Return the browser's time zone, or UTC if it is unknown or the same as the schedule's."""
     viewer = data.get(_VIEWER_ZONE, "")
     return first_valid_zone(viewer if viewer != schedule.timezone else "", "UTC")

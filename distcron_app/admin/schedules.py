@@ -106,7 +106,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         rest = fieldsets.editable if self._may_edit(request, obj) else fieldsets.readable
         if self._may_override(request, obj):
             rest = fieldsets.overridable
-        status = ["state_shown", "upcoming_shown", "last_run_shown"]
+        status = ["state_shown", "last_run_shown"]
+        if rest is not fieldsets.editable:  # whose preview lists the next runs
+            status.insert(1, "upcoming_shown")
         if schedule_queries.read_chains([obj.pk]).started_by:
             status.append("started_by_shown")
         if obj.state != Schedule.State.ACTIVE:
@@ -445,6 +447,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         url = display.admin_url(Schedule, "preview", site=self.admin_site.name)
         if schedule is not None:
             url = f"{url}?schedule={schedule.pk}"
+        if request.method != "POST":
+            return {"url": url, "html": schedule and preview.render_stored(request, schedule)}
         if not _is_preview(request):
             return {"url": url}
         stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
@@ -490,5 +494,5 @@ def _save_key(request: HttpRequest) -> str | None:
 
 
 def _is_preview(request: HttpRequest) -> bool:
-    """Return whether a preview or preset button submitted the form."""
+    """Return whether the Preview button or a suggested fix submitted the form."""
     return "_preview" in request.POST or forms.SET_BUTTON in request.POST

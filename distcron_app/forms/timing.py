@@ -1,8 +1,4 @@
-"""The timing fields of the schedule form.
-
-The form adds one schedule type to the model's: a time of day with weekdays or a day of the month.
-It is stored as a cron expression, and simple expressions are displayed that way again.
-"""
+"""The timing fields of the schedule form."""
 
 from __future__ import annotations
 
@@ -15,22 +11,20 @@ from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.db import models
 from django.http import QueryDict
 from django.utils import timezone
-from django.utils.dates import WEEKDAYS_ABBR
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
-from distcron_app.forms.base import PartialModelForm
 from distcron_app.forms.fields import DateTimePicker
-from distcron_app.forms.presets import presets
-from distcron_app.forms.values import DAILY, SET_BUTTON, to_form_values
+from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.form import RepeatForm
+from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (
+    CountInput,
     DayInput,
     IntervalField,
-    KindSelect,
-    PillSelectMultiple,
     SecondsInput,
     TimeOfDayInput,
     ZoneInput,
@@ -38,10 +32,8 @@ from distcron_app.forms.widgets import (
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing import fields as parsed
-from distcron_app.parsing import parse_time, parse_zone
-from distcron_app.timetable import fields as cron_fields
+from distcron_app.parsing import parse_zone
 from distcron_app.timetable.crontab import split_typed
-from distcron_app.timetable.simple_rules import LAST_DAY, SimpleRule
 from distcron_app.timetable.zones import zone
 
 INSTANT_FIELDS = ("interval_anchor", "run_at", "starts_at", "ends_at")
@@ -70,7 +62,6 @@ TIMING_FIELDS = (
 )
 _NUMBER_FIELDS = [f.name for f in Schedule._meta.fields if isinstance(f, models.IntegerField)]
 _DURATION_FIELDS = [name for name in _NUMBER_FIELDS if name.endswith("_seconds")]
-PLAIN_FIELDS = ("plain_at", "plain_weekdays", "plain_day")
 # The data key for the command of a pasted crontab line, which the preview displays.
 CRONTAB_COMMAND = "_command"
 # If blank, these take the model's default. If omitted, they keep the stored value.
@@ -99,55 +90,11 @@ _DEFAULTED = (
     "isolation",
 )
 _FREE_TEXT = {"name", "notes", "owner", "cron", "retry_on", "give_up_on"}
-# The form counts as blank while all of these fields of the selected type are empty.
-_FIELDS_BY_KIND = {
-    DAILY: PLAIN_FIELDS,
-    Schedule.Kind.CRON: ("cron",),
-    Schedule.Kind.INTERVAL: ("interval_seconds",),
-    Schedule.Kind.CALENDAR: ("calendar_every", "calendar_date", "calendar_time"),
-    Schedule.Kind.ONCE: ("run_at",),
-}
-_KINDS = [
-    (DAILY, gettext_lazy("Daily, weekly or monthly")),
-    (Schedule.Kind.INTERVAL.value, gettext_lazy("Every few minutes or hours")),
-    (Schedule.Kind.CALENDAR.value, gettext_lazy("Every few days, weeks or months")),
-    (Schedule.Kind.ONCE.value, gettext_lazy("Once")),
-    (Schedule.Kind.CRON.value, gettext_lazy("Cron expression")),
-    (Schedule.Kind.MANUAL.value, gettext_lazy("Manual or chained")),
-]
 
 
 @compat.old_members
-class TimingForm(PartialModelForm):
+class TimingForm(RepeatForm):
     """The timing of a schedule. Dates and times are entered in the schedule's time zone."""
-
-    kind = forms.ChoiceField(
-        label=gettext_lazy("Repeats"),
-        choices=_KINDS,
-        initial=DAILY,
-        widget=KindSelect(label=gettext_lazy("Repeats"), presets=presets),
-    )
-    plain_at = parsed.TimeField(
-        label=gettext_lazy("At"), required=False, widget=TimeOfDayInput(attrs={"size": 8})
-    )
-    plain_weekdays = forms.TypedMultipleChoiceField(
-        label=gettext_lazy("Only on"),
-        required=False,
-        coerce=int,
-        choices=[(number + 1, name) for number, name in WEEKDAYS_ABBR.items()],
-        widget=PillSelectMultiple(label=gettext_lazy("Weekdays")),
-    )
-    plain_day = forms.TypedChoiceField(
-        label=gettext_lazy("Day of the month"),
-        required=False,
-        coerce=int,
-        empty_value=None,
-        choices=[
-            ("", gettext_lazy("any")),
-            *((day, str(day)) for day in range(1, 32)),
-            (LAST_DAY, gettext_lazy("last day")),
-        ],
-    )
 
     class Meta:
         model = Schedule
@@ -158,6 +105,7 @@ class TimingForm(PartialModelForm):
             "interval_seconds": SecondsInput(
                 attrs={"size": 6, "inputmode": "numeric", "autocomplete": "off"}
             ),
+            "calendar_every": CountInput(),
             "calendar_date": DayInput(),
             "calendar_time": TimeOfDayInput(),
             "timezone": ZoneInput(attrs={"size": 30, "autocomplete": "off", "spellcheck": "false"}),
@@ -172,9 +120,16 @@ class TimingForm(PartialModelForm):
             "calendar_time": parsed.TimeField,
             "timezone": parsed.ZoneField,
         }
-        labels = {"interval_seconds": gettext_lazy("Every")}
+        labels = {
+            "interval_seconds": gettext_lazy("Every"),
+            "calendar_date": gettext_lazy("Starting on"),
+        }
         help_texts = {
             "interval_seconds": "",
+            "calendar_date": "",
+            "calendar": gettext_lazy(
+                "Defines holidays and working days. Without one, working days are Monday to Friday."
+            ),
             "interval_anchor": gettext_lazy(
                 "The start of the first interval. Defaults to the start date if that is set."
             ),
@@ -196,24 +151,19 @@ class TimingForm(PartialModelForm):
         rule, command = split_typed(data.get("cron", ""))
         if command:
             data["cron"], data[CRONTAB_COMMAND] = rule, command
-        plain = _parse_plain_rule(data)
-        if plain is not None:
-            # Keeps the cron field in sync, in case the user switches to it.
-            data["cron"] = plain.text
         return data
 
     @property
     def is_blank(self) -> bool:
         """Return whether the selected schedule type needs input and has none yet."""
-        names = _FIELDS_BY_KIND.get(self.data.get("kind", ""), ())
-        return bool(names) and not any(self.data.get(name) for name in names)
+        return controls.is_blank(self.data)
 
     def full_clean(self) -> None:
         with timezone.override(self._zone(self.data.get("timezone"))):
             super().full_clean()
 
     def clean(self) -> dict[str, Any]:
-        cleaned: dict[str, Any] = super().clean() or self.cleaned_data
+        cleaned = self.cleaned_data
         for name in _DEFAULTED:
             if name in cleaned and cleaned[name] in (None, ""):
                 cleaned[name] = self._default(name)
@@ -222,25 +172,11 @@ class TimingForm(PartialModelForm):
             stored = getattr(self.instance, name)
             if cleaned[name].replace("\r\n", "\n") == stored.replace("\r\n", "\n").strip():
                 cleaned[name] = stored
-        if cleaned.get("kind") == DAILY:
-            cleaned["kind"] = Schedule.Kind.CRON.value
-            if cleaned.get("plain_at") is None and "plain_at" not in self.errors:
-                self.add_error("plain_at", ValidationError(_("Enter a time of day.")))
-            elif _is_equivalent(self.instance.cron, cleaned.get("cron", "")):
-                cleaned["cron"] = self.instance.cron
-        if cleaned.get("kind") != Schedule.Kind.INTERVAL and "interval_anchor" in cleaned:
-            # The field is prefilled whichever type is selected.
-            cleaned["interval_anchor"] = self.instance.interval_anchor
-        elif cleaned.get("starts_at") and self._has_suggested_anchor(cleaned):
+        cleaned = super().clean()
+        is_interval = cleaned.get("kind") == Schedule.Kind.INTERVAL
+        if is_interval and cleaned.get("starts_at") and self._has_suggested_anchor(cleaned):
             cleaned["interval_anchor"] = cleaned["starts_at"]
         return cleaned
-
-    def clean_plain_at(self) -> time | None:
-        """Refuse seconds, which the cron expression that is stored would drop."""
-        at: time | None = self.cleaned_data["plain_at"]
-        if at and (at.second or at.microsecond):
-            raise ValidationError(_("Enter a time without seconds."))
-        return at
 
     def _has_suggested_anchor(self, cleaned: dict[str, Any]) -> bool:
         """Return whether the interval start still holds the prefilled midnight."""
@@ -250,9 +186,8 @@ class TimingForm(PartialModelForm):
         return bool(anchor.replace(tzinfo=None) == self.initial.get("interval_anchor"))
 
     def _prepare(self) -> None:
+        self.open_controls()
         if self.instance.pk:
-            stored = {name: getattr(self.instance, name) for name in ("kind", "cron")}
-            self.initial.update(to_form_values(stored))
             for name, field in self.fields.items():
                 if name in INSTANT_FIELDS and isinstance(field, parsed.DateTimeField):
                     field.stored = getattr(self.instance, name)
@@ -270,9 +205,13 @@ class TimingForm(PartialModelForm):
 
     def _localize_initial(self) -> None:
         tz = self._zone(self.initial.get("timezone"))
-        if not self.initial.get("interval_anchor"):
+        today = utc_now().astimezone(tz).date()
+        suggested: dict[str, Any] = {"calendar_date": today, "calendar_every": 2}
+        if self.instance.kind != Schedule.Kind.INTERVAL:
             # Starting at midnight aligns the runs with the hour.
-            self.initial["interval_anchor"] = datetime.combine(utc_now().astimezone(tz), time())
+            suggested["interval_anchor"] = datetime.combine(today, time())
+        for name, value in suggested.items():
+            self.initial[name] = self.initial.get(name) or value
         for name in INSTANT_FIELDS:
             value = self.initial.get(name)
             if isinstance(value, datetime) and value.tzinfo is not None:
@@ -284,8 +223,7 @@ class TimingForm(PartialModelForm):
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
         # Drop model errors about fields that are not on this form, and about the old value of a
         # field whose new value was already rejected.
-        if self.data.get("kind") == DAILY and self.errors.keys() & {*PLAIN_FIELDS}:
-            by_field.pop("cron", None)
+        super()._filter_model_errors(by_field)
         for name in [name for name in by_field if name in self.errors or not self._has_field(name)]:
             del by_field[name]
 
@@ -301,26 +239,3 @@ def first_valid_zone(*names: Any) -> tzinfo:
         except TimetableError:
             continue
     return zone_or_default("")
-
-
-def _parse_plain_rule(data: QueryDict) -> SimpleRule | None:
-    if data.get("kind") != DAILY:
-        return None
-    try:
-        return SimpleRule(
-            at=parse_time(data.get("plain_at", "")),
-            weekdays=tuple(sorted({int(day) for day in data.getlist("plain_weekdays")} & _WEEK)),
-            day=int(data.get("plain_day", "")) if data.get("plain_day") else None,
-        )
-    except ValueError:
-        return None
-
-
-_WEEK = frozenset(range(1, 8))
-
-
-def _is_equivalent(stored: str, entered: str) -> bool:
-    try:
-        return cron_fields(stored) == cron_fields(entered)
-    except TimetableError:
-        return False

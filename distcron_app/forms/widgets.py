@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -109,6 +109,12 @@ class SecondsInput(forms.TextInput):
             return invalid
 
 
+class CountInput(forms.NumberInput):
+    """A number of days, weeks or months. The style sheet shows the unit of the selected choice."""
+
+    template_name = "admin/distcron/widgets/count.html"
+
+
 class _Choices(forms.widgets.ChoiceWidget):
     """A group of radio buttons or checkboxes.
 
@@ -139,22 +145,28 @@ class PillSelect(_Choices, forms.RadioSelect):
 
 
 class KindSelect(PillSelect):
-    """The schedule type, below the preset buttons. ``presets`` returns their labels and values."""
+    """Radio buttons in a row. Those in ``unlisted`` appear only if they are selected."""
 
-    template_name = "admin/distcron/widgets/kinds.html"
-
-    def __init__(
-        self, *, label: str | Promise, presets: Callable[[], list[tuple[str, str]]]
-    ) -> None:
+    def __init__(self, *, label: str | Promise, unlisted: Container[str]) -> None:
         super().__init__(label=label)
-        self._presets = presets
+        self._unlisted = unlisted
 
-    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        return {**super().get_context(name, value, attrs), "presets": self._presets()}
+    def optgroups(self, *args: Any, **options: Any) -> list[Any]:
+        return [
+            (name, [option], index)
+            for name, (option,), index in super().optgroups(*args, **options)
+            if option["selected"] or option["value"] not in self._unlisted
+        ]
 
 
 class PillSelectMultiple(_Choices, forms.CheckboxSelectMultiple):
     """Checkboxes in a row."""
+
+
+class GridSelectMultiple(PillSelectMultiple):
+    """Checkboxes in columns of equal width."""
+
+    style = "dc-pills dc-grid"
 
 
 class WeekdaysInput(PillSelectMultiple):

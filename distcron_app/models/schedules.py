@@ -417,7 +417,7 @@ class Schedule(Policies):
         self.__dict__.update(normalized(self.__dict__))
         if self.kind != self.Kind.INTERVAL:
             self.interval_seconds = None
-        elif self.interval_anchor is None:
+        elif self.interval_anchor is None and not self._keeps_unanchored_interval():
             self.interval_anchor = self.starts_at or utc_now().replace(microsecond=0)
         if errors := schedule_validation.validate(self):
             raise ValidationError(errors)
@@ -650,6 +650,14 @@ class Schedule(Policies):
             fields |= PLAN_FIELDS
         self.version += 1
         return frozenset(fields | {"version", "updated_at"})
+
+    def _keeps_unanchored_interval(self) -> bool:
+        """Return whether the ORM stored this interval without a start. Adding one would move it."""
+        stored = self.stored_row()
+        if stored is None or stored.interval_anchor is not None:
+            return False
+        names = ("kind", "interval_seconds", "starts_at")
+        return all(getattr(stored, name) == getattr(self, name) for name in names)
 
     def _next_times(self) -> Iterator[datetime]:
         if not self.runs_here:

@@ -178,6 +178,14 @@ def addresses(rows: dict[str, Any]) -> list[str]:
     return list(dict.fromkeys(found))
 
 
+def choose_weekdays(page: Page) -> None:
+    """Fill in the schedule form for 09:00 from Monday to Friday."""
+    page.check("[name=kind][value=weeks]")
+    for day in range(1, 6):
+        page.check(f"[name=plain_weekdays][value='{day}']")
+    page.fill("#id_plain_at", "09:00")
+
+
 def tab_to(page: Page, target: Locator) -> None:
     """Press Tab until the element has the focus."""
     for _step in range(MOST_TABS):

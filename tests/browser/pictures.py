@@ -15,7 +15,7 @@ import pytest
 from distcron_app.clock import Clock
 from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.models import Node, Run, Schedule
-from tests.browser.conftest import SignIn
+from tests.browser.conftest import SignIn, choose_weekdays
 from tests.integration.lock_rows import hold, redis_locks, remove_ttl
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -51,7 +51,7 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
     form.goto("/admin/distcron/schedule/add/")
     form.get_by_label("Name:").fill("Weekly report")
     form.get_by_label("Job:").fill("project.demo.slow_report")
-    form.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(form)
     form.get_by_text("At 09:00, Monday to Friday").first.wait_for()
     save(form, "form")
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+from itertools import product
 from typing import Any
 
 import pytest
 from django.urls import reverse
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, Route, expect
 
+from distcron_app.forms.repeat.controls import CONTROLS, KINDS, controls_of
 from distcron_app.models import Schedule
-from tests.browser.conftest import LOOKS, ZOOMED, SignIn, inspect, tab_to
+from tests.browser.conftest import LOOKS, ZOOMED, SignIn, choose_weekdays, inspect, tab_to
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 
@@ -69,14 +71,19 @@ def choose_cron(page: Page, rule: str = "") -> None:
 
 
 @pytest.mark.tier("ci")
-def test_weekday_schedule_is_created_by_keyboard_in_four_steps(page: Page) -> None:
+def test_weekday_schedule_is_created_by_keyboard(page: Page) -> None:
     page.goto(reverse(ADD))
     keys = page.keyboard
     keys.type("Morning report")  # the name has the focus
     tab_to(page, page.get_by_role("combobox", name="Job"))
     keys.type("one line")  # the job's description
-    tab_to(page, page.get_by_role("button", name="Weekdays 09:00"))
-    keys.press("Enter")
+    tab_to(page, page.get_by_role("radio", name="Daily"))
+    keys.press("ArrowRight")
+    for day in range(1, 6):
+        tab_to(page, page.locator(f"[name=plain_weekdays][value='{day}']"))
+        keys.press("Space")
+    tab_to(page, page.locator("#id_plain_at"))
+    keys.type("0900A")
     expect(preview(page)).to_contain_text("At 09:00, Monday to Friday")
     first = preview(page).locator("tbody time").first.get_attribute("datetime")
     tab_to(page, page.locator("#id_timezone"))
@@ -89,6 +96,31 @@ def test_weekday_schedule_is_created_by_keyboard_in_four_steps(page: Page) -> No
     assert schedule.next_run_at is not None and schedule.next_run_at.isoformat() == first
     listed = ctl("next", "morning-report", "--json").data["occurrences"]
     assert listed[0]["scheduled_at"] == first.replace("+00:00", "Z")
+
+
+def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
+    page = sign_in(java_script_enabled=False).new_page()
+    page.goto(reverse(ADD))
+    inputs = page.locator("#schedule_form [name]")
+    visible = "all => all.filter((each) => each.checkVisibility()).map((each) => each.name)"
+    choices = {
+        "interval_frequency": ("always", "period", "period"),
+        "days_frequency": ("each", "few", "each"),
+        "weeks_frequency": ("few", "each", "each"),
+        "months_frequency": ("each", "quarter2", "few"),
+    }
+    for kind, index, on in product(dict(KINDS), range(3), ("days", "weekday", "first_working")):
+        selected = {name: values[index] for name, values in choices.items()}
+        selected |= {"kind": kind, "plain_on": on}
+        page.evaluate(
+            """(selected) => {
+              const form = document.querySelector("#schedule_form");
+              for (const name in selected) form.elements[name].value = selected[name];
+            }""",
+            selected,
+        )
+        shown = set(inputs.evaluate_all(visible)) & set(CONTROLS)
+        assert shown == set(controls_of(selected)), selected
 
 
 BAD_RULES = [
@@ -140,7 +172,7 @@ def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: Sig
     page.fill("#id_timezone", "America/New_York")
     expect(page.locator("[data-part=clock]")).to_contain_text(re.compile("E[SD]T, UTC−[45], now"))
     page.locator(".dc-more > summary").click()
-    page.get_by_text("Date range, holidays").click()
+    page.get_by_text("Date range, start jitter").click()
     page.fill("#id_starts_at", "2055-03-13T12:00")
     first = region.locator("tbody tr").first
     expect(first).to_contain_text(re.compile(r"02:30 .*not exist.* 14 March 2055"))
@@ -174,7 +206,7 @@ def test_job_search_and_argument_inputs_from_the_signature(
     batch.press_sequentially("many")
     expect(page.locator("#id_arguments")).to_have_value('{\n  "batch": "many"\n}')
     expect(page.locator(".dc-problem")).to_contain_text("whole number")
-    page.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(page)
     save(page)
     expect(page.locator(".errornote")).to_be_visible()
     expect(batch).to_have_value("many")
@@ -234,7 +266,7 @@ def test_editing_shows_how_the_next_run_moves(page: Page) -> None:
     page.goto(reverse("admin:distcron_schedule_change", args=[schedule.pk]))
     expect(preview(page).locator("tbody tr")).to_have_count(10)
     expect(page.locator(".dc-moved")).to_have_count(0)
-    page.fill("#id_cron", "30 4 1 1 *")
+    page.fill("#id_plain_at", "04:30")
     expect(page.locator(".dc-moved")).to_contain_text("02:30 WIB, after saving")
 
 
@@ -281,7 +313,7 @@ def test_expanded_form_is_accessible_and_fits_the_viewport(
 ) -> None:
     page = sign_in(**look).new_page()
     page.goto(reverse(ADD))
-    page.locator(".dc-presets button").nth(3).click()
+    choose_weekdays(page)
     expect(preview(page).locator("tbody tr")).to_have_count(10)
     page.locator(".dc-more > summary").click()
     for group in page.locator(".dc-more details summary").all():
@@ -297,7 +329,7 @@ def test_form_is_usable_with_forced_colours(
     context.add_cookies(sign_in(java_script_enabled=False).cookies())  # type: ignore[arg-type]
     page = context.new_page()
     page.goto(reverse(ADD))
-    page.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(page)
     expect(preview(page).locator("tbody tr")).to_have_count(10)
     page.locator(".dc-more > summary").click()
     for group in page.locator(".dc-more details summary").all():
@@ -320,7 +352,7 @@ def test_form_works_under_a_strict_csp(browser: Browser, sign_in: SignIn, live_s
     page.on("console", lambda message: said.append(message.text))
     page.goto(reverse(ADD))
     page.get_by_role("combobox", name="Job").fill("greet")
-    page.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(page)
     expect(preview(page)).to_contain_text("At 09:00, Monday to Friday")
     refused = [text for text in said if "Content Security Policy" in text]
     context.close()
@@ -334,7 +366,7 @@ def test_a_command_with_retries_and_an_alert_needs_no_advanced_section(page: Pag
     job.fill("clearsessions")
     job.press("Enter")
     page.get_by_label("args", exact=True).fill("--verbosity 2")
-    page.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(page)
     expect(page.get_by_label("Retry backoff")).to_be_hidden()
     page.get_by_label("Maximum attempts").fill("3")
     expect(page.get_by_label("Retry backoff")).to_be_visible()
@@ -361,14 +393,13 @@ def test_hidden_fields_keep_their_values_and_reappear_with_an_error(page: Page) 
     for field in (delay, interval):
         field.fill("soon")
     page.fill("#id_max_attempts", "1")
-    page.get_by_role("button", name="Weekdays 09:00").click()
+    choose_weekdays(page)
     for field in (delay, interval):
         expect(field).to_be_hidden()
     with page.expect_navigation():
         save(page)
-    for field in (delay, interval):
-        expect(field).to_be_visible()
-        field.fill("45")
+    expect(interval).to_be_hidden()  # it belongs to another choice, and is ignored
+    delay.fill("45")
     with page.expect_navigation():
         save(page)
 

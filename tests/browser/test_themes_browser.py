@@ -70,7 +70,7 @@ UNSEEN_INPUTS = """() => {
 
 # Finds overlapping buttons and inputs in the schedule form.
 OVERLAPPING = """() => {
-  const some = "#id_name, #id_key, #id_plain_at, #id_plain_day, .dc-presets button";
+  const some = "#id_name, #id_key, #id_plain_at, #id_days_frequency, .dc-pills label";
   const all = [...document.querySelectorAll(some)]
     .map((each) => [each, each.getBoundingClientRect()]);
   return all.filter(([one, a]) => all.some(([other, b]) => one !== other

@@ -24,7 +24,15 @@ from distcron_app.timetable import (
     WallTimetable,
 )
 from distcron_app.timetable.calendars import Excluding
-from distcron_app.timetable.text.outlines import Grid, Outline, Steps, Times, even_step, outline
+from distcron_app.timetable.text.outlines import (
+    Grid,
+    Outline,
+    Steps,
+    Times,
+    even_step,
+    joined_steps,
+    outline,
+)
 from distcron_app.timetable.text.phrases import (
     MAX_ITEMS,
     MIN_RANGE_LENGTH,
@@ -133,6 +141,8 @@ def _calendar_frequency(timetable: CalendarInterval) -> str:
 
 def _union_sentence(timetable: Union, timezone: str) -> str:
     rules = list(timetables.parts(timetable))
+    if steps := _as_steps(rules):
+        return steps
     zones = {rule.timezone for rule in rules if isinstance(rule, WallTimetable)}
     sentences = []
     for rule in rules:
@@ -141,6 +151,16 @@ def _union_sentence(timetable: Union, timezone: str) -> str:
             sentence = _("%(rule)s (%(zone)s)") % {"rule": sentence, "zone": rule.timezone}
         sentences.append(sentence)
     return pgettext("between the rules of one timetable", "; ").join(sentences)
+
+
+def _as_steps(rules: list[Timetable]) -> str:
+    """Describe cron rules that differ only in their times, if those are evenly spaced."""
+    crons = [rule for rule in rules if isinstance(rule, Cron)]
+    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) > 1:
+        return ""
+    joined = joined_steps([rule.expression for rule in crons])
+    fixed = min(crons, key=lambda rule: timetables.fields(rule.expression).wildcard)
+    return "" if joined is None else _with_dst_policy(_cron_sentence(joined), fixed)
 
 
 def _excluding_sentence(timetable: Excluding, timezone: str) -> str:
@@ -198,7 +218,7 @@ def _day_sentence(summary: Outline, params: dict[str, str]) -> str:
     if summary.months:
         params["months"] = _month_words(summary.months)
         return _("%(time)s on the %(days)s of %(months)s") % params
-    if summary.last_day or _LONGEST_MONTH in summary.nearest_weekdays:
+    if summary.last_day or {1, _LONGEST_MONTH} & {*summary.nearest_weekdays}:
         return _("%(time)s on the %(days)s of the month") % params
     return _("%(time)s on the %(days)s") % params
 
@@ -244,8 +264,9 @@ def _grid_sentence(minutes: str, hours: tuple[int, ...]) -> str:
 
 def _day_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:
     last = [pgettext("day of the month", "last day")] if summary.last_day else []
+    named = {1: _("first weekday"), _LONGEST_MONTH: _("last weekday")}
     last += [
-        _("last weekday") if day == _LONGEST_MONTH else _("weekday nearest the %s") % ordinal(day)
+        named.get(day) or _("weekday nearest the %s") % ordinal(day)
         for day in summary.nearest_weekdays
     ]
     words = format_ranges(summary.days, ordinal, join, more=last)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from distcron_app import timetable as timetables
@@ -81,6 +81,18 @@ def outline(expression: str) -> Outline:
         months=tuple(sorted(parsed.months)) if len(parsed.months) < 12 else (),
         nearest_weekdays=tuple(sorted(parsed.nearest_weekdays)),
     )
+
+
+def joined_steps(expressions: Sequence[str]) -> Outline | None:
+    """Summarize expressions for the same days, if their times are evenly spaced together."""
+    parsed = [timetables.fields(expression) for expression in expressions]
+    times = sorted({h * 60 + m for each in parsed for h in each.hours for m in each.minutes})
+    step = even_step(times)
+    if len(times) <= MAX_ITEMS or not step:
+        return None
+    steps = Steps(step=step, first=times[0], last=times[-1])
+    first, *others = {replace(outline(expression), time=steps) for expression in expressions}
+    return None if others else first
 
 
 def _from_monday(weekday: int) -> int:

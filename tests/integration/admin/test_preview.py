@@ -240,7 +240,7 @@ def test_the_preview_shows_the_scheduled_times_that_are_planned() -> None:
         ({"timezone": "Jakarta"}, "Time zone", "Did you mean Asia/Jakarta?"),
         ({"kind": "interval", "interval_seconds": "0"}, "Every", ""),
         ({"kind": "calendar", "calendar_every": "0"}, "Every", ""),
-        ({"kind": "calendar", "calendar_every": "1"}, "First day", ""),
+        ({"kind": "calendar", "calendar_every": "1"}, "Starting on", ""),
         ({"starts_at": "yesterday"}, "Start date", "not a date"),
         ({"max_runs": "0"}, "Maximum runs", "at least 1"),
         ({"spread_seconds": "86401"}, "Start jitter (seconds)", "86,400"),

@@ -1,4 +1,4 @@
-"""The schedule form: simple rules, presets, double submissions, copies and "Save and run now"."""
+"""The schedule form: simple rules, fixes, double submissions, copies and "Save and run now"."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from django.utils import translation
 from distcron_app import operations
 from distcron_app.admin.preview import Note, Preview, build_preview
 from distcron_app.forms import ScheduleForm
-from distcron_app.forms.presets import presets
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
@@ -65,7 +64,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
     schedule = Schedule.objects.get()
     assert (schedule.kind, schedule.cron) == ("cron", "0 9 * * mon-fri")
     sent = inputs(admin.get(url(schedule)).text)
-    assert (sent["kind"], sent["plain_at"]) == (["daily"], ["09:00"])
+    assert (sent["kind"], sent["plain_at"]) == (["weeks"], ["09:00"])
     assert sent["plain_weekdays"] == ["1", "2", "3", "4", "5"]
 
 
@@ -117,21 +116,6 @@ def test_minutes_and_hours_are_typed_as_such(admin: Client) -> None:
     schedule = Schedule.objects.get()
     assert schedule.interval_seconds == 5400
     assert inputs(admin.get(url(schedule)).text)["interval_seconds"] == ["90"]
-
-
-def test_every_preset_runs_and_no_two_are_the_same() -> None:
-    with translation.override("en"):
-        found = [shown(pressed(value, kind="cron", cron="bad")) for _label, value in presets()]
-    assert [each.words for each in found] == [
-        "Every 5 minutes",
-        "Every hour",
-        "At 02:30 every day",
-        "At 09:00, Monday to Friday",
-        "At 09:00 every Monday",
-        "At 02:30 on the 1st",
-        "At 02:30 on the last day of the month",
-        "At 02:30 on the 1st of January, April, July and October",
-    ]
 
 
 # --- notes and their buttons ------------------------------------------------------------

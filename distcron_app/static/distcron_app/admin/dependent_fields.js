@@ -11,7 +11,8 @@ const isSet = (name) => !["", "0"].includes(value(name));
 const hasRetries = () => isSet("max_attempts") && value("max_attempts") !== "1";
 const hasTimeout = () => isSet("run_timeout_seconds") || isSet("total_timeout_seconds");
 const isScheduled = () => value("kind") !== "manual";
-const followsLocalTime = () => ["daily", "cron", "calendar"].includes(value("kind"));
+const followsLocalTime = () =>
+  value("kind") === "interval" ? value("interval_frequency") === "period" : isScheduled() && value("kind") !== "once";
 
 // The condition for showing each row, by its first field.
 const CONDITIONS = {
@@ -31,7 +32,6 @@ const CONDITIONS = {
   catchup_window_seconds: () => isScheduled() && value("misfire") !== "skip",
   catchup_max: () => isScheduled() && value("misfire") === "run_all",
   memory_limit_mb: () => value("isolation") === "own",
-  calendar_action: () => isSet("calendar"),
   spread_by: () => isSet("spread_seconds"),
   spread_key: () => isSet("spread_seconds"),
   gap: followsLocalTime,

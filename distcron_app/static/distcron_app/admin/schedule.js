@@ -1,4 +1,4 @@
-// Live preview, preset buttons and job search for the schedule form. The server renders the
+// Live preview, suggested fixes and job search for the schedule form. The server renders the
 // fragments. Each feature has a plain input or submit button that works without JavaScript.
 
 const DELAY_MS = 300;

@@ -1,4 +1,4 @@
-"""Simple rules, pasted crontab lines and suggested fixes."""
+"""Repeat rules and suggested fixes."""
 
 from __future__ import annotations
 
@@ -9,19 +9,31 @@ from typing import Any
 import pytest
 
 from distcron_app.timetable import Cron, build, canonical, fields
-from distcron_app.timetable.simple_rules import LAST_DAY, SimpleRule, simple_rule
+from distcron_app.timetable.limits import MAX_CRON_LINES
+from distcron_app.timetable.repeats import Repeat, read_repeat
 from distcron_app.timetable.text import timetable_warnings
 from distcron_app.timetable.text.suggested_fixes import suggest_fix
 
 NOW = datetime(2027, 1, 15, 12, tzinfo=UTC)
 
 
-def test_every_simple_rule_round_trips_through_cron() -> None:
-    weekdays = [days for count in range(7) for days in combinations(range(1, 8), count)]
-    for chosen in weekdays:
-        for day in (None, 1, 31, LAST_DAY):
-            rule = SimpleRule(at=time(23, 5), weekdays=chosen, day=day)
-            assert simple_rule(rule.text) == rule
+def test_every_set_of_weekdays_round_trips_through_cron() -> None:
+    for chosen in (days for count in range(7) for days in combinations(range(1, 8), count)):
+        rule = Repeat(at=time(23, 5), weekdays=chosen)
+        assert read_repeat(rule.text) == rule
+
+
+@pytest.mark.parametrize("step", [1, 2, 3, 5, 10, 15, 20, 30, 40, 45, 60, 90, 120, 300])
+@pytest.mark.parametrize("weekdays", [(7,), (1, 2, 3, 4, 5)])
+def test_period_round_trips_also_past_midnight(step: int, weekdays: tuple[int, ...]) -> None:
+    for first in (0, 9 * 60 + 7, 22 * 60 + 30):
+        for length in (600 // step * step, 1439 // step * step):
+            at, until = (time(*divmod(each % 1440, 60)) for each in (first, first + length))
+            rule = Repeat(at=at, until=until, step=step, weekdays=weekdays)
+            assert len(rule.text.splitlines()) <= MAX_CRON_LINES
+            assert read_repeat(rule.text) == rule
+            for line in rule.text.splitlines():
+                assert timetable_warnings(build(kind="cron", cron=line)) == []
 
 
 @pytest.mark.parametrize(
@@ -31,20 +43,22 @@ def test_every_simple_rule_round_trips_through_cron() -> None:
         ("@daily", "0 0 * * *"),
         ("0 9 * * sat,sun", "0 9 * * sat,sun"),
         ("0 9 1-31 * *", "0 9 * * *"),
+        ("0 9 * * 1\n0 9 * * 1", "0 9 * * mon"),
+        ("0 9 29-L 1/6 *", "0 9 29-31 jan,jul *"),
     ],
 )
 def test_another_spelling_of_a_plain_rule_means_the_same(text: str, expected: str) -> None:
-    found = simple_rule(text)
+    found = read_repeat(text)
     assert found is not None and found.text == expected
 
 
 @pytest.mark.parametrize(
     "text",
-    ["*/5 * * * *", "0 9,17 * * *", "0 9 1,15 * *", "0 9 * jan *", "0 9 * * fri#2", "0 9 * * L5",
-     "0 9 13 * &fri", "0 9 1,L * *", "bad", ""],
+    ["*/45 * * * *", "0 9,12,17 * * *", "0 9,17 1 * *", "0 9 1 * mon", "0 9 * * fri#2,L5",
+     "0 9 13 * &fri", "bad", ""],
 )  # fmt: skip
-def test_complex_expression_is_not_a_simple_rule(text: str) -> None:
-    assert simple_rule(text) is None
+def test_complex_expression_is_not_a_repeat(text: str) -> None:
+    assert read_repeat(text) is None
 
 
 def built(values: dict[str, Any]) -> Any:

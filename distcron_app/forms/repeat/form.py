@@ -1,0 +1,208 @@
+"""The form fields under "Repeats"."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime, time
+from typing import Any
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils.dates import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
+from django.utils.functional import Promise
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import pgettext_lazy
+
+from distcron_app.forms.base import PartialModelForm
+from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.opening import stored_controls
+from distcron_app.forms.repeat.saving import to_columns
+from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput
+from distcron_app.forms.widgets import PillSelectMultiple as Pills
+from distcron_app.models import Schedule
+from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
+from distcron_app.parsing import fields as parsed
+from distcron_app.timetable.grammar import AND
+from distcron_app.timetable.repeats import LAST, have_same_times
+
+_Label = str | Promise
+_ON, _FREQUENCY = pgettext_lazy("days of a schedule", "On"), _("Frequency")
+_WEEKDAYS = [(number + 1, name) for number, name in WEEKDAYS_ABBR.items()]
+# The controls that are also model fields.
+_COLUMNS = [name for name in controls.CONTROLS if name in TIMETABLE_FIELDS]
+
+
+class _Days(forms.TypedMultipleChoiceField):
+    """Numbered checkboxes. A blank value, as a select would post it, selects none."""
+
+    def __init__(
+        self,
+        label: _Label,
+        choices: Iterable[tuple[int, _Label]],
+        widget: type[Pills] = Pills,
+        **options: Any,
+    ) -> None:
+        options |= {"required": False, "coerce": int, "widget": widget(label=label)}
+        super().__init__(label=label, choices=list(choices), **options)
+
+    def to_python(self, value: Any) -> list[str]:
+        return list(dict.fromkeys(filter(None, super().to_python(value) or ())))
+
+
+def _time(label: _Label, **options: Any) -> forms.Field:
+    widget = TimeOfDayInput(attrs={"size": 8})
+    options |= {"required": False, "validators": [_refuse_seconds]}
+    return parsed.TimeField(label=label, widget=widget, **options)
+
+
+def _select(label: _Label, choices: Mapping[Any, _Label], **options: Any) -> forms.Field:
+    """Return a select. If it is omitted from the data, its first choice applies."""
+    first = next(iter(choices))
+    options |= {"required": False, "initial": first, "empty_value": first, "coerce": type(first)}
+    return forms.TypedChoiceField(label=label, choices=list(choices.items()), **options)
+
+
+def _refuse_seconds(at: time) -> None:
+    if at.second or at.microsecond:
+        raise ValidationError(_("Enter a time without seconds."))
+
+
+class RepeatForm(PartialModelForm):
+    """One choice of how a schedule repeats, with its controls. ``clean()`` sets the model's fields.
+
+    Controls that do not belong to the choice are not validated, and change nothing.
+    """
+
+    kind = forms.ChoiceField(
+        label=_("Repeats"),
+        choices=[*controls.KINDS, *controls.UNLISTED_KINDS],
+        initial=controls.DAYS,
+        widget=KindSelect(label=_("Repeats"), unlisted=dict(controls.UNLISTED_KINDS)),
+    )
+    interval_frequency = _select(
+        pgettext_lazy("an interval runs", "When"),
+        {controls.ALWAYS: _("All the time"), controls.PERIOD: _("At certain hours or days")},
+    )
+    period_from = _time(pgettext_lazy("time of day", "From"), initial=time(9))
+    period_until = _time(
+        pgettext_lazy("time of day", "Up to and including"),
+        initial=time(17),
+        help_text=_("An earlier time is on the next day."),
+    )
+    period_weekdays = _Days(_ON, _WEEKDAYS, initial=[1, 2, 3, 4, 5])
+    days_frequency = _select(
+        _FREQUENCY, {controls.EACH: _("Every day"), controls.FEW: _("Every few days")}
+    )
+    weeks_frequency = _select(
+        _FREQUENCY, {controls.EACH: _("Every week"), controls.FEW: _("Every 2 or more weeks")}
+    )
+    months_frequency = _select(
+        _FREQUENCY,
+        {
+            controls.EACH: _("Every month"),
+            "quarter1": _("Every quarter: Jan, Apr, Jul, Oct"),
+            "quarter2": _("Every quarter: Feb, May, Aug, Nov"),
+            "quarter3": _("Every quarter: Mar, Jun, Sep, Dec"),
+            controls.FEW: _("Every few months from a date"),
+        },
+    )
+    plain_months = _Days(_("Months"), MONTHS_3.items(), GridSelectMultiple)
+    plain_on = _select(
+        _ON,
+        {
+            controls.ON_DAYS: _("Selected days of the month"),
+            controls.ON_WEEKDAY: _("A weekday, such as the second Tuesday"),
+            controls.FIRST_WORKING_DAY: _("The first working day"),
+            controls.LAST_WORKING_DAY: _("The last working day"),
+        },
+    )
+    plain_day = _Days(
+        _("Days of the month"),
+        [*((day, str(day)) for day in range(1, 32)), (LAST, _("last day"))],
+        GridSelectMultiple,
+    )
+    plain_nth = _select(
+        pgettext_lazy("first to last weekday of a month", "Which"),
+        {
+            1: pgettext_lazy("weekday of a month", "First"),
+            2: pgettext_lazy("weekday of a month", "Second"),
+            3: pgettext_lazy("weekday of a month", "Third"),
+            4: pgettext_lazy("weekday of a month", "Fourth"),
+            LAST: pgettext_lazy("weekday of a month", "Last"),
+        },
+    )
+    plain_nth_weekday = _select(_("Weekday"), {day + 1: name for day, name in WEEKDAYS.items()})
+    plain_weekdays = _Days(_ON, _WEEKDAYS)
+    plain_at = _time(_("At"))
+
+    def open_controls(self) -> None:
+        """Set the initial values of the controls from the stored schedule."""
+        if self.instance.pk:
+            self.initial.update(stored_controls(self.instance))
+
+    def clean(self) -> dict[str, Any]:
+        cleaned: dict[str, Any] = super().clean() or self.cleaned_data
+        names = controls.controls_of(cleaned)
+        for name in self.fields.keys() & set(controls.CONTROLS) - set(names):
+            self.errors.pop(name, None)
+            if name in _COLUMNS:
+                cleaned[name] = getattr(self.instance, name)
+        if "kind" in cleaned:
+            columns = self._columns(cleaned, names)
+            cleaned |= {name: value for name, value in columns.items() if name in self.fields}
+            if "cron" in columns and not self.errors.keys() & set(names):
+                # In case the user switches to the cron expression.
+                self.data["cron"] = columns["cron"]  # type: ignore[index]
+        return cleaned
+
+    def _columns(self, cleaned: dict[str, Any], names: list[str]) -> dict[str, Any]:
+        """Return the model values to store. With an error, the stored ones stand in for them."""
+        stored = {name: getattr(self.instance, name) for name in ("kind", *_COLUMNS)}
+        if self.errors.keys() & set(names):
+            return {} if cleaned["kind"] in Schedule.Kind.values else stored
+        if self._is_untouched(cleaned, names):
+            return stored
+        try:
+            columns = to_columns(cleaned)
+        except ValidationError as error:
+            for name, errors in error.error_dict.items():
+                self.add_error(name, errors)
+            return stored
+        if "cron" in columns and self._means_stored_cron(columns["cron"]):
+            columns["cron"] = self.instance.cron
+        return columns
+
+    def _is_untouched(self, cleaned: dict[str, Any], names: list[str]) -> bool:
+        """Return whether the controls are as the stored schedule opened them in a simpler form."""
+        if not self.instance.pk or cleaned["kind"] == self.instance.kind:
+            return False
+        # A working day also depends on the calendar.
+        others = ("calendar", "calendar_action", "timezone") if "plain_on" in names else ()
+        return all(
+            _comparable(cleaned.get(name)) == _comparable(self[name].initial)
+            for name in self.fields.keys() & {"kind", *names, *others}
+        )
+
+    def _means_stored_cron(self, text: str) -> bool:
+        # DAILY once stored a day with weekdays as alternatives, and may post that back unchanged.
+        spellings = {text, text.replace(AND, "")}
+        return any(have_same_times(self.instance.cron, each) for each in spellings)
+
+    def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
+        """Move the errors of model fields that the selected choice does not display."""
+        names = controls.controls_of(self.data)
+        hidden = [name for name in by_field if name in _COLUMNS and name not in names]
+        errors = [error for name in hidden for error in by_field.pop(name)]
+        if not errors or self.errors.keys() & {"kind", "calendar", *names}:
+            return
+        if "plain_day" in names:
+            by_field["plain_day"] = [ValidationError(_("The selected months have no such day."))]
+        else:
+            by_field["kind"] = errors
+
+
+def _comparable(value: Any) -> Any:
+    """Return a cleaned or an initial value in a form that is common to both."""
+    if isinstance(value, datetime):
+        return value.replace(tzinfo=None)
+    return sorted(value) if isinstance(value, list) else getattr(value, "pk", value)

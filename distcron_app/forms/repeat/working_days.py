@@ -1,0 +1,69 @@
+"""The first and the last working day of a month.
+
+Without a holiday calendar, working days are Monday to Friday, for which cron has ``1W`` and ``LW``.
+With one, the run is on the 1st or the last day, and the calendar moves it to a day that it allows.
+"""
+
+from __future__ import annotations
+
+from datetime import date, datetime, time
+
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import utc_now
+from distcron_app.forms.repeat.controls import FIRST_WORKING_DAY, LAST_WORKING_DAY
+from distcron_app.models import Calendar, Schedule
+from distcron_app.models.zones import zone_or_default
+from distcron_app.timetable.repeats import LAST, Repeat
+
+# The day of the month, and the direction in which a calendar moves it.
+WORKING_DAYS = {
+    FIRST_WORKING_DAY: (1, Schedule.Excluded.NEXT.value),
+    LAST_WORKING_DAY: (LAST, Schedule.Excluded.PREVIOUS.value),
+}
+_WEEKEND = {6, 7}
+
+
+def calendar_problem(calendar: Calendar, timezone: str, at: time) -> str:
+    """Return why the calendar would move the run to another day than the working day, or ""."""
+    params = {"name": calendar.name, "zone": calendar.timezone}
+    if not _days_off(calendar):
+        message = _(
+            "The calendar “%(name)s” excludes no weekdays, so a run could fall on a weekend. "
+            "Select the weekly days off in the calendar."
+        )
+        return message % params
+    # January and July cover both offsets of a zone with DST.
+    days = (date(utc_now().year, month, 15) for month in (1, 7))
+    zone = zone_or_default(timezone)
+    if any(calendar.day_of(datetime.combine(day, at, zone)) != day for day in days):
+        message = _(
+            "At this time of day, the date is different in the calendar “%(name)s” (%(zone)s). "
+            "Give the schedule and the calendar the same time zone."
+        )
+        return message % params
+    return ""
+
+
+def working_day_of(repeat: Repeat, schedule: Schedule) -> str:
+    """Return the working day that the schedule's rule and calendar amount to, or ""."""
+    for choice, (day, action) in WORKING_DAYS.items():
+        if repeat.days != (day,):
+            continue
+        calendar = schedule.calendar
+        if calendar is None:
+            return choice if repeat.nearest else ""
+        if (
+            schedule.calendar_action == action
+            and not calendar_problem(calendar, schedule.timezone, repeat.at)
+            and (not repeat.nearest or _days_off(calendar) >= _WEEKEND)
+        ):
+            return choice
+    return ""
+
+
+def _days_off(calendar: Calendar) -> frozenset[int]:
+    try:
+        return calendar.weekday_numbers()
+    except ValueError:  # stored without validation
+        return frozenset()

@@ -449,8 +449,6 @@ class ScheduleAdmin(ScheduleListAdmin):
             url = f"{url}?schedule={schedule.pk}"
         if request.method != "POST":
             return {"url": url, "html": schedule and preview.render_stored(request, schedule)}
-        if not _is_preview(request):
-            return {"url": url}
         stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
         return {"url": url, "html": preview.render(request, stored)}
 

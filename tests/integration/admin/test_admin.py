@@ -103,10 +103,9 @@ def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) ->
     assert 'value="2030-07-01T09:00:00"' in admin.get(url(schedule)).text
 
 
-def test_the_next_five_runs_are_shown_with_zone_and_utc(admin: Client) -> None:
-    page = admin.get(url(make_schedule(cron="30 2 1 1 *"))).text
-    assert page.count("02:30\N{NO-BREAK SPACE}WIB") == 5
-    assert page.count("19:30 UTC") == 5
+def test_the_next_runs_are_listed_once_with_zone_and_utc(admin: Client) -> None:
+    page = admin.get(url(make_schedule(cron="30 2 1 1 *"))).text.replace("\N{NO-BREAK SPACE}", " ")
+    assert page.count("02:30 WIB</time>") == page.count("19:30 UTC") == 10
 
 
 @pytest.mark.slow

@@ -287,12 +287,10 @@ def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> N
     ]
 
 
-def test_a_refused_page_shows_the_stored_schedules_next_runs(
-    editor: Client,
-) -> None:
+def test_a_refused_page_previews_the_entered_schedule(editor: Client) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
-    page = editor.post(url(schedule), typed(schedule, cron="bad")).text
-    assert page.count("02:30\u00a0WIB") == 5
+    page = editor.post(url(schedule), typed(schedule, name="", cron="30 4 1 1 *")).text
+    assert "At 04:30 on the 1st of January" in page
 
 
 @pytest.mark.slow

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.dates import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
-from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
@@ -25,7 +24,9 @@ from distcron_app.parsing import fields as parsed
 from distcron_app.timetable.grammar import AND
 from distcron_app.timetable.repeats import LAST, have_same_times
 
-_Label = str | Promise
+if TYPE_CHECKING:
+    from django_stubs_ext import StrOrPromise
+
 _ON, _FREQUENCY = pgettext_lazy("days of a schedule", "On"), _("Frequency")
 _WEEKDAYS = [(number + 1, name) for number, name in WEEKDAYS_ABBR.items()]
 # The controls that are also model fields.
@@ -37,8 +38,8 @@ class _Days(forms.TypedMultipleChoiceField):
 
     def __init__(
         self,
-        label: _Label,
-        choices: Iterable[tuple[int, _Label]],
+        label: StrOrPromise,
+        choices: Iterable[tuple[int, StrOrPromise]],
         widget: type[Pills] = Pills,
         **options: Any,
     ) -> None:
@@ -49,13 +50,15 @@ class _Days(forms.TypedMultipleChoiceField):
         return list(dict.fromkeys(filter(None, super().to_python(value) or ())))
 
 
-def _time(label: _Label, **options: Any) -> forms.Field:
+def _time(label: StrOrPromise, **options: Any) -> forms.Field:
     widget = TimeOfDayInput(attrs={"size": 8})
     options |= {"required": False, "validators": [_refuse_seconds]}
     return parsed.TimeField(label=label, widget=widget, **options)
 
 
-def _select(label: _Label, choices: Mapping[Any, _Label], **options: Any) -> forms.Field:
+def _select(
+    label: StrOrPromise, choices: Mapping[Any, StrOrPromise], **options: Any
+) -> forms.Field:
     """Return a select. If it is omitted from the data, its first choice applies."""
     first = next(iter(choices))
     options |= {"required": False, "initial": first, "empty_value": first, "coerce": type(first)}

@@ -99,7 +99,7 @@ urlpatterns = [
     ),
     route("timeline/", "charts.TimelinePage", name="timeline"),
     route("calendar/", "charts.HeatmapPage", name="calendar"),
-    route("forecast/", "charts.ForecastPage", name="forecast"),
+    route("forecast/", "forecast.ForecastPage", name="forecast"),
     route("forecast/<distcron_id:second>/spread/", "actions.jitter.AddJitter", name="spread"),
     route("nodes/", "nodes.NodesPage", name="nodes"),
     route("nodes/<uuid:node_id>/drain/", "actions.nodes.DrainNode", name="drain_node"),

@@ -53,6 +53,12 @@ def page_url(name: str, *args: Any) -> str:
         raise
 
 
+def period_query(start: datetime, end: datetime) -> str:
+    """Return what follows the forecast page's path to list the runs of a period."""
+    since, until = (f"{at.astimezone(UTC):%Y-%m-%dT%H:%M:%S}Z" for at in (start, end))
+    return f"?since={since}&until={until}#upcoming"
+
+
 def admin_url(name: str, *args: Any, sites: Iterable[str] | None = None) -> str:
     """Return the path of an admin page in the first of the sites that has it, or ""."""
     for site in admin_sites() if sites is None else sites:

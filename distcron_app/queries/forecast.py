@@ -1,27 +1,19 @@
-"""Forecast the scheduled runs of all active schedules, by minute."""
+"""Forecast the runs of all schedules, by minute."""
 
 from __future__ import annotations
 
 import dataclasses
 import heapq
 import itertools
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, tzinfo
-from typing import Any
 
-from django.db.models import Case, F, Q, When
-
-from distcron_app.errors import TimetableError
-from distcron_app.models import TIMETABLE_FIELDS, Schedule, exclusions_of, timetable_of
-from distcron_app.timetable import EPOCH, Timetable
-from distcron_app.timetable.calendars import Excluding
-from distcron_app.timetable.forecast import Starts, starts, sum_bitmaps
+from distcron_app.queries.planned_runs import PlannedRuns, read_planned_runs
+from distcron_app.timetable import EPOCH
+from distcron_app.timetable.forecast import MinuteCounter, Starts, sum_bitmaps
 from distcron_app.timetable.kinds import epoch_seconds
-from distcron_app.timetable.spread import spread_instant
 from distcron_app.timetable.zones import changes_around
 
-_MINUTE = timedelta(minutes=1)
 # A schedule that runs at least this often counts as background load.
 _FREQUENT_MINUTES = 5
 
@@ -34,6 +26,10 @@ class Peak:
     schedules: Sequence[int]
 
     @property
+    def until(self) -> datetime:
+        return self.at + timedelta(minutes=1)
+
+    @property
     def second(self) -> int:
         """Return the minute as a Unix timestamp."""
         return epoch_seconds(self.at)
@@ -41,14 +37,17 @@ class Peak:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The number of runs in five minutes, and the most schedules that start in one of them.
+    """The runs in five minutes: their number, and the ``most`` in one of the minutes.
 
-    The first and last periods of a forecast may be shorter.
+    ``together`` is the most schedules that start in one minute. The first and last periods of a
+    forecast may be shorter.
     """
 
     start: datetime
+    end: datetime
     count: int
     most: int
+    together: int
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,13 +65,17 @@ class Forecast:
 
     start: datetime
     counts: Sequence[int]
-    # By schedule id: a bitmap of its minutes, and its number of runs.
+    # For each schedule with a run, by id: a bitmap of its minutes, and its number of runs.
     starts: Mapping[int, Starts]
-    zones: frozenset[str] = frozenset()
+    planned: Sequence[PlannedRuns]
+
+    @property
+    def zones(self) -> set[str]:
+        return {runs.timezone for runs in self.planned}
 
     @property
     def schedules(self) -> int:
-        """Return how many schedules are active."""
+        """Return how many schedules have a run."""
         return len(self.starts)
 
     @property
@@ -150,8 +153,10 @@ class Forecast:
         return [
             Load(
                 start=self._at(minutes[0]),
+                end=self._at(minutes[-1] + 1),
                 count=sum(self.counts[minute] for minute in minutes),
-                most=max(simultaneous[minute] for minute in minutes),
+                most=max(self.counts[minute] for minute in minutes),
+                together=max(simultaneous[minute] for minute in minutes),
             )
             for minutes in (list(group) for _five, group in groups)
         ]
@@ -161,36 +166,15 @@ class Forecast:
 
 
 def build_forecast(now: datetime, hours: int = 24) -> Forecast:
-    """Count the runs due in each minute of the next ``hours``. One query.
-
-    Schedules with start jitter, limits or a holiday calendar are enumerated run by run; the others
-    are computed cheaply in bulk.
-    """
-    start = now.replace(second=0, microsecond=0)
-    end = start + timedelta(hours=hours)
-    plain: dict[int, Timetable] = {}
-    by_schedule: dict[int, Starts] = {}
-    listed: Counter[int] = Counter()
-    zones: set[str] = set()
-    for row in _planned(start):
-        by_schedule[row.pk] = Starts(0, 0)
-        try:
-            if row.is_plain(start, end):
-                plain[row.pk] = row.timetable
-            else:
-                minutes = Counter((at - start) // _MINUTE for at in row.due_times(start, end))
-                by_schedule[row.pk] = Starts(
-                    sum(1 << minute for minute in minutes), minutes.total()
-                )
-                listed += minutes
-        except TimetableError:
-            continue  # the sweep marks it invalid
-        zones.add(row.timezone)
-    counts, plain_starts = starts(plain.values(), start, hours=hours)
-    by_schedule.update(zip(plain, plain_starts, strict=True))
-    for minute, count in listed.items():
-        counts[minute] += count
-    return Forecast(start=start, counts=counts, starts=by_schedule, zones=frozenset(zones))
+    """Count the runs due in each minute of the next ``hours``, from the current minute on."""
+    counter, planned = MinuteCounter(now, hours), read_planned_runs(now)
+    starts = {runs.pk: counter.add(*runs.split(counter.start, counter.end)) for runs in planned}
+    return Forecast(
+        start=counter.start,
+        counts=counter.counts(),
+        starts={pk: each for pk, each in starts.items() if each.total},
+        planned=planned,
+    )
 
 
 def longest_wait(seconds: Iterable[float], slots: int) -> float:
@@ -219,93 +203,3 @@ def dst_transitions(zones: Iterable[str], start: datetime, end: datetime) -> lis
                     DstTransition(zone=name, at=EPOCH + timedelta(seconds=at), forward=forward)
                 )
     return sorted(transitions, key=lambda change: (change.at, change.zone))
-
-
-def _planned(start: datetime) -> Iterator[_Planned]:
-    # Parsing these two datetimes dominates the cost, and most schedules need neither.
-    next_run_at = Case(When(max_runs__isnull=False, then=F("next_run_at")))
-    planned_from = Case(
-        When(~Q(spread_seconds=0) | Q(planned_from__gte=start), then=F("planned_from"))
-    )
-    needed = {"next_run_at": next_run_at, "planned_from": planned_from}
-    planned = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).order_by("pk")
-    active = planned.exclude(kind=Schedule.Kind.MANUAL)
-    rows = active.annotate(calendar_revision=F("calendar__revision"))
-    fields = [needed.get(name, name) for name in _FIELDS]
-    for row in rows.values_list(*fields, *TIMETABLE_FIELDS):
-        yield _Planned(*(*row[:_FIELD_COUNT], row[_FIELD_COUNT:]))
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class _Planned:
-    """The columns of an active schedule that the forecast needs."""
-
-    pk: int
-    starts_at: datetime | None
-    ends_at: datetime | None
-    max_runs: int | None
-    runs_planned: int
-    next_run_at: datetime | None
-    planned_from: datetime | None
-    calendar_id: int | None
-    calendar_revision: Any
-    calendar_action: str
-    spread_by: str
-    spread_seconds: int
-    spread_key: str
-    columns: tuple[Any, ...]
-
-    @property
-    def timezone(self) -> str:
-        return str(self.columns[_TIMEZONE])
-
-    @property
-    def timetable(self) -> Timetable:
-        calendar = None
-        if self.calendar_id is not None:
-            calendar = (self.calendar_id, self.calendar_revision)
-        rule = timetable_of(self.columns, calendar, self.calendar_action)
-        if calendar is None or self.calendar_action != Schedule.Excluded.SKIP:
-            return rule
-        return Excluding(timetable=rule, exclusions=exclusions_of(*calendar))
-
-    def is_plain(self, start: datetime, end: datetime) -> bool:
-        """Return whether every scheduled time in the range runs, without jitter."""
-        first = max(filter(None, (self.starts_at, self.planned_from)), default=start)
-        return (
-            not self.spread_seconds
-            and self.calendar_id is None
-            and self.max_runs is None
-            and first <= start
-            and (self.ends_at is None or self.ends_at >= end)
-        )
-
-    def due_times(self, start: datetime, end: datetime) -> Iterator[datetime]:
-        """Yield the due times from ``start`` up to, but excluding, ``end``."""
-        limit = None if self.max_runs is None else max(0, self.max_runs - self.runs_planned)
-        for at in itertools.islice(self._scheduled_times(start, end), limit):
-            due_at = self._spread(at)
-            if start <= due_at < end:
-                yield due_at
-
-    def _scheduled_times(self, start: datetime, end: datetime) -> Iterator[datetime]:
-        tick = timedelta(microseconds=1)
-        after = start - tick - timedelta(seconds=self.spread_seconds)
-        if self.max_runs is not None and self.next_run_at is not None:
-            after = self.next_run_at - tick  # earlier times are already in runs_planned
-        if self.planned_from is not None:
-            after = max(after, self.planned_from)
-        if self.starts_at is not None:
-            after = max(after, self.starts_at - tick)
-        last = end - tick if self.ends_at is None else min(end - tick, self.ends_at)
-        return self.timetable.between(after, last)
-
-    def _spread(self, at: datetime) -> datetime:
-        return spread_instant(
-            self.spread_by, self.spread_seconds, self.spread_key or str(self.pk), at
-        )
-
-
-_FIELDS = tuple(field.name for field in dataclasses.fields(_Planned) if field.name != "columns")
-_FIELD_COUNT = len(_FIELDS)
-_TIMEZONE = TIMETABLE_FIELDS.index("timezone")

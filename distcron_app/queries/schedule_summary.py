@@ -42,6 +42,12 @@ class UpcomingTime:
     spread_seconds: int
 
     @property
+    def until(self) -> datetime:
+        """Return the end of the minute in which the last of them is due."""
+        last = self.at + timedelta(seconds=self.spread_seconds)
+        return last.replace(second=0, microsecond=0) + timedelta(minutes=1)
+
+    @property
     def others(self) -> int:
         """Return the number of schedules besides the named one."""
         return self.count - 1

@@ -22,7 +22,7 @@ from django.utils.text import capfirst
 from django.utils.translation import get_language, get_language_info, pgettext_lazy
 from django.utils.translation import gettext as _
 
-from distcron_app.conf.routes import admin_url, page_url
+from distcron_app.conf.routes import admin_url, page_url, period_query
 from distcron_app.formatting import (
     STATE_ICONS,
     format_approximate,
@@ -423,6 +423,7 @@ def node_label(row: Any) -> str:
 
 
 register.simple_tag(page_url, name="address")
+register.simple_tag(period_query)
 register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
 register.filter("reworded", translate_reason)
 register.filter("grouped", group_digits)

@@ -89,6 +89,16 @@ class Exclusions:
             or self._ranges.covering(day)
         )
 
+    def allowed(self, after: datetime, until: datetime) -> Iterator[tuple[datetime, datetime]]:
+        """Split (after, until] into such a range for each day that is not excluded."""
+        day = self.day_of(after + MICROSECOND)
+        while after < until:
+            midnight = datetime.combine(day + _DAY, time(), zone(self.timezone)).astimezone(UTC)
+            last = min(until, midnight - MICROSECOND)
+            if self.allows(day):
+                yield after, last
+            day, after = day + _DAY, last
+
     def day_of(self, at: datetime) -> date:
         """Return the date in the calendar's time zone."""
         return as_utc(at).astimezone(zone(self.timezone)).date()
@@ -156,12 +166,8 @@ class Excluding(Timetable):
             return None
         day = self.exclusions.day_of(after) - _DAY
         # A fold at midnight puts occurrences of one day between those of the next.
-        near = [
-            at
-            for later in range(3)
-            for at in self._occurrences_on(day + later * _DAY)
-            if at > after
-        ]
+        days = [self._occurrences_on(day + later * _DAY) for later in range(3)]
+        near = [times[bisect_right(times, after)] for times in days if times and times[-1] > after]
         if near:
             return min(near)
         return next((self._occurrences_on(one)[0] for one in self._days(day + 2 * _DAY, 1)), None)

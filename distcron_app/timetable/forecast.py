@@ -1,169 +1,168 @@
 """Count the upcoming occurrences per minute for many timetables at once.
 
-Cron occurrences are not enumerated. Each expression becomes a bitmap with one bit per minute, and
-the bitmaps are summed.
+Cron and interval occurrences are not enumerated. Each timetable becomes a few bitmaps with one bit
+per minute, and the bitmaps are summed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import functools
+import math
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from distcron_app.clock import EPOCH
 from distcron_app.timetable import zone_walk
 from distcron_app.timetable.kinds import (
     MICROSECOND,
     Interval,
     Timetable,
-    Union,
     WallTimetable,
     as_utc,
     epoch_seconds,
-    mark_seconds,
-    parts_by_fraction,
+    parts,
 )
 
 MAX_HOURS = 24 * 31
-_MINUTE_MICROSECONDS = 60_000_000
-_DIGITS = bytes.maketrans(b"\x00\x01", b"01")
+_MINUTE = timedelta(minutes=1)
+# Beyond this many occurrences, a binary search is faster than walking them.
+_MAX_WALKED = 30
 
 
 class Starts(NamedTuple):
-    """One timetable's forecast. Bit ``i`` of ``minutes`` is set if minute ``i`` has a run."""
+    """One schedule's forecast. Bit ``i`` of ``minutes`` is set if minute ``i`` has a run."""
 
     minutes: int
     total: int
 
 
-def counts(timetables: Iterable[Timetable], start: datetime, *, hours: int = 24) -> list[int]:
-    """Return the number of occurrences in each minute, from the one containing ``start``.
+class Stretch(NamedTuple):
+    """The occurrences of a timetable in (after, until], each of which is due ``delay`` later."""
 
-    Raise ValueError if ``start`` is naive or ``hours`` is not from 1 to MAX_HOURS.
-    """
-    return starts(timetables, start, hours=hours)[0]
+    timetable: Timetable
+    after: datetime
+    until: datetime
+    delay: timedelta = timedelta()
+
+    @property
+    def size(self) -> int:
+        """Return the number of occurrences."""
+        return self.timetable.count(self.after, self.until)
+
+    def end_of_first(self, count: int) -> datetime:
+        """Return an ``until`` that leaves exactly ``count`` occurrences, from 1 to ``size``."""
+        if count <= _MAX_WALKED:
+            return max(self.timetable.between(self.after, self.until, limit=count))
+
+        def until(seconds: int) -> datetime:
+            return min(self.after + timedelta(seconds=seconds), self.until)
+
+        # Occurrences are at least a second apart.
+        span = range(math.ceil((self.until - self.after).total_seconds()))
+        return until(bisect_left(span, count, key=lambda n: self._replace(until=until(n)).size))
+
+    def due_times(self) -> Iterator[datetime]:
+        """Yield the due times in order."""
+        return (at + self.delay for at in self.timetable.between(self.after, self.until))
 
 
-def starts(
-    timetables: Iterable[Timetable], start: datetime, *, hours: int = 24
-) -> tuple[list[int], list[Starts]]:
-    """Return the result of ``counts`` and the forecast of each timetable."""
-    if not 1 <= hours <= MAX_HOURS:
-        raise ValueError(f"Hours {hours!r}: must be from 1 to {MAX_HOURS}.")
-    first = epoch_seconds(start) // 60 * 60
-    total = _Totals(first, hours * 60)
-    found = [total.add(timetable) for timetable in timetables]
-    return total.result(), found
+class MinuteCounter:
+    """Counts the runs in each minute from ``start``, which begins a minute, up to ``end``."""
+
+    def __init__(self, start: datetime, hours: int) -> None:
+        """Raise ValueError if ``start`` is naive or ``hours`` is not from 1 to MAX_HOURS."""
+        if not 1 <= hours <= MAX_HOURS:
+            raise ValueError(f"Hours {hours!r}: must be from 1 to {MAX_HOURS}.")
+        self.start = as_utc(start).replace(second=0, microsecond=0)
+        self.end = self.start + timedelta(hours=hours)
+        self._bitmaps: Counter[int] = Counter()
+        self._listed = [0] * (hours * 60)
+        # Many schedules share an expression.
+        self._walk = functools.cache(self._wall_bitmap)
+
+    def add(self, stretches: Iterable[Stretch], times: Iterable[datetime] = ()) -> Starts:
+        """Add one schedule's stretches and single due times, which must all be in the range."""
+        bitmaps: list[int] = []
+        listed = list(times)
+        for stretch in stretches:
+            if isinstance(stretch.timetable, Interval):
+                bitmaps += self._interval_bitmaps(stretch, stretch.timetable.seconds)
+            elif all(isinstance(rule, WallTimetable) for rule in parts(stretch.timetable)):
+                bitmaps.append(self._walk(stretch))
+            else:
+                listed += stretch.due_times()
+        self._bitmaps.update(bitmaps)
+        minutes, total = 0, len(listed)
+        for bits in bitmaps:
+            minutes |= bits
+            total += bits.bit_count()
+        for at in listed:
+            minute = (at - self.start) // _MINUTE
+            self._listed[minute] += 1
+            minutes |= 1 << minute
+        return Starts(minutes, total)
+
+    def counts(self) -> list[int]:
+        """Return the number of runs in each minute."""
+        return _sum_into(self._listed[:], self._bitmaps)
+
+    def _wall_bitmap(self, stretch: Stretch) -> int:
+        after, until = epoch_seconds(stretch.after), epoch_seconds(stretch.until)
+        origin = epoch_seconds(self.start - stretch.delay - MICROSECOND) + 1
+        minutes = 0
+        for rule in parts(stretch.timetable):
+            assert isinstance(rule, WallTimetable)  # noqa: S101 - checked by the caller
+            for second, bits in zone_walk.masks(rule.rule, rule.timezone, after, until):
+                minutes |= bits << (second - origin) // 60
+        return minutes
+
+    def _interval_bitmaps(self, stretch: Stretch, seconds: int) -> list[int]:
+        """Return a bitmap for each second of the minute at which the interval has occurrences."""
+        first = next(stretch.due_times(), None)
+        if first is None:
+            return []
+        offset, size = epoch_seconds(first) - epoch_seconds(self.start), stretch.size
+        # After this many occurrences, they are at the same second again.
+        cycle = 60 // math.gcd(seconds, 60)
+        return [
+            _comb(len(range(index, size, cycle)), cycle * seconds // 60)
+            << (offset + index * seconds) // 60
+            for index in range(min(cycle, size))
+        ]
 
 
 def sum_bitmaps(bitmaps: Iterable[int], minutes: int) -> list[int]:
     """Return, for each minute, how many of the ``Starts.minutes`` bitmaps have its bit set."""
-    planes: list[int] = []
-    for bits in bitmaps:
-        _add_bits(planes, bits)
-    return _read(planes, [0] * minutes)
+    return _sum_into([0] * minutes, Counter(bitmaps))
 
 
-def _add_bits(planes: list[int], carry: int) -> None:
-    """Add one to the count of each minute whose bit is set.
+@functools.lru_cache(maxsize=256)
+def _comb(count: int, distance: int) -> int:
+    """Return ``count`` set bits, ``distance`` apart.
+
+    >>> bin(_comb(3, 2))
+    '0b10101'
+    """
+    return int("1" + ("1".zfill(distance) * (count - 1) if count > 1 else ""), 2)
+
+
+def _sum_into(counts: list[int], bitmaps: Mapping[int, int]) -> list[int]:
+    """Add each bitmap to the counts as often as the mapping says, and return them.
 
     ``planes[k]`` holds binary digit k of the count of each minute, one bit per minute, so
-    that a rule is added to all minutes by a few operations on long integers.
+    that a bitmap is added to all minutes by a few operations on long integers.
     """
+    planes = [0] * sum(bitmaps.values()).bit_length()
+    for bits, times in bitmaps.items():
+        for digit in range(times.bit_length()):
+            power, carry = digit, bits if times >> digit & 1 else 0
+            while carry:
+                planes[power], carry = planes[power] ^ carry, planes[power] & carry
+                power += 1
     for power, plane in enumerate(planes):
-        planes[power], carry = plane ^ carry, plane & carry
-        if not carry:
-            return
-    if carry:
-        planes.append(carry)
-
-
-def _read(planes: list[int], others: list[int]) -> list[int]:
-    found = others[:]
-    for power, plane in enumerate(planes):
-        for minute, digit in enumerate(f"{plane:b}"[::-1]):
-            if digit == "1":
-                found[minute] += 1 << power
-    return found
-
-
-class _Totals:
-    """Accumulates counts per minute: bit planes for wall-clock rules, a list for the others."""
-
-    def __init__(self, first: int, minutes: int) -> None:
-        self._first = first
-        self._end = first + minutes * 60
-        self._minutes = minutes
-        self._planes: list[int] = []
-        self._others = [0] * minutes
-        # Keyed by identity: schedules with the same expression share the object.
-        self._bitmaps: dict[int, tuple[WallTimetable, int]] = {}
-
-    def add(self, timetable: Timetable) -> Starts:
-        if isinstance(timetable, WallTimetable):
-            return self._add_bitmap(timetable)
-        if isinstance(timetable, Interval):
-            return self._add_counts(self._interval_counts(timetable))
-        if isinstance(timetable, Union) and timetable.is_plain:
-            return self._add_counts(self._union_counts(timetable))
-        return self._add_counts(self._enumerated_counts(timetable))
-
-    def result(self) -> list[int]:
-        return _read(self._planes, self._others)
-
-    def _add_bitmap(self, timetable: WallTimetable) -> Starts:
-        cached = self._bitmaps.get(id(timetable))
-        if cached is None:
-            cached = self._bitmaps[id(timetable)] = timetable, self._walk(timetable)
-        minutes = cached[1]
-        _add_bits(self._planes, minutes)
-        return Starts(minutes, minutes.bit_count())
-
-    def _walk(self, timetable: WallTimetable) -> int:
-        minutes = 0
-        walked = zone_walk.masks(timetable.rule, timetable.timezone, self._first - 1, self._end - 1)
-        for second, bits in walked:
-            minutes |= bits << (second - self._first) // 60
-        return minutes
-
-    def _add_counts(self, found: Iterable[tuple[int, int]]) -> Starts:
-        """Add (minute, occurrences in it); a minute may come several times."""
-        minutes, total = bytearray(self._minutes), 0
-        for minute, count in found:
-            if count:
-                self._others[minute] += count
-                minutes[minute] = 1
-                total += count
-        return Starts(int(minutes[::-1].translate(_DIGITS), 2), total)
-
-    def _interval_counts(self, timetable: Interval) -> Iterator[tuple[int, int]]:
-        anchor = (as_utc(timetable.anchor) - self._start) // MICROSECOND
-        step = timetable.seconds * 1_000_000
-        if timetable.seconds >= 60:
-            first = anchor if anchor >= 0 else anchor % step
-            for at in range(first, self._minutes * _MINUTE_MICROSECONDS, step):
-                yield at // _MINUTE_MICROSECONDS, 1
-            return
-        # Occurrences before each minute. -(-x // step) is ceiling division.
-        before = [
-            max(0, -((anchor - minute * _MINUTE_MICROSECONDS) // step))
-            for minute in range(self._minutes + 1)
-        ]
-        for minute in range(self._minutes):
-            yield minute, before[minute + 1] - before[minute]
-
-    def _union_counts(self, timetable: Union) -> Iterator[tuple[int, int]]:
-        # Dropping the microseconds does not change the minute.
-        for group in parts_by_fraction(timetable).values():
-            marks = mark_seconds(group, self._first - 1, self._end - 1)
-            for minute in range(self._minutes):
-                yield minute, marks.count(1, minute * 60, minute * 60 + 60)
-
-    def _enumerated_counts(self, timetable: Timetable) -> Iterator[tuple[int, int]]:
-        end = self._start + timedelta(minutes=self._minutes)
-        for at in timetable.between(self._start - MICROSECOND, end - MICROSECOND):
-            yield (at - self._start) // timedelta(minutes=1), 1
-
-    @property
-    def _start(self) -> datetime:
-        return EPOCH + timedelta(seconds=self._first)
+        for minute, bit in enumerate(f"{plane:b}"[::-1]):
+            if bit == "1":
+                counts[minute] += 1 << power
+    return counts

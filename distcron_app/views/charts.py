@@ -1,53 +1,30 @@
-"""The timeline, heatmap and forecast pages."""
+"""The timeline and heatmap pages."""
 
 from __future__ import annotations
 
-import itertools
-import math
-from collections.abc import Collection, Iterable, Mapping
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from collections.abc import Collection
+from datetime import UTC, date, datetime, timedelta
 from typing import Any
 from urllib.parse import urlencode
 
-from django.utils import formats
 from django.utils.dates import WEEKDAYS_ABBR
-from django.utils.html import escape
-from django.utils.safestring import SafeString
-from django.utils.translation import gettext as _
 
 from distcron_app.forms.filters import CalendarFilters, TimelineFilters
 from distcron_app.lifecycle import totals
-from distcron_app.models import TIMETABLE_FIELDS, Run, Schedule
-from distcron_app.models.zones import zone_or_default
-from distcron_app.queries import forecast, timeline
-from distcron_app.queries.runs import newest_runs
-from distcron_app.queries.statistics import daily_counts, median_duration_seconds
-from distcron_app.timetable.text.phrases import group_digits
+from distcron_app.models import Run, Schedule
+from distcron_app.queries import timeline
+from distcron_app.queries.statistics import daily_counts
 from distcron_app.views.charting import heatmap
 from distcron_app.views.charting import timeline as timeline_chart
-from distcron_app.views.charting.forecast import load_chart
 from distcron_app.views.charting.heatmap import Day
-from distcron_app.views.charting.labels import outcome_text
-from distcron_app.views.page import SLOW_POLL_SECONDS, Page
+from distcron_app.views.charting.labels import outcome_text, period_text
+from distcron_app.views.page import SLOW_POLL_SECONDS, Page, SingleZonePage
 from distcron_app.views.suggestions import suggestions
 
 _WEEKS = 53
-_MINUTE_COLUMNS = [f"{minute:02}" for minute in range(0, 60, 5)]
-_MAX_PEAKS, _MAX_FREQUENT, _NAMES_PER_PEAK = 8, 10, 4
-_DURATION_SAMPLE = 12  # schedules sampled to estimate the delay at a peak
-# Announce DST changes ahead of the 24-hour forecast.
-_DST_LOOKAHEAD = timedelta(days=14)
 
 
-class _SingleZonePage(Page):
-    """A page that shows all times in the user's display zone, or else the project's."""
-
-    @property
-    def tz(self) -> tzinfo:
-        return zone_or_default(self.display.zone)
-
-
-class TimelinePage(_SingleZonePage):
+class TimelinePage(SingleZonePage):
     """Runs on a time axis, per node or per schedule."""
 
     permission = "view_run"
@@ -74,7 +51,7 @@ class TimelinePage(_SingleZonePage):
             "chart": timeline_chart.timeline(data, captions, self.tz),
             "table": timeline_chart.table(captions),
             "legend": timeline_chart.bar_legend(),
-            "window": self._range_label(time_range),
+            "window": period_text(time_range.start, time_range.end, self.tz),
             "choices": {
                 name: [
                     (label, value == options[name], self._query_with(**{name: value}))
@@ -100,12 +77,6 @@ class TimelinePage(_SingleZonePage):
         now += -(now - datetime.fromtimestamp(0, UTC)) % step
         end = now + length / 40
         return timeline.TimeRange(start=end - length, end=end, now=now)
-
-    def _range_label(self, time_range: timeline.TimeRange) -> str:
-        start, end = (at.astimezone(self.tz) for at in (time_range.start, time_range.end))
-        first = f"{formats.date_format(start, 'j M')} {start:%H:%M}"
-        day = "" if start.date() == end.date() else f"{formats.date_format(end, 'j M')} "
-        return f"{first} – {day}{end:%H:%M} {end:%Z}"
 
     def _later_query(self, time_range: timeline.TimeRange, length: timedelta) -> str:
         if time_range.end >= self.membership.now:
@@ -162,72 +133,6 @@ class HeatmapPage(Page):
         } | autocomplete
 
 
-class ForecastPage(_SingleZonePage):
-    """Expected runs in the next 24 hours, with peaks and DST changes."""
-
-    permission = "view_schedule"
-    section = "forecast"
-    template = "distcron_app/forecast.html"
-    region = "distcron_app/_forecast.html"
-    poll_seconds = 60
-
-    def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        now, slots = self.membership.now, self.membership.slots
-        result = forecast.build_forecast(now)
-        peaks, frequent = result.peaks(_MAX_PEAKS), result.frequent
-        shown = {pk for peak in peaks for pk in peak.schedules[:_DURATION_SAMPLE]}
-        shown.update(pk for pk, _count in frequent[:_MAX_FREQUENT])
-        schedules = Schedule.objects.only(
-            "name", "calendar", "calendar_action", *TIMETABLE_FIELDS
-        ).in_bulk(shown)
-        newest = newest_runs(list(shown))
-        medians = {pk: median_duration_seconds(runs) for pk, runs in newest.items()}
-        loads = result.loads()
-        return {
-            "forecast": result,
-            "runs": group_digits(result.total),
-            "chart": load_chart(loads, slots, self.tz),
-            "minute_columns": _MINUTE_COLUMNS,
-            "hours": _hour_rows(loads, self.tz),
-            "peaks": [
-                (
-                    peak,
-                    [
-                        (schedules[pk], medians.get(pk))
-                        for pk in peak.schedules[:_NAMES_PER_PEAK]
-                        if pk in schedules
-                    ],
-                    max(0, len(peak.schedules) - _NAMES_PER_PEAK),
-                    0 < slots < len(peak.schedules),
-                    _wait_ms(peak, medians, slots),
-                )
-                for peak in peaks
-            ],
-            "frequent": [
-                (schedules[pk], medians.get(pk), count)
-                for pk, count in frequent[:_MAX_FREQUENT]
-                if pk in schedules
-            ],
-            "more_frequent": max(0, len(frequent) - _MAX_FREQUENT),
-            "changes": [
-                (change, change.forward > timedelta(), abs(change.forward).total_seconds())
-                for change in forecast.dst_transitions(result.zones, now, now + _DST_LOOKAHEAD)
-            ],
-        }
-
-
-def _wait_ms(peak: forecast.Peak, medians: Mapping[int, float | None], slots: int) -> int | None:
-    """Estimate the longest wait for a slot at a peak, rounded up to a second, or None.
-
-    The durations of the sampled schedules stand in for the rest.
-    """
-    durations = [seconds for pk in peak.schedules if (seconds := medians.get(pk)) is not None]
-    if not durations or not slots:
-        return None
-    lengths = itertools.islice(itertools.cycle(durations), len(peak.schedules))
-    return math.ceil(forecast.longest_wait(lengths, slots)) * 1000
-
-
 def _daily_totals(schedule: Schedule | None, now: datetime, count: int) -> dict[date, Day]:
     if schedule is None:
         return {
@@ -246,29 +151,3 @@ def _year_summary(days: Collection[Day]) -> str:
     """Return the run and failure totals as text, or "" if nothing ran."""
     count = sum(day.count for day in days)
     return outcome_text(count, sum(day.bad for day in days)) if count else ""
-
-
-def _hour_rows(loads: Iterable[forecast.Load], tz: tzinfo) -> SafeString:
-    """Render one table row per hour: the peak of each five minutes, then the run total.
-
-    A template loop is too slow for this many cells.
-    """
-
-    def hour(load: forecast.Load) -> tuple[datetime, timedelta | None]:
-        local = load.start.astimezone(tz)
-        return local.replace(minute=0, tzinfo=None), local.utcoffset()
-
-    rows = []
-    for (begin, _offset), group in itertools.groupby(loads, hour):
-        hour_loads = list(group)
-        cells: dict[str, int | str] = {f":{five}": "" for five in _MINUTE_COLUMNS}
-        for load in hour_loads:
-            cells[f":{_MINUTE_COLUMNS[load.start.astimezone(tz).minute // 5]}"] = load.most
-        cells[escape(_("Runs"))] = sum(load.count for load in hour_loads)
-        row = "".join(
-            f'<td class="dc-number" data-label="{label}">{number}</td>'
-            for label, number in cells.items()
-        )
-        name = f"{escape(formats.date_format(begin, 'D j M'))} {begin:%H:%M}"
-        rows.append(f'<tr><th scope="row">{name}</th>{row}</tr>')
-    return SafeString("\n".join(rows))

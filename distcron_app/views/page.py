@@ -11,7 +11,7 @@ import functools
 import hashlib
 import logging
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from typing import Any, ClassVar
 
 from django.contrib import messages
@@ -31,6 +31,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.failures import is_contention, is_outage
 from distcron_app.errors import ConfigurationError
+from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.views import access, outage_cache
 from distcron_app.views.cache import CacheEntry, clear_caches
@@ -292,6 +293,14 @@ class Page(View):
         response = response or region
         response["X-Distcron-Poll"] = str(self.display.seconds(self.poll_seconds))
         return response
+
+
+class SingleZonePage(Page):
+    """A page that shows all times in the user's display zone, or else the project's."""
+
+    @property
+    def tz(self) -> tzinfo:
+        return zone_or_default(self.display.zone)
 
 
 def _etag(html: str) -> str:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import random
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -11,6 +13,8 @@ import pytest
 
 from distcron_app.models import Calendar, Schedule
 from distcron_app.queries import forecast
+from distcron_app.queries.agenda import Agenda
+from distcron_app.testing import frozen_clock
 from tests.cost import at_most_calls
 from tests.factories import make_schedule
 
@@ -55,6 +59,102 @@ def test_each_kind_is_counted_as_it_runs(values: dict[str, Any]) -> None:
     found = forecast.build_forecast(NOW, 24)
     assert list(found.counts) == walked(schedule, 24)
     assert found.total
+
+
+def random_values(pick: random.Random, calendar: Calendar) -> dict[str, Any]:
+    def soon() -> datetime:
+        return NOW + timedelta(seconds=pick.randrange(1, 86_400), microseconds=pick.choice([0, 5]))
+
+    seconds = pick.choice([45, 60, 77, 300, 5400])
+    values: dict[str, Any] = pick.choice(
+        [
+            {"cron": pick.choice(["*/7 * * * *", "0 12 * * *", "0 9 * * *\n*/20 8-12 * * *"])},
+            {"kind": "interval", "cron": "", "interval_seconds": seconds, "interval_anchor": NOW},
+        ]
+    )
+    options = [
+        {"starts_at": soon()},
+        {"ends_at": soon() + timedelta(hours=1)},
+        {"max_runs": pick.choice([1, 3, 200])},
+        {"spread_seconds": pick.choice([30, 900]), "spread_by": pick.choice(["hashed", "random"])},
+        {"calendar": calendar, "calendar_action": pick.choice(["skip", "skip", "next"])},
+        {"state": "paused", "paused_until": soon()},
+    ]
+    for option in options:
+        values |= option if pick.random() < 0.35 else {}
+    return values
+
+
+def due_times(schedule: Schedule, end: datetime) -> list[datetime]:
+    found: list[datetime] = []
+    at = schedule.first_after(schedule.paused_until or START)
+    while at is not None and at < end and len(found) != schedule.max_runs:
+        found += [] if schedule.excluded(at) else [schedule.spread(at)]
+        at = schedule.first_after(at)
+    return sorted(at for at in found if at < end)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_counts_and_lists_agree_with_a_walk_for_combined_options(seed: int) -> None:
+    pick, end = random.Random(seed), START + timedelta(hours=24)
+    sundays = Calendar.objects.create(name="x", weekdays="7", timezone="Asia/Jakarta")
+    with frozen_clock(START):
+        made = [make_schedule(**random_values(pick, sundays)) for _number in range(30)]
+    runs = sorted((at, each.pk) for each in made for at in due_times(each, end))
+    since = NOW + timedelta(seconds=pick.randrange(40_000))
+    until = since + timedelta(seconds=pick.randrange(40_000))
+
+    found = forecast.build_forecast(NOW)
+    agenda = Agenda(found.planned, since, until)
+
+    minutes = Counter((at - START) // MINUTE for at, _pk in runs)
+    assert list(found.counts) == [minutes[minute] for minute in range(1440)]
+    assert found.schedules == len({pk for _at, pk in runs})
+    chosen = [(at, pk) for at, pk in runs if since <= at < until]
+    assert [(entry.at, *entry.schedules) for entry in agenda.by_run()] == chosen
+    assert {entry.schedules[0]: entry.runs for entry in agenda.by_schedule()} == Counter(
+        pk for _at, pk in chosen
+    )
+
+
+def test_a_five_second_schedule_starts_twelve_times_a_minute_after_its_pause() -> None:
+    every = {"kind": "interval", "cron": "", "interval_seconds": 5, "interval_anchor": NOW}
+    make_schedule(**every, state="paused", paused_until=START + 40 * MINUTE)
+
+    found = forecast.build_forecast(NOW)
+
+    assert list(found.counts) == [0] * 40 + [12] * 1400
+    assert {(load.most, load.together) for load in found.loads()} == {(0, 0), (12, 1)}
+
+
+def test_missed_runs_are_counted_at_the_end_of_the_pause() -> None:
+    policy = {"on_resume": "misfire", "misfire": "run_all", "catchup_window_seconds": 3600}
+    with frozen_clock(NOW):
+        pause = {"state": "paused", "paused_until": START + 30 * MINUTE}
+        make_schedule(cron="*/10 * * * *", max_runs=4, **policy, **pause)
+
+    counts = forecast.build_forecast(NOW).counts
+
+    assert {minute: count for minute, count in enumerate(counts) if count} == {30: 3, 33: 1}
+
+
+@pytest.mark.slow
+def test_frequent_schedules_are_counted_and_listed_without_walking_their_runs() -> None:
+    holidays = Calendar.objects.create(name="x", weekdays="1", timezone="UTC")
+    options = [{}, {"spread_seconds": 4}, {"calendar": holidays}, {"max_runs": 15_000}]
+    for number, values in enumerate(options * 5):
+        anchor = NOW - timedelta(seconds=number)
+        make_schedule(kind="interval", interval_seconds=5, interval_anchor=anchor, **values)
+    Schedule.objects.update(next_run_at=NOW)
+
+    with at_most_calls(100_000):
+        found = forecast.build_forecast(NOW)
+        agenda = Agenda(found.planned, NOW, NOW + timedelta(hours=12))
+        first = list(itertools.islice(agenda.by_run(), 50))
+
+    assert (agenda.schedules, len(first)) == (20, 50)
+    assert found.total > 300_000
 
 
 def test_excluded_days_are_not_counted() -> None:

@@ -393,7 +393,8 @@ def test_region_alone_is_part_of_the_page(
     page = admin_client.get(path).text
     # The lock backend's latency differs between requests.
     took = re.compile(r"[0-9]+ ms")
-    assert took.sub("", region.text) in took.sub("", page)
+    for part in region.text.split("<!--dc-break-->"):
+        assert took.sub("", part) in took.sub("", page)
     assert "<html" not in region.text
     if "data-dc-poll" in page and not took.search(region.text):
         assert f'data-dc-etag="{region["ETag"].replace(chr(34), "&quot;")}"' in page

@@ -31,6 +31,13 @@ def utc(text: str) -> datetime:
     return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
+def counts(timetables: list[Timetable], start: datetime, hours: int = 24) -> list[int]:
+    counter, tick = forecast.MinuteCounter(start, hours), timedelta(microseconds=1)
+    for timetable in timetables:
+        counter.add([forecast.Stretch(timetable, counter.start - tick, counter.end - tick)])
+    return counter.counts()
+
+
 def mixed(pick: random.Random, number: int) -> list[Timetable]:
     return [one(pick) for _ in range(number)]
 
@@ -63,35 +70,35 @@ def test_counts_match_a_listing_across_dst_transitions(start: str) -> None:
         before = timedelta(microseconds=1)
         for at in timetable.between(first - before, first + timedelta(days=1) - before):
             expected[(at - first) // timedelta(minutes=1)] += 1
-    assert forecast.counts(timetables, utc(start)) == expected
+    assert counts(timetables, utc(start)) == expected
 
 
 def test_first_minute_contains_the_start() -> None:
     hourly = Cron(expression="17 * * * *", timezone="UTC")
-    found = forecast.counts([hourly, hourly], utc("2026-11-29T10:17:59.5"), hours=2)
+    found = counts([hourly, hourly], utc("2026-11-29T10:17:59.5"), hours=2)
     assert len(found) == 120
     assert [minute for minute, count in enumerate(found) if count] == [0, 60]
     assert sum(found) == 4
 
 
 def test_no_timetable_gives_no_occurrence() -> None:
-    assert forecast.counts([], utc("2026-11-29T10:17"), hours=1) == [0] * 60
+    assert counts([], utc("2026-11-29T10:17"), hours=1) == [0] * 60
 
 
 @pytest.mark.parametrize("hours", [0, -1, 745])
 def test_span_outside_its_limits_is_refused(hours: int) -> None:
     with pytest.raises(ValueError, match="1 to 744"):
-        forecast.counts([], utc("2026-11-29T10:17"), hours=hours)
+        counts([], utc("2026-11-29T10:17"), hours=hours)
 
 
 def test_naive_start_is_refused() -> None:
     with pytest.raises(ValueError, match="has no time zone"):
-        forecast.counts([], datetime(2026, 1, 1))  # noqa: DTZ001
+        counts([], datetime(2026, 1, 1))  # noqa: DTZ001
 
 
 @pytest.mark.slow
 def test_a_thousand_timetables_take_little_work() -> None:
     timetables = mixed(random.Random("speed"), 1000)
-    forecast.counts(timetables, utc(DAYS[0]))  # parses the rules and reads the zones
+    counts(timetables, utc(DAYS[0]))  # parses the rules and reads the zones
     with at_most_calls(1_000_000):
-        forecast.counts(timetables, utc(DAYS[0]))
+        counts(timetables, utc(DAYS[0]))

@@ -1,0 +1,178 @@
+"""The runs that each schedule will start in a period, without listing them where possible."""
+
+from __future__ import annotations
+
+import dataclasses
+import heapq
+import itertools
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+
+from django.db.models import Case, F, Q, When
+
+from distcron_app.errors import TimetableError
+from distcron_app.models import TIMETABLE_FIELDS, Schedule, exclusions_of, timetable_of
+from distcron_app.models.job_targets import job_label, job_target
+from distcron_app.models.timed_pauses import resumption
+from distcron_app.timetable import EPOCH, Timetable
+from distcron_app.timetable.calendars import Exclusions
+from distcron_app.timetable.forecast import Stretch
+from distcron_app.timetable.kinds import MICROSECOND
+from distcron_app.timetable.spread import spread_instant
+
+_TIMED_PAUSE = Q(state=Schedule.State.PAUSED, paused_until__isnull=False)
+_COLUMNS = (
+    *("pk", "state", "job", "target", "starts_at", "ends_at", "max_runs", "runs_planned"),
+    *("calendar_id", "calendar__revision", "calendar_action"),
+    *("spread_by", "spread_seconds", "spread_key", "limited_from", "recent_plan"),
+)
+
+
+@dataclasses.dataclass(slots=True, kw_only=True)
+class PlannedRuns:
+    """One schedule's future runs. A period includes its start, but not its end."""
+
+    pk: int
+    job: str
+    timezone: str
+    timetable: Timetable
+    # The days on which it skips its runs.
+    exclusions: Exclusions | None
+    # The scheduled times in (after, until] run, but no more than runs_left of them.
+    after: datetime
+    until: datetime | None
+    runs_left: int | None
+    # The due times of the missed runs that start at the end of a pause.
+    catch_up: Sequence[datetime]
+    # The start jitter: the same delay for each run, or the limit and key of a random one.
+    delay: timedelta
+    random_seconds: int
+    random_key: str
+
+    def split(self, start: datetime, end: datetime) -> tuple[list[Stretch], list[datetime]]:
+        """Return the runs that are due in the period, as stretches and single due times."""
+        if self.random_seconds:
+            return [], list(self.due_times(start, end))
+        return self._stretches(start, end), self._catch_up(start, end)
+
+    def count(self, start: datetime, end: datetime) -> int:
+        """Count the runs that are due in the period."""
+        # Random jitter can move only the runs near its edges into or out of the period.
+        inner_end = max(start, end - timedelta(seconds=self.random_seconds))
+        count = sum(stretch.size for stretch in self._stretches(start, inner_end))
+        if self.random_seconds:
+            earliest = start - timedelta(seconds=self.random_seconds)
+            edges = itertools.chain(self._times(earliest, start), self._times(inner_end, end))
+            count += sum(start <= self._spread(at) < end for at in edges)
+        return count + len(self._catch_up(start, end))
+
+    def due_times(self, start: datetime, end: datetime) -> Iterator[datetime]:
+        """Yield the due times in the period, in order."""
+        times = self._spread_times(start, end) if self.random_seconds else self._times(start, end)
+        return iter(heapq.merge(self._catch_up(start, end), times)) if self.catch_up else times
+
+    def _catch_up(self, start: datetime, end: datetime) -> list[datetime]:
+        return [at for at in self.catch_up if start <= at < end]
+
+    def _times(self, start: datetime, end: datetime) -> Iterator[datetime]:
+        """Yield the due times in the period, before any random jitter."""
+        for stretch in self._stretches(start, end):
+            yield from stretch.due_times()
+
+    def _spread_times(self, start: datetime, end: datetime) -> Iterator[datetime]:
+        waiting: list[datetime] = []
+        for at in self._times(start - timedelta(seconds=self.random_seconds), end):
+            # No later run can be due before this scheduled time.
+            while waiting and waiting[0] <= at:
+                yield heapq.heappop(waiting)
+            if start <= (due_at := self._spread(at)) < end:
+                heapq.heappush(waiting, due_at)
+        yield from sorted(waiting)
+
+    def _spread(self, at: datetime) -> datetime:
+        return spread_instant(Schedule.Spread.RANDOM, self.random_seconds, self.random_key, at)
+
+    def _stretches(self, start: datetime, end: datetime) -> list[Stretch]:
+        shift = self.delay + MICROSECOND
+        self._apply_run_limit(end - shift)
+        return list(self._allowed(start - shift, end - shift))
+
+    def _allowed(self, after: datetime, until: datetime) -> Iterator[Stretch]:
+        after, until = max(after, self.after), min(until, self.until or until)
+        if after < until:
+            ranges = self.exclusions.allowed(after, until) if self.exclusions else [(after, until)]
+            for first, last in ranges:
+                yield Stretch(self.timetable, first, last, self.delay)
+
+    def _apply_run_limit(self, until: datetime) -> None:
+        """Replace ``runs_left`` with an end time, if the limit is reached by ``until``."""
+        if (left := self.runs_left) is None:
+            return
+        for stretch in self._allowed(self.after, until):
+            if (size := stretch.size) >= left:
+                self.until, self.runs_left = stretch.end_of_first(left), None
+                return
+            left -= size
+
+
+def read_planned_runs(now: datetime) -> list[PlannedRuns]:
+    """Return the runs from the current minute on, of the schedules that will run here.
+
+    One query, and another if any schedule has a timed pause.
+    """
+    start = now.replace(second=0, microsecond=0)
+    schedules = Schedule.objects.here().exclude(kind=Schedule.Kind.MANUAL).order_by("pk")
+    annotated = schedules.filter(Q(state=Schedule.State.ACTIVE) | _TIMED_PAUSE).annotate(
+        target=job_target("name"),
+        # Parsing these two datetimes dominates the cost, and most schedules need neither.
+        limited_from=Case(When(max_runs__isnull=False, then=F("next_run_at"))),
+        recent_plan=Case(
+            When(~Q(spread_seconds=0) | Q(planned_from__gte=start), then=F("planned_from"))
+        ),
+    )
+    rows = list(annotated.values_list(*_COLUMNS, *TIMETABLE_FIELDS, named=True))
+    paused: dict[int, Schedule] = {}
+    if any(row.state == Schedule.State.PAUSED for row in rows):
+        paused = schedules.filter(_TIMED_PAUSE).select_related("calendar").in_bulk()
+    planned = []
+    for row in rows:
+        try:
+            runs = _planned(row, start)
+            if row.state == Schedule.State.PAUSED:
+                resumed = resumption(paused[row.pk], now) if row.pk in paused else None
+                if resumed is None:
+                    continue
+                runs.after = max(runs.after, resumed.at)
+                runs.catch_up = sorted(resumed.catch_up.values())
+        except TimetableError:
+            continue  # the sweep marks it invalid
+        if row.max_runs is not None:
+            left = row.max_runs - row.runs_planned - len(runs.catch_up)
+            runs.runs_left, runs.until = (left, runs.until) if left > 0 else (None, runs.after)
+        planned.append(runs)
+    return planned
+
+
+def _planned(row: Any, start: datetime) -> PlannedRuns:
+    calendar = None if row.calendar_id is None else (row.calendar_id, row.calendar__revision)
+    is_skipping = row.calendar_action == Schedule.Excluded.SKIP
+    is_random, key = row.spread_by == Schedule.Spread.RANDOM, row.spread_key or str(row.pk)
+    delay = spread_instant(row.spread_by, row.spread_seconds, key, EPOCH) - EPOCH
+    # The times before next_run_at are already in runs_planned.
+    firsts = (start - timedelta(seconds=row.spread_seconds), row.starts_at, row.limited_from)
+    after = max(filter(None, firsts)) - MICROSECOND
+    return PlannedRuns(
+        pk=row.pk,
+        job=job_label(row.job, row.target),
+        timezone=row.timezone,
+        timetable=timetable_of(row[len(_COLUMNS) :], calendar, row.calendar_action),
+        exclusions=exclusions_of(*calendar) if calendar and is_skipping else None,
+        after=max(after, row.recent_plan or after),
+        until=row.ends_at,
+        runs_left=None,
+        catch_up=(),
+        delay=timedelta() if is_random else delay,
+        random_seconds=row.spread_seconds if is_random else 0,
+        random_key=key,
+    )

@@ -106,9 +106,15 @@ def test_a_pause_that_no_node_has_ended_has_no_runs_in_the_past(clock):
 def test_the_pages_show_the_first_run_after_the_pause(admin_client):
     schedule = paused()
 
-    for path in ("/cron/", "/cron/schedules/", schedule.get_absolute_url()):
+    for path in (
+        "/cron/",
+        "/cron/schedules/",
+        "/cron/forecast/",
+        "/admin/distcron/schedule/",
+        schedule.get_absolute_url(),
+    ):
         html = admin_client.get(path).text
-        assert 'datetime="2090-03-06T03:00:00.000Z"' in html, path
+        assert 'datetime="2090-03-06T03:00:00' in html, path
         assert "holidays skipped" not in html
 
 
@@ -120,6 +126,21 @@ def test_the_commands_show_the_first_run_after_the_pause(command):
 
     assert "03:00" in out
     assert "21:00" not in out
+
+
+@pytest.mark.parametrize(
+    ("values", "hour", "sentence"),
+    [
+        ({}, 2, "Will not run unless resumed"),
+        ({}, 3, "Scheduled, and not due yet"),
+        (MISFIRE, 2, "Scheduled, and not due yet"),
+        (MISFIRE | {"max_runs": 2}, 4, "Will run only if"),
+    ],
+)
+def test_a_time_is_explained_by_what_happens_after_the_pause(values, hour, sentence):
+    paused(**values)
+
+    assert sentence in ctl("explain", "close", "--at", f"2090-03-06T0{hour}:00Z").out
 
 
 def test_json_keeps_the_stored_time_apart_from_the_next_run():

@@ -20,6 +20,7 @@ from distcron_app.models import (
     RunQuerySet,
     Schedule,
 )
+from distcron_app.models.timed_pauses import Resumption, resumption
 from distcron_app.queries.locks.foreign import held_up
 from distcron_app.queries.maintenance import current_period
 from distcron_app.queries.nodes import Membership, read_membership
@@ -242,7 +243,10 @@ def _is_strict(level: str) -> bool:
 def explain_future(inquiry: Inquiry) -> TimeExplanation:
     schedule, at = inquiry.schedule, inquiry.at
     reason = escape_control_characters(translate_reason(schedule.state_reason))
-    if schedule.state == Schedule.State.PAUSED:
+    resumed = resumption(schedule, inquiry.now)
+    delayed = resumed.catch_up if resumed else {}
+    runs_after_pause = resumed is not None and (at > resumed.at or at in delayed)
+    if schedule.state == Schedule.State.PAUSED and not runs_after_pause:
         params = {
             "by": escape_control_characters(schedule.state_by) or _("an unknown user"),
             "reason": reason or _("no reason given"),
@@ -252,7 +256,7 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
     if schedule.state == Schedule.State.INVALID:
         why = _("Will not run because the schedule is invalid: %s") % reason
         return TimeExplanation(at=at, code="invalid", sentence=why)
-    if _is_beyond_limit(schedule, at):
+    if at not in delayed and _is_beyond_limit(schedule, at, resumed):
         why = _(
             "Will run only if an earlier run is skipped. Otherwise the maximum number of runs "
             "is reached first."
@@ -263,7 +267,9 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
         return TimeExplanation(at=at, code="exhausted", sentence=why)
     if schedule.next_run_at is not None and schedule.next_run_at > at:
         return _unknown(inquiry)
-    detail = Detail(code="due_at", label=_("starts at"), value=schedule.spread(at))
+    detail = Detail(
+        code="due_at", label=_("starts at"), value=delayed.get(at) or schedule.spread(at)
+    )
     why = _("Scheduled, and not due yet.")
     period = current_period(Maintenance.objects.on().exclude(until__lte=at).first())
     if period is not None:
@@ -272,12 +278,15 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
     return TimeExplanation(at=at, code="future", sentence=why, facts=details)
 
 
-def _is_beyond_limit(schedule: Schedule, at: datetime) -> bool:
+def _is_beyond_limit(schedule: Schedule, at: datetime, resumed: Resumption | None) -> bool:
     """Return True if the run limit is reached before ``at``, assuming that no run is skipped."""
-    if schedule.max_runs is None or schedule.state != Schedule.State.ACTIVE:
+    if schedule.max_runs is None or not (resumed or schedule.state == Schedule.State.ACTIVE):
         return False
     left = schedule.max_runs - schedule.runs_planned
-    if schedule.next_run_at is None:
+    first = schedule.next_run_at
+    if resumed is not None:
+        left, first = left - len(resumed.catch_up), schedule.first_after(resumed.at)
+    if first is None:
         return left <= 0
-    before = schedule.timetable().count(schedule.next_run_at - MICROSECOND, at - MICROSECOND)
+    before = schedule.timetable().count(first - MICROSECOND, at - MICROSECOND)
     return before >= left

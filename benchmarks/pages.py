@@ -4,7 +4,8 @@
 
 Prints one JSON line. The database has 1,000 schedules, their runs (some with long output), nodes,
 totals and audit entries. A superuser requests each page through Django's test client with cold
-caches. Reports the median times and any unbounded COUNT queries on runs.
+caches. Reports the median times and any unbounded COUNT queries on runs. The pages of everyday
+tasks are then requested with 2,000 schedules.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from benchmarks.servers import server_versions, until
 
 MAX_SECONDS = 0.3
 SCHEDULES = 1_000
+TASK_MAX_SECONDS = 1.0
+TASK_SCHEDULES = 2_000
 LEAD_SECONDS = 12
 TIMEOUT_SECONDS = 60.0
 # Every nth run has long output.
@@ -98,6 +101,24 @@ SELECT now() - n * interval '1 minute', 'siti', 'admin', 'change', 'schedule', s
 FROM generate_series(20000, 1, -1) AS n
 JOIN distcron_schedule s ON s.id = (SELECT min(id) FROM distcron_schedule) + n % 1000
 """
+# Two schedules for each customer. Some are frequent, have start jitter or are paused for a while.
+_SHOPS = """
+UPDATE distcron_schedule SET
+  name = (ARRAY['Export', 'Digest'])[1 + id % 2] || ' for Shop ' || id / 2,
+  tags = 'customer-' || id / 2,
+  job = (ARRAY['benchmarks.noop', 'benchmarks.count'])[1 + id % 2],
+  kind = CASE WHEN id % 100 = 2 THEN 'interval' ELSE kind END,
+  interval_seconds = CASE WHEN id % 100 = 2 THEN 5 END,
+  interval_anchor = CASE WHEN id % 100 = 2 THEN now() - id * interval '1 second' END,
+  spread_seconds = CASE WHEN id % 10 IN (1, 3) THEN 120 ELSE 0 END,
+  spread_by = CASE WHEN id % 10 = 3 THEN 'random' ELSE 'hashed' END,
+  state = CASE WHEN id % 20 = 4 THEN 'paused' ELSE state END,
+  next_run_at = CASE WHEN id % 20 <> 4 THEN next_run_at END,
+  paused_until = CASE WHEN id % 20 = 4 THEN now() + id * interval '1 minute' END
+"""
+_PREVIEW = "/admin/distcron/schedule/preview/"
+# The pages that are requested with POST, and their data.
+_POSTS = {_PREVIEW: {"kind": "cron", "cron": "0 18 LW * *", "timezone": "Asia/Jakarta"}}
 
 
 def main() -> None:
@@ -119,15 +140,29 @@ def main() -> None:
         urls = list(pages.values())
         urls += run_list_urls(template, options.runs, f"{at:%Y-%m-%d}")
         results = nodes.call("pages.time_pages", options.rounds, urls)
+        progress(f"timing the tasks with {TASK_SCHEDULES:,} schedules")
+        tasks = task_urls(schedule, *add_shops(nodes, schedule), at)
+        task_seconds = nodes.call("pages.time_pages", options.rounds, [*tasks.values()])["seconds"]
     seconds = {page: summary(each).median for page, each in results["seconds"].items()}
     show("seconds", {page: {"median": each} for page, each in seconds.items()})
+    task_medians = {url: round(summary(each).median, 4) for url, each in task_seconds.items()}
     report(
         "pages",
         "P10",
         options,
         environment,
-        {**results, "seconds": {page: round(each, 4) for page, each in seconds.items()}},
-        targets(pages, results["seconds"], results["counting"]),
+        {
+            **results,
+            "seconds": {page: round(each, 4) for page, each in seconds.items()},
+            "task_seconds": task_medians,
+        },
+        [
+            *targets(pages, results["seconds"], results["counting"]),
+            *(
+                target(f"task: {page}", task_seconds[url], TASK_MAX_SECONDS, unit="s")
+                for page, url in tasks.items()
+            ),
+        ],
     )
 
 
@@ -167,6 +202,19 @@ def add_related_rows(connection: psycopg.Connection[Any]) -> None:
     connection.execute(_OPEN)
     connection.execute(_AUDIT)
     connection.execute("VACUUM ANALYZE")
+
+
+def add_shops(nodes: Nodes, schedule: int) -> tuple[int, int]:
+    """Grow to TASK_SCHEDULES, and return the ids of a failed run and of an edit of ``schedule``."""
+    nodes.copy_schedule("first", TASK_SCHEDULES - SCHEDULES + 1)
+    with nodes.postgres.connect() as connection:
+        connection.execute(_RULES)
+        connection.execute(_SHOPS)
+        connection.execute("VACUUM ANALYZE distcron_schedule")
+    assert nodes.postgres.value("SELECT count(*) FROM distcron_schedule") == TASK_SCHEDULES
+    failed = "SELECT max(id) FROM distcron_run WHERE state = 'failed'"
+    edit = f"SELECT max(id) FROM distcron_auditentry WHERE object_id = '{schedule:d}'"
+    return nodes.postgres.value(failed), nodes.postgres.value(edit)
 
 
 def _copy(
@@ -216,6 +264,49 @@ def dashboard_urls(schedule: int, run: int, at: datetime) -> dict[str, str]:
     }
 
 
+def task_urls(schedule: int, failed: int, edit: int, at: datetime) -> dict[str, str]:
+    """Return the URL of each page that an everyday task uses, by name."""
+    admin, own = "/admin/distcron/schedule/", f"/cron/schedules/{schedule}/"
+    night = f"since={at - timedelta(hours=4):%Y-%m-%dT%H:%M}Z&until={at:%Y-%m-%dT%H:%M}Z"
+    tonight = "/cron/forecast/?since=22:00&until=06:00"
+    return {
+        # Add a schedule, or change its alerts.
+        "admin list": admin,
+        "add form": f"{admin}add/",
+        "preview": _PREVIEW,
+        "change form": f"{admin}{schedule}/change/",
+        "test alert": "/cron/notifications/test/",
+        "notifications": "/cron/notifications/",
+        "run now": f"{own}run/",
+        # Explain last night's failure and retry it.
+        "overview": "/cron/",
+        "failures": "/cron/failures/",
+        "failed runs of a night": f"/cron/runs/?state=failed&{night}",
+        "a failed run": f"/cron/runs/{failed}/",
+        "retry": f"/cron/runs/{failed}/again/",
+        # Pause a customer's schedules.
+        "schedules": "/cron/schedules/",
+        "search by words": "/cron/schedules/?q=export+42",
+        "search by tag": "/cron/schedules/?q=customer-42",
+        "admin search by words": f"{admin}?q=export+42",
+        "admin search by tag": f"{admin}?q=customer-42",
+        "pause a customer": "/cron/schedules/chosen/pause/?tag=customer-42&all=yes",
+        # See what runs tonight.
+        "forecast": "/cron/forecast/",
+        "tonight": tonight,
+        "tonight by schedule": f"{tonight}&by=schedule",
+        "tonight's runs of a job": f"{tonight}&job=benchmarks.noop",
+        "last page of a week's runs": "/cron/forecast/?until=7d&by=run&page=200",
+        # Skip tomorrow's run.
+        "a schedule": own,
+        "pause": f"{own}pause/",
+        # See who changed the time, and undo it.
+        "audit": "/cron/audit/",
+        "admin history": f"{admin}{schedule}/history/",
+        "revert": f"{own}changes/{edit}/revert/",
+    }
+
+
 def run_list_urls(template: int, runs: int, day: str) -> list[str]:
     """Return filtered and paginated run list URLs. ``day`` must have runs."""
     return [
@@ -259,7 +350,8 @@ def time_pages(rounds: int, paths: Sequence[str]) -> dict[str, Any]:
     from distcron_app.views.cache import clear_caches
 
     client = Client(SERVER_NAME="localhost")
-    client.force_login(User.objects.create_superuser("measures"))
+    user = User.objects.filter(username="measures").first()
+    client.force_login(user or User.objects.create_superuser("measures"))
     client.get(paths[0])
     seconds: dict[str, list[float]] = {path: [] for path in paths}
     counting: set[str] = set()
@@ -274,7 +366,7 @@ def time_pages(rounds: int, paths: Sequence[str]) -> dict[str, Any]:
             for _ in range(rounds):
                 clear_caches()
                 started_at = time.perf_counter()
-                response = client.get(path)
+                response = client.post(path, _POSTS[path]) if path in _POSTS else client.get(path)
                 seconds[path].append(time.perf_counter() - started_at)
                 assert response.status_code == 200, f"{path}: {response.status_code}"
     return {"seconds": seconds, "counting": sorted(counting)}

@@ -104,7 +104,7 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
 
     @admin.display(description=gettext_lazy("process"), ordering="host")
     def process_shown(self, node: Node) -> str:
-        return f"{node.host}:{node.pid}"
+        return node.label_of(f"{node.host}:{node.pid}", node.pk)
 
     @admin.display(description=gettext_lazy("running"))
     def load_shown(self, node: Node) -> str:

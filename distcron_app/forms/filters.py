@@ -224,14 +224,17 @@ class RunFilters(SharedFilters):
         return errors
 
     def clean_node(self) -> list[UUID] | None:
-        """Resolve a node id or name to ids. A restarted node has the same name but a new id."""
+        """Resolve an id, a name or a label to ids. A restarted node has its name but a new id."""
         value = self.cleaned_data["node"]
         if not value:
             return None
         try:
             return [UUID(value)]
         except ValueError:
-            ids = list(Node.objects.filter(name=value).values_list("pk", flat=True))
+            nodes = Node.objects.filter(name__in=[value, value.rpartition(" ")[0]]).only("name")
+            ids = [
+                node.pk for node in nodes if value.lower() in (node.name.lower(), str(node).lower())
+            ]
         if not ids:
             raise ValidationError(
                 _("No node is named “%(name)s”. For a node that stopped long ago, enter its id."),

@@ -92,6 +92,17 @@ def test_pages_tell_nodes_of_one_name_apart(root: Client, twins: list[Run], page
     assert all(f"web-1 {str(run.node_id)[:8]}" in text for run in twins)
 
 
+def test_runs_are_filtered_by_the_label_or_the_name(root: Client, twins: list[Run]) -> None:
+    for value, expected in ((str(twins[0].node), [True, False]), ("web-1", [True, True])):
+        text = root.get(reverse("distcron:runs"), {"node": value}).text
+        assert [run.get_absolute_url() in text for run in twins] == expected
+
+
+def test_admin_lists_the_id_of_each_node(root: Client, twins: list[Run]) -> None:
+    text = root.get(reverse("admin:distcron_node_changelist")).text
+    assert all(f"host:1 {str(run.node_id)[:8]}" in text for run in twins)
+
+
 def test_cli_tells_nodes_of_one_name_apart(twins: list[Run]) -> None:
     for run in twins:
         label = f"web-1 {str(run.node_id)[:8]}"

@@ -230,7 +230,7 @@ def test_a_webhook_gets_every_event_without_delay(after, settings):
     ]
     assert set(server.posts[0]["events"][0]) == {
         *("event", "at", "since", "alert", "key", "name", "job", "timezone", "owner", "runbook"),
-        *("run", "scheduled_at", "state", "reason", "error", "attempt", "node", "url"),
+        *("run", "scheduled_at", "state", "reason", "error", "attempt", "node", "node_id", "url"),
     }
 
 

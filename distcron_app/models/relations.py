@@ -55,15 +55,17 @@ class Related:
 
 def has_relations(model: Model) -> bool:
     """Return whether the project can refer to a row of this model, or to one deleted with it."""
-    return any(_keys_to(model, router.db_for_write(model)))
+    return any(_keys_to(model, router.db_for_write(model))) or bool(_generic_relations(model))
 
 
 def related_rows(model: Model, ids: Collection[Any]) -> dict[Any, Related]:
     """Return the effect of deleting each of these rows, if the project refers to it."""
+    if not ids or not has_relations(model):
+        return {}
     using = router.db_for_write(model)
     found: dict[Any, dict[_Effect, set[Row]]] = {}
     # Rows that would be deleted, each with those of ``ids`` that it would be deleted with.
-    pending = [(model, {pk: {pk} for pk in ids})] if ids else []
+    pending = [(model, {pk: {pk} for pk in ids})]
     while pending:
         parent, origins = pending.pop()
         cascades: dict[Model, dict[Any, set[Any]]] = {}
@@ -175,13 +177,15 @@ def _references(
         for batch in batches(ids):
             for pk, parent_pk in rows.filter(**{f"{target}__in": batch}).values_list("pk", target):
                 yield (key.model, pk), parent_pk, effect or _tried_effect(key, rows.filter(pk=pk))
-    generic: Any
-    for generic in model._meta.private_fields:
-        if hasattr(generic, "bulk_related_objects"):
-            for batch in batches(ids):
-                rows = generic.bulk_related_objects([model(pk=pk) for pk in batch], using)
-                for pk, object_id in rows.values_list("pk", generic.object_id_field_name):
-                    yield (rows.model, pk), model._meta.pk.to_python(object_id), "delete"
+    for generic in _generic_relations(model):
+        for batch in batches(ids):
+            rows = generic.bulk_related_objects([model(pk=pk) for pk in batch], using)
+            for pk, object_id in rows.values_list("pk", generic.object_id_field_name):
+                yield (rows.model, pk), model._meta.pk.to_python(object_id), "delete"
+
+
+def _generic_relations(model: Model) -> list[Any]:
+    return [each for each in model._meta.private_fields if hasattr(each, "bulk_related_objects")]
 
 
 def _declared_effect(on_delete: Any) -> _Effect | None:

@@ -26,10 +26,10 @@ def test_search_finds_runs_by_error_text_on_mobile(page: Page, rows: dict[str, A
     results = page.locator(".dc-table--runs tbody th a")
     expect(results).to_have_attribute("href", rows["failed"].get_absolute_url())
 
-    # On the run list, the box submits the collapsed filter form.
+    # On the run list, the box is among the filters.
     page.get_by_role("searchbox").fill("no such error")
     page.keyboard.press("Enter")
-    expect(page.locator("h1")).to_contain_text("no such error")
+    expect(page.get_by_role("link", name="Remove filter Search: no such error")).to_be_visible()
     expect(results).to_have_count(0)
 
 

@@ -14,7 +14,8 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from distcron_app.notifications.scanner import scan_until_now
-from distcron_app.testing import frozen_clock, run_until
+from distcron_app.testing import run_until
+from distcron_app.testing.clock import clock_at
 from tests.browser import seed
 from tests.browser.conftest import SignIn
 
@@ -116,7 +117,7 @@ def test_get_an_email_on_failure(page: Page, mailoutbox: list[EmailMessage]) -> 
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.locator(".success")).to_contain_text("Bank import")
     schedule = Schedule.objects.get(key="bank-import")
-    with frozen_clock(schedule.next_run_at - timedelta(minutes=1)):
+    with clock_at(schedule.next_run_at - timedelta(minutes=1)):
         # Do a node's work, of which run_until() leaves out the alerts.
         for _minute in range(5):
             run_until(timedelta(minutes=1), only=schedule.key)

@@ -184,6 +184,8 @@ def test_filters_are_offered_and_a_set_one_can_be_removed(browser: Browser, site
     offered = "a[href*='tag=billing'], option[value*='tag=billing'], option[data-name=tag]"
     expect(page.locator(offered).first).to_be_attached()
     page.goto(f"{LIST}?tag=billing&q=close")
-    page.get_by_role("link", name="Remove filter Tag: billing").click()
+    removal = page.get_by_role("link", name="Remove filter Tag: billing")
+    assert removal.evaluate("link => link.offsetWidth > link.offsetHeight")
+    removal.click()
     page.wait_for_url(f"**{LIST}?q=close")
     page.context.close()

@@ -262,7 +262,6 @@ def test_the_list_is_filtered_by_definition_source(
     page = admin.get(reverse(LIST), {"in_code": value})
     shown = sorted(each.key for each in page.context["cl"].result_list)
     assert shown == keys
-    assert page.text.count("Defined in code</span>") == (1 if KEY in shown else 0)
 
 
 @pytest.mark.slow

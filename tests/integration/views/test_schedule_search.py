@@ -63,6 +63,11 @@ def test_both_lists_and_their_bulk_actions_find_the_same(admin_client, text, exp
     assert {each.key for each in selected_schedules(query, database_now())} == set(expected)
 
 
+@pytest.mark.every_database
+def test_every_database_ranks_alike(admin_client):
+    assert in_admin(admin_client, q="ZIP") == ["zip", "archive", "a-zipper"]
+
+
 @pytest.mark.parametrize("text", ["", " ", '""'])
 def test_a_search_without_words_finds_everything(admin_client, text):
     found = in_admin(admin_client, q=text)

@@ -45,7 +45,7 @@ def test_each_cell_has_a_label_for_narrow_screens(admin: Client) -> None:
     labelled = re.findall(
         r'data-label="([^"]+)" class="field', page(admin, "schedule", "changelist")
     )
-    assert len(labelled) == len(cells) == 6
+    assert len(labelled) == len(cells) == 4
     assert "Next run" in labelled
     make_run()
     assert 'data-label="Schedule"' in page(admin, "run", "changelist")
@@ -69,7 +69,7 @@ def test_a_list_without_a_match_leads_to_all_rows(admin: Client) -> None:
 
 
 def test_a_cell_without_anything_can_be_left_out_of_a_card(admin: Client) -> None:
-    make_schedule(next_run_at=None, state="paused")
+    make_schedule(kind="manual", cron="")
     empty = re.findall(r'data-empty data-label="([^"]+)"', page(admin, "schedule", "changelist"))
     assert empty == ["Next run"]
 
@@ -99,7 +99,8 @@ def test_excluded_time_is_not_shown_as_the_next_run(admin: Client) -> None:
     assert schedule.next_run_at is not None
     day = schedule.next_run_at.date()
     said = f"Skipped: {day} is excluded: Natal"
-    assert page(admin, "schedule", "changelist").count(said) == 1
+    times = re.findall(r'<time datetime="([^"]+)"', page(admin, "schedule", "changelist"))
+    assert times == [f"{today + timedelta(days=2)}T12:00:00+00:00"]
     assert page(admin, "schedule", "change", schedule.pk).count(said) == 1
 
 

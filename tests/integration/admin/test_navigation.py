@@ -68,7 +68,6 @@ def test_a_schedule_links_to_its_dashboard_page_only_with_the_view_permission(cl
     schedule = make_schedule()
     client.force_login(make_user(f"distcron.{permission}"))
     link = f'href="{schedule.get_absolute_url()}"'
-    for path in (reverse(LIST), url(schedule)):
-        response = client.get(path)
-        assert response.status_code == 200
-        assert (link in response.text) == (permission == "view_schedule")
+    response = client.get(url(schedule))
+    assert response.status_code == 200
+    assert (link in response.text) == (permission == "view_schedule")

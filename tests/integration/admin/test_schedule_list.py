@@ -71,7 +71,7 @@ def test_sort_links_keep_the_released_column_numbers(admin_client):
     page = admin_client.get(LIST, {"o": "-1.5"})
     assert [each.key for each in page.context["cl"].result_list] == ["b", "a"]
     assert re.search(r'column-next_run_listed sorted ascending"', page.text)
-    links = re.findall(r'<div class="text"><a href="\?o=([^"]*)"', page.text)
+    links = re.findall(r'<div class="text"><a [^>]*href="\?o=([^"]*)"', page.text)
     assert links == ["2.5", "4.5", "-5"]
 
 

@@ -108,9 +108,9 @@ def test_list_page_and_form_show_the_scheduled_time_of_the_runner(
 ) -> None:
     set_clock("2096-12-02 07:00:00")
     schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
-    shown = "Sun 2 Dec 2096 09:00\u00a0EST"
+    shown = "Sun 2 Dec 2096 09:00"
     assert shown in editor.get(reverse("admin:distcron_schedule_changelist")).text
-    assert shown in editor.get(url(schedule)).text
+    assert f"{shown}\u00a0EST" in editor.get(url(schedule)).text
     assert schedule.upcoming(1) == [datetime(2096, 12, 2, 14, 0, tzinfo=UTC)]
 
 

@@ -41,8 +41,11 @@ def test_schedule_is_created_paused_and_resumed_in_indonesian(sign_in: SignIn) -
     page.locator("#id_job").focus()
     page.keyboard.type("heartbeat")
     page.keyboard.press("Tab")
-    page.get_by_role("button", name="Hari kerja 09:00").focus()
-    page.keyboard.press("Enter")
+    page.get_by_role("radio", name="Mingguan", exact=True).focus()
+    page.keyboard.press("Space")
+    for day in ("Sen", "Sel", "Rab", "Kam", "Jum"):
+        page.get_by_role("checkbox", name=day, exact=True).check()
+    page.fill("#id_plain_at", "09:00")
     expect(page.locator("[data-distcron-preview]")).to_contain_text("Pukul 09:00, Senin s.d. Jumat")
     assert english_on(page) == set()
     press(page, "Simpan")

@@ -25,6 +25,7 @@ from distcron_app.models import AuditEntry, Run, Schedule, replanning_queryset, 
 from distcron_app.operations import actor, pauses
 from distcron_app.scheduler import sweeper
 from distcron_app.scheduler.replanning import plan_unplanned
+from distcron_app.testing import frozen_clock
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.schedule_pages import typed, url
 from tests.integration.schedulerctl import ctl
@@ -103,15 +104,13 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
 
 
 @pytest.mark.slow
-def test_list_page_and_form_show_the_scheduled_time_of_the_runner(
-    editor: Client, set_clock: SetClock
-) -> None:
-    set_clock("2096-12-02 07:00:00")
-    schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
-    shown = "Sun 2 Dec 2096 09:00"
-    assert shown in editor.get(reverse("admin:distcron_schedule_changelist")).text
-    assert f"{shown}\u00a0EST" in editor.get(url(schedule)).text
-    assert schedule.upcoming(1) == [datetime(2096, 12, 2, 14, 0, tzinfo=UTC)]
+def test_list_page_and_form_show_the_scheduled_time_of_the_runner(editor: Client) -> None:
+    with frozen_clock(datetime(2096, 12, 2, 7, 0, tzinfo=UTC)):
+        schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
+        shown = '<time datetime="2096-12-02T14:00:00+00:00">Sun 2 Dec 09:00'
+        assert shown in editor.get(reverse("admin:distcron_schedule_changelist")).text
+        assert shown in editor.get(url(schedule)).text
+        assert schedule.upcoming(1) == [datetime(2096, 12, 2, 14, 0, tzinfo=UTC)]
 
 
 def by_form(client: Client, schedule: Schedule) -> None:

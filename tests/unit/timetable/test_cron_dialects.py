@@ -52,7 +52,7 @@ def test_new_spellings_are_stored_in_the_basic_grammar(typed, stored):
     ("days", "dates", "words"),
     [
         ("15W 5,6,8 *", ["05-14", "06-15", "08-16"], "weekday nearest the 15th of May"),
-        ("W1 5 *", ["05-03"], "weekday nearest the 1st"),
+        ("W1 5 *", ["05-03"], "first weekday"),
         ("LW * *", ["01-29", "02-26", "03-31"], "last weekday of the month"),
         ("15W * fri", ["01-15", "05-14"], "only if that is Friday"),
     ],

@@ -13,11 +13,11 @@ from distcron_app.database.tenants import has_tenant_permissions
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
-    from distcron_app.admin import filter_layout
+    from distcron_app.forms import admin_filters
     from distcron_app.forms.list_filters import ActiveFilter
     from distcron_app.queries import nodes, overview
 else:
-    filter_layout = deferred("distcron_app.admin.filter_layout")
+    admin_filters = deferred("distcron_app.forms.admin_filters")
     nodes = deferred("distcron_app.queries.nodes")
     overview = deferred("distcron_app.queries.overview")
 
@@ -27,13 +27,13 @@ register = template.Library()
 @register.filter
 def with_folded_filters(changelist: Any) -> Any:
     """Return the change list with its lesser filters under "More filters"."""
-    return filter_layout.with_folded_filters(changelist)
+    return admin_filters.with_folded_filters(changelist)
 
 
 @register.filter
 def active_filters(changelist: Any) -> list[ActiveFilter]:
     """Return the search and the filters that narrow a change list."""
-    return filter_layout.active_filters(changelist)
+    return admin_filters.active_filters(changelist)
 
 
 @register.simple_tag(takes_context=True)

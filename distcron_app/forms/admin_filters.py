@@ -1,4 +1,4 @@
-"""Fold a list's lesser filters away, and name those that are set."""
+"""Fold an admin list's lesser filters away, and name those that are set."""
 
 from __future__ import annotations
 

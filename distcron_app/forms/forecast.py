@@ -64,7 +64,8 @@ class ForecastFilters(forms.Form):
         try:
             start = self._read("since", self.now) or self.now
             end = self._read("until", start) or start + _DAY
-            if self._is_time_of_day("since") and self._is_time_of_day("until"):
+            is_daily = self._is_time_of_day("since") and self._is_time_of_day("until")
+            if is_daily and self._read("until", self.now) != start:
                 # At 23:00, "22:00 to 06:00" means the night that has begun.
                 end = self._read("until", self.now) or end
                 start = self._read("since", end - MICROSECOND, direction=-1) or start

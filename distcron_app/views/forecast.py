@@ -121,7 +121,9 @@ def _agenda(
     has_more = len(entries) > _PAGE_SIZE
     return entries[:_PAGE_SIZE], {
         "agenda": agenda,
-        "period": period_text(data["since"], data["until"], form.zone),
+        "period": period_text(data["since"], data["until"], form.zone)
+        if data["until"] > form.now
+        else _("This period is over. Choose a later one."),
         "by": by,
         "groups": [(label, value == by, form.query(by=value)) for value, label in form.GROUPS],
         "unfiltered": form.query(job="", schedule_id="", by="") if job or pk else "",

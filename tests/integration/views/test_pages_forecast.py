@@ -51,6 +51,7 @@ def follow(client, response, pattern):
         ("since=13:00&until=15:00", "05 13:14", "05 15:00"),
         ("since=02:00&until=04:00", "06 02:00", "06 04:00"),
         ("since=22:00", "05 22:00", "06 22:00"),
+        ("since=22:00&until=22:00", "05 22:00", "06 22:00"),
         ("until=2h", "05 13:14", "05 15:14"),
         ("since=2090-03-07&until=2090-03-07", "07 00:00", "08 00:00"),
         ("since=2090-03-07 22:00&until=06:00", "07 22:00", "08 06:00"),
@@ -77,6 +78,10 @@ def test_bad_input_is_explained(admin_client, query):
 
     assert response.status_code == 400
     assert "Invalid filter." in response.text
+
+
+def test_a_past_period_is_called_over(admin_client):
+    assert "This period is over." in admin_client.get(f"{PAGE}?until=2090-03-02").text
 
 
 def test_tonight_lists_each_run_in_order(admin_client):

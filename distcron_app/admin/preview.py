@@ -42,6 +42,7 @@ from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, mask
 from distcron_app.models import Run, Schedule
 from distcron_app.models.timed_pauses import resumes_at
 from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
+from distcron_app.queries.schedules import calendar_warnings
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import Timetable
 from distcron_app.timetable.grammar import equivalent
@@ -269,8 +270,7 @@ def _notes(
     notes = [_note(mark, timetable) for mark in timetable_warnings(timetable, after=now, p95=p95)]
     if schedule.kind == Schedule.Kind.CRON:
         notes += [Note(text=mark.text) for mark in spelling_warnings(data.get("cron", ""))]
-    if schedule.calendar and (warning := schedule.calendar.expiry_warning(now)):
-        notes.append(Note(text=warning))
+    notes += [Note(text=mark.text) for mark in calendar_warnings(schedule, now)]
     texts = _concurrency_key_notes(data, schedule)
     if schedule.state == Schedule.State.PAUSED:
         texts.insert(0, describe_pause(schedule))

@@ -315,4 +315,6 @@ def _describe_move(schedule: Schedule, zone: str, now: datetime) -> str:
         return _("has no next run")
     new_zone = display.display_zone(Schedule(timezone=zone))
     before = display.instant(move.before, display.display_zone(schedule))
-    return format_html(_("next run: {} → {}"), before, display.instant(move.after, new_zone))
+    text = format_html(_("next run: {} → {}"), before, display.instant(move.after, new_zone))
+    warning = move.after and schedule.calendar and schedule.calendar.date_warning(move.after, zone)
+    return format_html("{} <strong>{}</strong>", text, warning) if warning else text

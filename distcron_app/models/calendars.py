@@ -125,6 +125,16 @@ class Calendar(PrimaryModel):
         message = _("The calendar “%(name)s” has no dates after %(day)s. Add the next holidays.")
         return message % {"name": self.name, "day": last_day}
 
+    def date_warning(self, at: datetime, timezone: str) -> str:
+        """Return a warning if a run in ``timezone`` is on another date in the calendar, or ""."""
+        if self.day_of(at) == at.astimezone(zone_or_default(timezone)).date():
+            return ""
+        message = _(
+            "At this time of day, the date is different in the calendar “%(name)s” (%(zone)s). "
+            "Give the schedule and the calendar the same time zone."
+        )
+        return message % {"name": self.name, "zone": self.timezone}
+
     def add_entries(self, events: Iterable[calendar_events.Event]) -> int:
         """Store the events that the calendar does not have yet, and return their number."""
         known = set(self.entries.values_list("first", "last", "summary"))

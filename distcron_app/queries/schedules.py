@@ -171,9 +171,19 @@ def schedule_warnings(
     warnings = timetable_warnings(
         schedule.timetable(), after=now, herd=_count_simultaneous(schedule), p95=p95_duration(runs)
     )
-    if schedule.calendar and (warning := schedule.calendar.expiry_warning(now)):
-        warnings.append(TimetableWarning(code="calendar_expiring", text=warning))
-    return warnings
+    return [*warnings, *calendar_warnings(schedule, now)]
+
+
+def calendar_warnings(schedule: Schedule, now: datetime) -> list[TimetableWarning]:
+    """Warn if the holiday calendar is running out, or has another date at the next run."""
+    if schedule.calendar is None:
+        return []
+    at = schedule.first_after(now)
+    texts = {
+        "calendar_expiring": schedule.calendar.expiry_warning(now),
+        "calendar_date": at and schedule.calendar.date_warning(at, schedule.timezone),
+    }
+    return [TimetableWarning(code=code, text=text) for code, text in texts.items() if text]
 
 
 def overdue_cutoff(now: datetime) -> datetime:

@@ -26,23 +26,16 @@ _WEEKEND = {6, 7}
 
 def calendar_problem(calendar: Calendar, timezone: str, at: time) -> str:
     """Return why the calendar would move the run to another day than the working day, or ""."""
-    params = {"name": calendar.name, "zone": calendar.timezone}
     if not _days_off(calendar):
         message = _(
             "The calendar “%(name)s” excludes no weekdays, so a run could fall on a weekend. "
             "Select the weekly days off in the calendar."
         )
-        return message % params
+        return message % {"name": calendar.name}
     # January and July cover both offsets of a zone with DST.
     days = (date(utc_now().year, month, 15) for month in (1, 7))
-    zone = zone_or_default(timezone)
-    if any(calendar.day_of(datetime.combine(day, at, zone)) != day for day in days):
-        message = _(
-            "At this time of day, the date is different in the calendar “%(name)s” (%(zone)s). "
-            "Give the schedule and the calendar the same time zone."
-        )
-        return message % params
-    return ""
+    times = (datetime.combine(day, at, zone_or_default(timezone)) for day in days)
+    return max(calendar.date_warning(each, timezone) for each in times)
 
 
 def working_day_of(repeat: Repeat, schedule: Schedule) -> str:

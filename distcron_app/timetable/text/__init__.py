@@ -8,6 +8,7 @@ from the actual times.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
@@ -163,7 +164,29 @@ def _as_steps(rules: list[Timetable]) -> str:
     return "" if joined is None else _with_dst_policy(_cron_sentence(joined), fixed)
 
 
+def _working_day_sentence(timetable: Excluding) -> str:
+    """Describe the 1st that moves forwards, or the last day that moves back; otherwise ""."""
+    rule, exclusions = timetable.timetable, timetable.exclusions
+    if (
+        not isinstance(rule, Cron)
+        or not exclusions.weekdays
+        or rule.timezone != exclusions.timezone
+    ):
+        return ""
+    summary = outline(rule.expression)
+    days = {
+        ((1,), False, "next"): _("first working day"),
+        ((), True, "previous"): _("last working day"),
+    }.get((summary.days, summary.last_day, timetable.action))
+    if days is None or summary.dates != "days":
+        return ""
+    params = {"time": _time_words(summary.time), "days": days}
+    return _with_dst_policy(_day_sentence(replace(summary, last_day=True), params), rule)
+
+
 def _excluding_sentence(timetable: Excluding, timezone: str) -> str:
+    if working_day := _working_day_sentence(timetable):
+        return working_day
     params = {"rule": describe(timetable.timetable, timezone=timezone)}
     if timetable.action == "next":
         return _("%(rule)s, on excluded days moved to the next allowed day") % params

@@ -328,6 +328,43 @@ def test_working_day_follows_a_calendar_that_is_added_or_removed():
 
 
 @pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        (MONTHLY | {"plain_on": "first_working"}, "first working day of the month"),
+        (
+            {"kind": "years", "plain_months": ["6"], "plain_on": "last_working"},
+            "last working day of June",
+        ),
+    ],
+)
+def test_working_day_with_a_calendar_is_described_as_it_was_chosen(values, words):
+    form = bind(new(**values, calendar=make_calendar().pk))
+    assert form.is_valid() and form.instance.in_words() == f"At 09:00 on the {words}"
+
+
+def test_moving_away_from_the_calendars_date_warns(admin_client):
+    calendar = make_calendar(timezone="UTC")
+    schedule = make_schedule(
+        cron="0 6 1 * *", timezone="UTC", calendar=calendar, calendar_action="next"
+    )
+    warning = "the date is different in the calendar"
+    assert warning not in admin_client.get(url(schedule)).text
+    data = {
+        "ids": schedule.pk,
+        "timezone": "Asia/Jakarta",
+        "confirm": "yes",
+        "idempotency_key": "key-of-the-form",
+    }
+    move = admin_client.post(reverse("admin:distcron_schedule_act", args=["zone"]), data)
+    assert warning in move.text
+
+    schedule.timezone = "Asia/Jakarta"
+    schedule.save()
+    for page in (url(schedule), schedule.get_absolute_url()):
+        assert warning in admin_client.get(page).text
+
+
+@pytest.mark.parametrize(
     ("calendar", "message"),
     [({"weekdays": ""}, "excludes no weekdays"), ({"timezone": "UTC"}, "the date is different")],
 )

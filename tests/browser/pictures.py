@@ -45,7 +45,8 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
         remove_ttl("name:orphan", namespace)
         take(wide, "locks", "/cron/locks/")
         low = sign_in(viewport={"width": 1280, "height": 320}).new_page()
-        take(low, "run", running.get_absolute_url(), full_page=True)
+        without_footer = {"x": 0, "y": 0, "width": 1280, "height": 1330}
+        take(low, "run", running.get_absolute_url(), full_page=True, clip=without_footer)
 
     form = sign_in(viewport={"width": 1280, "height": 1060}).new_page()
     form.goto("/admin/distcron/schedule/add/")

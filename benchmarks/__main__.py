@@ -62,7 +62,7 @@ def main() -> int:
             results += lines
         else:
             failed.append(name)
-    for result in sorted(results, key=lambda each: (each["id"][0], int(each["id"][1:]))):
+    for result in results:
         print("", *summary_lines(result), sep="\n", file=sys.stderr)
     if failed:
         print(f"Not finished: {', '.join(failed)}", file=sys.stderr)

@@ -52,7 +52,7 @@ def main() -> None:
         ratio_target(peer, what, ours, plain, MINIMUM_RATIO, unit="/s", at_least=True),
         *zero_targets(**{name: int(results["celery-dispatch"][name]) for name in ERRORS}),
     ]
-    report("celery_workers", "W8", options, environment, {"cases": results}, targets)
+    report("celery_workers", options, environment, {"cases": results}, targets)
 
 
 def dispatched_runs(backlogs: Backlogs, count: int) -> Figures:

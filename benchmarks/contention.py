@@ -96,7 +96,7 @@ def main() -> None:
             f"{query.at} {query.node}: {shape(query.sql)[:120]}" for query in wasted[:5]
         ],
     }
-    report("contention", "P8", options, environment, results, _targets(counts, options.seconds))
+    report("contention", options, environment, results, _targets(counts, options.seconds))
 
 
 def _add_schedule(nodes: Nodes, seconds: int) -> list[datetime]:

@@ -78,7 +78,7 @@ def main() -> None:
     }
     show("databases", results)
     errors = {name: counts[name] for name in ("lost", "doubled")}
-    report("databases", "W6", options, environment, {**results, **errors}, targets(rates, errors))
+    report("databases", options, environment, {**results, **errors}, targets(rates, errors))
 
 
 def prepare(nodes: Nodes, count: int) -> None:

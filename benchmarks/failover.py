@@ -59,7 +59,7 @@ def main() -> None:
         "handed_back_worst": round(max(drained), 3),
     }
     show("seconds", {name: {"": value} for name, value in results.items()})
-    report("failover", "P11", options, environment, {"seconds": results}, targets(killed, drained))
+    report("failover", options, environment, {"seconds": results}, targets(killed, drained))
 
 
 def seconds_after_kill(nodes: Nodes) -> float:

@@ -80,7 +80,7 @@ def main() -> None:
     table = compare(rounds)
     show("", {label: table[key] for key, label in FOOTPRINT_ROWS.items()})
     results = {"footprint": table, "medians": _medians(rounds)}
-    report("footprint", "F1", options, environment, results, targets(rounds))
+    report("footprint", options, environment, results, targets(rounds))
 
 
 def start_web_process(project: Peer) -> dict[str, float]:

@@ -67,7 +67,6 @@ def main() -> None:
     runs = {name: errors[name] for name in ("lost", "doubled")}
     report(
         "herd",
-        "P2",
         options,
         environment,
         {"seconds_to_the_last": results, **runs},

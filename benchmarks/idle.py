@@ -61,7 +61,7 @@ def main() -> None:
         for size in SIZES
     }
     show("schedules", results)
-    report("idle", "P3", options, environment, {"schedules": results}, targets(percent, ticks))
+    report("idle", options, environment, {"schedules": results}, targets(percent, ticks))
 
 
 def cpu_percent(nodes: Nodes, seconds: float) -> float:

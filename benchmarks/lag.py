@@ -72,7 +72,6 @@ def main() -> None:
     errors = {name: counts[name] for name in ("lost", "doubled")}
     report(
         "lag",
-        "P4",
         options,
         environment,
         {"lag_seconds": results, **counts},

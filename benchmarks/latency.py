@@ -70,7 +70,7 @@ def main() -> None:
         target("occurrences that ran at 150 ms", [far["ran"]], far["due"], at_least=True),
         target("median start delay at 150 ms", [far["median_seconds"]], 1.5, unit="s"),
     ]
-    report("latency", "L1", options, environment, {"delays": results}, targets)
+    report("latency", options, environment, {"delays": results}, targets)
 
 
 def measure(case: Case, seconds: int) -> dict[str, float]:

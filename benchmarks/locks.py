@@ -1,14 +1,14 @@
 """Benchmark distcron's locks against other libraries.
 
-    python -m benchmarks.locks [--quick] [p5] [p6] [--rounds 9] [--samples 500]
+    python -m benchmarks.locks [--quick] [quorum] [standard] [--rounds 9] [--samples 500]
 
-Starts its own Redis servers. Prints one JSON line per target, and tables on stderr. The quorum
+Starts its own Redis servers. Prints one JSON line per case, and tables on stderr. The quorum
 case needs redlock-py and pottery.
 
-- p5: an uncontended "quorum" lock on 3 and 5 instances, against redlock-py, pottery and a bare
+- quorum: an uncontended lock on 3 and 5 instances, against redlock-py, pottery and a bare
   SET NX PX to all instances. Also with one of 3 instances hung (SIGSTOP), both on an open
   connection and during the handshake of a new one.
-- p6: an uncontended "standard" lock, against redis-py's Lock, django-redis's cache.lock and a bare
+- standard: an uncontended lock, against redis-py's Lock, django-redis's cache.lock and a bare
   SET NX PX. Also 1,000 names in one call, against pipelined and sequential SET NX PX.
 
 Contenders alternate within a round, and ratios are computed per round, so that machine load affects
@@ -87,7 +87,7 @@ def main() -> None:
     for name in options.targets:
         with contextlib.ExitStack() as stack:
             environment, results, targets = TARGETS[name](options, stack)
-        report("locks", name.upper(), options, environment, results, targets)
+        report("locks", options, environment, results, targets)
 
 
 # --- quorum locks -----------------------------------------------------------------
@@ -315,7 +315,7 @@ def standard_targets(
     ]
 
 
-TARGETS = {"p5": measure_quorum, "p6": measure_standard}
+TARGETS = {"quorum": measure_quorum, "standard": measure_standard}
 
 
 # --- measuring --------------------------------------------------------------------

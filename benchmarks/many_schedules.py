@@ -43,7 +43,7 @@ def main() -> None:
     results = {"cpu_ms": _medians(cpu_ms), "seconds": _medians(seconds)}
     show("CPU ms per schedule", results["cpu_ms"])
     show("Seconds", results["seconds"])
-    report("many_schedules", "M1", options, environment, results, targets(cpu_ms, seconds))
+    report("many_schedules", options, environment, results, targets(cpu_ms, seconds))
 
 
 def targets(cpu_ms: Rounds, seconds: Rounds) -> list[Target]:

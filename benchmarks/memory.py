@@ -48,7 +48,6 @@ def main() -> None:
     show("memory", {name: {"median": value} for name, value in results.items()})
     report(
         "memory",
-        "P9",
         options,
         environment,
         results,

@@ -148,7 +148,6 @@ def main() -> None:
     task_medians = {url: round(summary(each).median, 4) for url, each in task_seconds.items()}
     report(
         "pages",
-        "P10",
         options,
         environment,
         {

@@ -46,7 +46,6 @@ def read_options(
 
 def report(
     benchmark: str,
-    target_id: str,
     options: argparse.Namespace,
     environment: Mapping[str, Any],
     results: Mapping[str, Any],
@@ -55,7 +54,7 @@ def report(
     """Print the results, options, environment and targets as one JSON line."""
     progress("")
     sizes = {name: size for name, size in vars(options).items() if name != "targets"}
-    line = {"benchmark": benchmark, "id": target_id, "machine": environment, "options": sizes}
+    line = {"benchmark": benchmark, "machine": environment, "options": sizes}
     print(json.dumps({**line, **results, **verdict(targets)}), flush=True)
 
 

@@ -70,7 +70,7 @@ def main() -> None:
         },
     )
     errors = {name: sum(result[name] for result in results) for name in ("lost", "doubled")}
-    report("scale", "P12", options, environment, {"rounds": results}, zero_targets(**errors))
+    report("scale", options, environment, {"rounds": results}, zero_targets(**errors))
 
 
 def add_schedules(nodes: Nodes, count: int) -> None:

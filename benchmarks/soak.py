@@ -88,7 +88,7 @@ def main() -> None:
         **counts,
         "samples": samples,
     }
-    report("soak", "W5", options, environment, results, targets(means, rate, counts))
+    report("soak", options, environment, results, targets(means, rate, counts))
 
 
 def measure_noop_rate(rounds: int) -> int:

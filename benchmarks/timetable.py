@@ -75,7 +75,6 @@ def main() -> None:
     show("us per next", {name: {"median": us} for name, us in us_per_next.items()})
     report(
         "timetable",
-        "P7",
         options,
         environment,
         {"us_per_next": us_per_next, "seconds_of_all": bulk},

@@ -14,7 +14,7 @@ def summary_lines(result: Mapping[str, Any]) -> Iterator[str]:
             ours = f" ({_quantity(item['ours'], unit)})"
             what, unit = f"{what} relative to {item['peer']}", "×"
         figure = _quantity(item["value"], unit)
-        yield f"{result['id']:<4}{what}: {figure}{ours}{_verdict(item, unit)}"
+        yield f"{result['benchmark']}: {what}: {figure}{ours}{_verdict(item, unit)}"
 
 
 def format_number(value: float) -> str:

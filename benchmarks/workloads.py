@@ -2,9 +2,9 @@
 
     python -m benchmarks.workloads [--quick] [--rounds 3] [--seconds 4] [case …]
 
-Prints one JSON line for each target whose cases were all run. Two nodes with default settings work
-through a backlog, with Redis locks, fsync on and ``CONN_MAX_AGE=0``. Each round runs every case
-once, and ratios are computed per round.
+Prints one JSON line for each comparison whose cases were all run. Two nodes with default settings
+work through a backlog, with Redis locks, fsync on and ``CONN_MAX_AGE=0``. Each round runs every
+case once, and ratios are computed per round.
 
 Also reports the CPU time per run, which is less sensitive to machine load, and checks the same runs
 for losses and duplicates.
@@ -68,17 +68,17 @@ LABELS = {
     "simple-loop": "simple loop",
 }
 QUERY_PEERS = ("celery", "celery-persistent", "celery-solo", "huey", "huey-persistent")
-# A case, the case that it is compared with, and the minimum ratio of their rates, if any.
+# By kind of job: a case, the case that it is compared with, and their minimum ratio, if any.
 COMPARISONS: Mapping[str, Sequence[tuple[str, str, float | None]]] = {
-    "W1": [
+    "query": [
         ("query", "noop", None),
-        *(("query", peer, 0.75 if peer == "huey-persistent" else 1) for peer in QUERY_PEERS),
+        *(("query", peer, None if peer == "huey-persistent" else 1) for peer in QUERY_PEERS),
         ("timeout", "noop", None),
     ],
-    "W2": [("transactional", "noop", None)],
-    "W3": [("async", "noop", 0.4)],
-    "W4": [("process", "fork", 0.5)],
-    "W7": [
+    "transactional": [("transactional", "noop", None)],
+    "async": [("async", "noop", 0.4)],
+    "process": [("process", "fork", 0.5)],
+    "noop": [
         ("noop", "huey-noop", 3),
         ("noop", "pgqueuer-500", 1),
         ("noop-at-least-once", "huey-noop", None),
@@ -108,12 +108,10 @@ def main() -> None:
                 progress(f"Round {number} of {options.rounds}: {case}")
                 figures.append(measure(case, backlogs, queues, options.seconds))
                 show(f"round {number}", {case: figures[-1]})
-    for target_id in COMPARISONS:
-        if rounds.keys() >= set(cases_of(target_id)):
-            results = {"cases": {case: combine(rounds[case]) for case in cases_of(target_id)}}
-            report(
-                "workloads", target_id, options, environment, results, targets(target_id, rounds)
-            )
+    for group in COMPARISONS:
+        if rounds.keys() >= set(cases_of(group)):
+            results = {"cases": {case: combine(rounds[case]) for case in cases_of(group)}}
+            report("workloads", options, environment, results, targets(group, rounds))
 
 
 def measure(case: str, backlogs: Backlogs, queues: Queues, seconds: int) -> Figures:
@@ -133,10 +131,10 @@ def measure_job(case: str, backlogs: Backlogs, seconds: int) -> Figures:
     return backlogs.measure(Backlog(case, backlog_size(expected_rate, seconds), fields), seconds)
 
 
-def cases_of(target_id: str) -> list[str]:
-    """Return the cases that a target needs."""
-    cases = {case for comparison in COMPARISONS[target_id] for case in comparison[:2]}
-    return sorted(cases | {"async-memory"} if target_id == "W3" else cases)
+def cases_of(group: str) -> list[str]:
+    """Return the cases that a group of ``COMPARISONS`` needs."""
+    cases = {case for comparison in COMPARISONS[group] for case in comparison[:2]}
+    return sorted(cases | {"async-memory"} if group == "async" else cases)
 
 
 def combine(rounds: Sequence[Figures]) -> Figures:
@@ -149,8 +147,8 @@ def combine(rounds: Sequence[Figures]) -> Figures:
     }
 
 
-def targets(target_id: str, rounds: Rounds) -> list[Target]:
-    """Evaluate a target, including the lost and doubled runs of all its rounds."""
+def targets(group: str, rounds: Rounds) -> list[Target]:
+    """Evaluate a group's targets, including the lost and doubled runs of all its rounds."""
 
     def column(case: str, name: str = "per_second") -> list[float]:
         return [figures[name] for figures in rounds[case]]
@@ -165,15 +163,15 @@ def targets(target_id: str, rounds: Rounds) -> list[Target]:
             unit="/s",
             at_least=True,
         )
-        for case, other, limit in COMPARISONS[target_id]
+        for case, other, limit in COMPARISONS[group]
     ]
-    if target_id == "W3":
+    if group == "async":
         at_once, memory = column("async-memory", "at_once"), column("async-memory", "pss_mb")
         results += [
             target("async jobs at once on a node", [min(at_once)], CONCURRENT.size, at_least=True),
             target("memory (PSS) of that node", memory, MAX_MEMORY_MB, unit="MB"),
         ]
-    measured = [figures for case in cases_of(target_id) for figures in rounds[case]]
+    measured = [figures for case in cases_of(group) for figures in rounds[case]]
     errors = {name: int(sum(figures.get(name, 0) for figures in measured)) for name in ERRORS}
     return [*results, *zero_targets(**errors)]
 

@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def test_the_benchmark_prints_one_json_line_and_a_table() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "benchmarks.locks", "p6", "--rounds", "1", "--samples", "20"],
+        [sys.executable, "-m", "benchmarks.locks", "standard", "--rounds", "1", "--samples", "20"],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -26,7 +26,7 @@ def test_the_benchmark_prints_one_json_line_and_a_table() -> None:
     assert done.returncode == 0, done.stderr
     (line,) = done.stdout.splitlines()
     found = json.loads(line)
-    assert (found["benchmark"], found["id"]) == ("locks", "P6")
+    assert found["benchmark"] == "locks"
     assert found["options"] == {"quick": False, "rounds": 1, "samples": 20}
     assert list(found["ms"]) == ["distcron", "redis-py", "django-redis", "SET NX PX"]
     assert all(row["acquire_p50"] > 0 for row in found["ms"].values())
@@ -44,13 +44,13 @@ def test_workloads_reports_the_target_of_the_selected_cases() -> None:
     assert done.returncode == 0, done.stderr
     result = json.loads(done.stdout)
     process = result["cases"]["process"]
-    assert (result["id"], process["lost"], process["doubled"]) == ("W4", 0, 0)
+    assert (process["lost"], process["doubled"]) == (0, 0)
     assert process["runs"] > 0
 
 
 def test_unknown_target_is_rejected_by_name() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "benchmarks.locks", "p7"], cwd=ROOT, capture_output=True, text=True
+        [sys.executable, "-m", "benchmarks.locks", "fair"], cwd=ROOT, capture_output=True, text=True
     )
     assert done.returncode == 2
-    assert "p7: choose from p5, p6." in done.stderr
+    assert "fair: choose from quorum, standard." in done.stderr

@@ -125,41 +125,40 @@ def test_standard_lock_is_compared_with_redis_py_and_150_000_names_per_second(
     assert [target.is_met for target in targets] == expected
 
 
-def workload_result(target_id: str, rates: dict[str, float]) -> dict[str, Any]:
+def workload_result(group: str, rates: dict[str, float]) -> dict[str, Any]:
     rounds = {case: [{"per_second": rates.get(case, 1.0)}] for case in workloads.CASES}
     rounds["async-memory"] = [{"at_once": 1_000, "pss_mb": 200}]
-    return {"id": target_id, **verdict(workloads.targets(target_id, rounds))}
+    return {"benchmark": "workloads", **verdict(workloads.targets(group, rounds))}
 
 
 @pytest.mark.parametrize(
-    ("target_id", "case", "other", "minimum"),
+    ("group", "case", "other", "minimum"),
     [
-        ("W1", "query", "huey-persistent", 750),
-        ("W1", "query", "celery-persistent", 1_000),
-        ("W3", "async", "noop", 400),
-        ("W4", "process", "fork", 500),
-        ("W7", "noop", "huey-noop", 3_000),
-        ("W7", "noop", "pgqueuer-500", 1_000),
+        ("query", "query", "celery-persistent", 1_000),
+        ("async", "async", "noop", 400),
+        ("process", "process", "fork", 500),
+        ("noop", "noop", "huey-noop", 3_000),
+        ("noop", "noop", "pgqueuer-500", 1_000),
     ],
 )
-def test_workload_targets(target_id: str, case: str, other: str, minimum: int) -> None:
-    assert workload_result(target_id, {case: minimum, other: 1_000})["reached"]
-    assert not workload_result(target_id, {case: minimum - 1, other: 1_000})["reached"]
+def test_workload_targets(group: str, case: str, other: str, minimum: int) -> None:
+    assert workload_result(group, {case: minimum, other: 1_000})["reached"]
+    assert not workload_result(group, {case: minimum - 1, other: 1_000})["reached"]
 
 
 def test_the_summary_has_the_figure_the_target_and_the_verdict() -> None:
-    assert list(summary_lines(workload_result("W4", {"process": 100, "fork": 400}))) == [
-        "W4  no-op in a new process relative to bare fork loop: 0.25× (100/s); "
+    assert list(summary_lines(workload_result("process", {"process": 100, "fork": 400}))) == [
+        "workloads: no-op in a new process relative to bare fork loop: 0.25× (100/s); "
         "target ≥ 0.5×: missed",
-        "W4  runs lost: 0; target 0: met",
-        "W4  runs doubled: 0; target 0: met",
+        "workloads: runs lost: 0; target 0: met",
+        "workloads: runs doubled: 0; target 0: met",
     ]
 
 
 def test_a_median_does_not_hide_a_lost_run() -> None:
     rounds = [{"per_second": 9.0, "lost": lost} for lost in (0, 1, 0)]
     assert workloads.combine(rounds) == {"per_second": 9.0, "lost": 1}
-    targets = workloads.targets("W4", {"process": rounds, "fork": [{"per_second": 9.0}] * 3})
+    targets = workloads.targets("process", {"process": rounds, "fork": [{"per_second": 9.0}] * 3})
     assert [target.what for target in targets if not target.is_met] == ["runs lost"]
 
 
@@ -327,10 +326,11 @@ def test_every_benchmark_that_make_bench_runs_is_a_module_with_a_documented_meth
         assert f"| `{name}` |" in methods
 
 
-def test_no_markdown_file_cites_a_target_id() -> None:
+def test_no_markdown_file_or_benchmark_cites_a_target_id() -> None:
     # L5 is cron syntax, P50 a percentile and W004 a system check.
     target_id = re.compile(r"\b(?:W[1-9]|P[1-9]|P1[0-2]|[FLM]1)\b")
     paths = [*docs.PAGES, BENCHMARKS_README, *docs.ROOT.glob("deploy/**/*.md")]
+    paths += [*docs.ROOT.glob("benchmarks/**/*.py"), *RESULTS.iterdir()]
     cited = {path: target_id.findall(path.read_text()) for path in paths}
     assert {path: ids for path, ids in cited.items() if ids} == {}
 

@@ -53,3 +53,18 @@ async def wait(context: JobContext, seconds: float) -> None:
     """Wait as for an HTTP response."""
     count_schedule(context.schedule_id)
     await asyncio.sleep(seconds)
+
+
+@job
+def fail_once(context: JobContext) -> None:
+    """Fail in the first attempt."""
+    count_schedule(context.schedule_id)
+    if context.attempt == 1:
+        raise ConnectionError("The service is unavailable.")
+
+
+@job
+def report_progress(context: JobContext) -> None:
+    """Report progress once."""
+    context.progress(50, "Halfway")
+    count_schedule(context.schedule_id)

@@ -200,7 +200,7 @@ mysql:
 
 ##@ Benchmarks
 .PHONY: bench bench-table
-bench: $(VENV)/.bench ## run the benchmarks beside their peers; BENCH_ARGS="--quick herd"
+bench: $(VENV)/.bench ## run the benchmarks beside their peers; BENCH_ARGS="--quick lag"
 	@$(PY) -m benchmarks $(BENCH_ARGS)
 
 bench-table: $(VENV)/.installed ## update docs/performance.md from the stored results

@@ -1,6 +1,6 @@
 """Run the benchmarks in sequence and store their results.
 
-    python -m benchmarks [--quick] [workloads] [herd] …
+    python -m benchmarks [--quick] [workloads] [lag] …
 
 Runs all benchmarks by default. Prints their JSON lines, and then each target's figure and verdict
 to stderr. A full run also updates ``benchmarks/results/``, which ``python -m benchmarks.table``
@@ -22,11 +22,12 @@ from benchmarks.verdicts import summary_lines
 
 # Typical duration in minutes on two cores.
 BENCHMARKS: Mapping[str, int] = {
+    "schedulers": 7,
     "workloads": 9,
-    "celery_workers": 3,
+    "schedule_options": 6,
+    "celery_workers": 4,
     "databases": 3,
     "soak": 33,
-    "herd": 14,
     "idle": 8,
     "footprint": 7,
     "many_schedules": 8,

@@ -6,7 +6,10 @@ import os
 
 from django.contrib.auth import get_user_model
 
-from benchmarks.counting import count_one
+from benchmarks.counting import count_one, count_schedule
+
+# The runs before a burst of the ``schedulers`` benchmark, which have the lowest numbers.
+WARM_UP_RUNS = 100
 
 
 def run_query() -> None:
@@ -18,3 +21,10 @@ def run_counted_query() -> None:
     """Run the query and count it, for peers that store no outcome."""
     run_query()
     count_one(os.environ["DISTCRON_BENCH_TRACE"])
+
+
+def run_numbered_query(number: int) -> int:
+    """Run the query and count it for schedule ``number``. Return that, for the stored outcome."""
+    run_query()
+    count_schedule(number)
+    return number

@@ -44,7 +44,28 @@ _OTHER_JOB_ROWS = {
     'No-op with `isolation="own"`': "process",
     "Bare fork loop, without distcron": "fork",
 }
-_CELERY_ROWS = {"**distcron**": "celery-dispatch", "Plain Celery task": "celery-plain"}
+_CELERY_ROWS = {
+    "**distcron**": "celery-dispatch",
+    "Task with django-celery-results": "celery-results",
+    "Plain task, which stores nothing": "celery-plain",
+}
+_SCHEDULER_ROWS = {
+    "**distcron**": "distcron",
+    "django-q2, without its polling delay": "django-q2",
+    "django-celery-beat": "django-celery-beat",
+}
+OPTION_ROWS = {
+    "One retry within 1 s": "retry",
+    "Half chained to the other half": "chain",
+    "A concurrency key per schedule": "concurrency-key",
+    "1 s of start jitter": "jitter",
+    '`overlap="queue_all"`': "queue-all",
+    "Automatic pause": "auto-pause",
+    "Progress reports": "progress",
+    "`critical` lock level": "critical",
+    "Manual runs": "manual",
+    "Backfills": "backfill",
+}
 _NOOP_ROWS = {
     "**distcron**": "noop",
     "distcron, `at_least_once`": "noop-at-least-once",
@@ -170,6 +191,39 @@ def _indonesian_rate(case: str, result: Result) -> str:
     return _figure(case, "per_second", result).replace(",", ".")
 
 
+def _schedulers(result: Result) -> str:
+    bursts = result["bursts"]
+    rows = [
+        [label, *(_burst(int(size), burst[system]) for size, burst in bursts.items())]
+        for label, system in _SCHEDULER_ROWS.items()
+    ]
+    rows.append(["Faster peer ÷ distcron", *(_lead(size, result) for size in bursts)])
+    return _table(["Schedules due together", *(f"{int(size):,}" for size in bursts)], rows)
+
+
+def _burst(size: int, figures: Mapping[str, float]) -> str:
+    """Return the duration of a burst, and anything that went wrong in it."""
+    text = f"{format_number(figures['seconds'])} s"
+    if figures["finished"] < size:
+        text = f"over {text}, {figures['finished']:,} finished"
+    errors = (f"{figures[name]:,} {name}" for name in ("lost", "doubled") if figures[name])
+    return ", ".join([text, *errors])
+
+
+def _lead(size: str, result: Result) -> str:
+    """Return the ratio of a burst's durations, which is a lower bound if no peer finished."""
+    peers = [figures for system, figures in result["bursts"][size].items() if system != "distcron"]
+    is_exact = any(figures["finished"] == int(size) for figures in peers)
+    return f"{'' if is_exact else 'over '}{result['ratios'][size]:.1f}×"
+
+
+def _schedule_options(result: Result) -> str:
+    shares = {label: result["cases"][case]["ratio"] for label, case in OPTION_ROWS.items()}
+    ranked = sorted(shares.items(), key=lambda row: -row[1])
+    rows = [(label, f"{share:.0%}") for label, share in ranked]
+    return _table(["Option", "Share of the plain rate"], rows)
+
+
 def _databases(result: Result) -> str:
     names = sorted(("MySQL", "MariaDB", "SQLite"), key=lambda name: -result[name]["ratio"])
     rows = [(name, f"{result[name]['ratio']:.0%}") for name in names]
@@ -278,6 +332,7 @@ def _block(text: str) -> str:
 
 # The regions that each benchmark's result fills.
 _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
+    "schedulers": {"schedulers": _schedulers},
     "workloads": {
         "query": _query_image,
         "other-jobs": partial(_ranking, "Job", _OTHER_JOB_ROWS),
@@ -292,6 +347,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
         "disk": partial(_figure, "noop", "disk_bytes", scale=_GB_PER_MILLION),
         "wal": partial(_figure, "noop", "wal_bytes", scale=_GB_PER_MILLION),
     },
+    "schedule_options": {"schedule-options": _schedule_options},
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
     "footprint": {"footprint": _footprint},

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from celery import Celery
+from datetime import timedelta
 
-from benchmarks.query import run_counted_query
+import django
+from celery import Celery
+from django.utils import timezone
+
+from benchmarks.query import WARM_UP_RUNS, run_counted_query, run_numbered_query
 
 app = Celery("peers")
 app.config_from_object("django.conf:settings", namespace="CELERY")
-
-
-def _noop() -> None:
-    pass
-
-
-noop = app.task(name="noop")(_noop)
 query = app.task(name="query")(run_counted_query)
+numbered_query = app.task(name="numbered_query")(run_numbered_query)
 
 
 def enqueue(jobs: int) -> None:
@@ -24,14 +22,24 @@ def enqueue(jobs: int) -> None:
 
 
 def add_schedules(count: int) -> None:
-    """Add ``count`` schedules that are due every minute."""
-    import django
-
+    """Add ``count`` daily schedules that are due, and the tasks of a warm-up."""
     django.setup()
-    from django_celery_beat.models import CrontabSchedule, PeriodicTask, PeriodicTasks
+    from django_celery_beat.models import IntervalSchedule, PeriodicTask
 
-    each_minute = CrontabSchedule.objects.create(minute="*")
+    # Beat compares every entry before it sends a task, so extra schedules would slow it down. A
+    # single one shows that beat has loaded, and the rest of the warm-up is sent directly.
+    for number in range(1, WARM_UP_RUNS):
+        numbered_query.delay(number)
+    daily = IntervalSchedule.objects.create(every=1, period=IntervalSchedule.DAYS)
+    yesterday = timezone.now() - timedelta(days=1)
     PeriodicTask.objects.bulk_create(
-        [PeriodicTask(name=f"s{n}", task="noop", crontab=each_minute) for n in range(count)]
+        PeriodicTask(
+            id=number,
+            name=str(number),
+            task="numbered_query",
+            args=f"[{number}]",
+            interval=daily,
+            last_run_at=yesterday,
+        )
+        for number in range(WARM_UP_RUNS, WARM_UP_RUNS + count + 1)
     )
-    PeriodicTasks.update_changed()

@@ -15,11 +15,11 @@ from benchmarks.sampling import backlog_size, sample, warm_up
 from benchmarks.servers import PostgresServer, RedisServer
 
 WORKERS = 2
+CELERY = ("-m", "celery", "--app", "benchmarks.peers.celery_app")
 # Allows for the connections of start-up checks and of the benchmark itself.
 MAX_PERSISTENT_SESSIONS = 10
 
 _HUEY_OPTIONS = ("--workers", str(WORKERS), "--worker-type", "process", "--quiet")
-_CELERY_WORKER = ("-m", "celery", "--app", "benchmarks.peers.celery_app", "worker")
 _FILLED_TABLES = "SELECT relname FROM pg_stat_user_tables WHERE pg_relation_size(relid) > 0"
 _SESSIONS = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()"
 
@@ -39,12 +39,12 @@ class Queues:
 
     def celery_query(self, *, persistent: bool) -> Figures:
         """Run the query job in Celery's default prefork pool."""
-        worker = [*_CELERY_WORKER, "--without-mingle", "--concurrency", str(WORKERS)]
+        worker = [*CELERY, "worker", "--without-mingle", "--concurrency", str(WORKERS)]
         return self._query("celery_app", 1_000, [worker], persistent=persistent)
 
     def celery_solo_query(self) -> Figures:
         """Run the query job in solo workers, which have less overhead than a pool."""
-        worker = [*_CELERY_WORKER, "--without-mingle", "--pool", "solo", "--hostname"]
+        worker = [*CELERY, "worker", "--without-mingle", "--pool", "solo", "--hostname"]
         workers = [[*worker, f"worker-{number}"] for number in range(WORKERS)]
         return self._query("celery_app", 1_000, workers, persistent=True)
 

@@ -1,4 +1,4 @@
-"""Run the processes of a peer library, and measure celery beat."""
+"""Run the processes of a peer library."""
 
 from __future__ import annotations
 
@@ -10,47 +10,14 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, Any
 
-import redis
-
-from benchmarks.servers import PostgresServer, RedisServer, until
+from benchmarks.servers import until
 
 ROOT = Path(__file__).resolve().parents[2]
 END_SECONDS = 600.0
-# Time to create the schedules and for beat to load them.
-BEAT_LEAD_SECONDS = 30
-MINUTE = 60
-
-
-def beat_seconds(schedules: int) -> float:
-    """Return the seconds that celery beat needs to publish schedules due in the same minute.
-
-    No worker consumes the tasks.
-    """
-    with RedisServer() as cache, PostgresServer() as server:
-        peer = Peer(REDIS_URL=cache.url, DATABASE_URL=server.url)
-        peer.migrate()
-        if MINUTE - time.time() % MINUTE < BEAT_LEAD_SECONDS:
-            # Set up within one minute, or beat would catch up on the boundary that it missed.
-            time.sleep(BEAT_LEAD_SECONDS)
-        peer.call("celery_app", "add_schedules", schedules)
-        due = (time.time() // MINUTE + 1) * MINUTE
-        scheduler = "django_celery_beat.schedulers:DatabaseScheduler"
-        command = ["-m", "celery", "--app", "benchmarks.peers.celery_app", "beat"]
-        options = ["--scheduler", scheduler, "--pidfile", "", "--loglevel", "ERROR"]
-        with (
-            redis.Redis.from_url(cache.url) as client,
-            peer.running([*command, *options]),
-        ):
-            time.sleep(due - time.time() - 0.5)
-            if client.llen("celery"):
-                raise SystemExit("celery beat published tasks before they were due.")
-            peer.until(lambda: client.llen("celery") >= schedules, "celery beat")
-            return time.time() - due
 
 
 class Peer:
@@ -96,6 +63,7 @@ class Peer:
                         # The measurement is over, so a graceful shutdown is unnecessary.
                         os.killpg(process.pid, signal.SIGKILL)
                         process.wait()
+                self._processes = []
 
     def _spawn(self, arguments: list[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(

@@ -12,9 +12,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import footprint, workloads
+from benchmarks import footprint, schedule_options, schedulers, workloads
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.backlog import count_errors
+from benchmarks.bursts import burst_figures
 from benchmarks.chart import Bar, bar_chart
 from benchmarks.databases import as_utc
 from benchmarks.figures import (
@@ -27,7 +28,6 @@ from benchmarks.figures import (
     summary,
     verdict,
 )
-from benchmarks.herd import targets as herd_targets
 from benchmarks.locks import quorum_targets, standard_targets
 from benchmarks.pages import counts_all_runs
 from benchmarks.sampling import sample
@@ -35,7 +35,7 @@ from benchmarks.scale import figures, verify_runs
 from benchmarks.statements import Statement, losers_statements, read_statements, shape
 from benchmarks.table import (
     CHART,
-    PAGE,
+    OPTION_ROWS,
     PAGES,
     RESULTS,
     read_results,
@@ -195,10 +195,29 @@ def test_a_sample_is_rejected_if_the_backlog_ran_out() -> None:
         sample(iter([20, 100]).__next__, 100, 3_600, progress=lambda: 100)
 
 
-def test_only_the_smallest_burst_is_compared_with_celery_beat() -> None:
-    ours = {"at_most_once": {1_000: [0.1], 10_000: [1.1]}}
-    results = [(target.peer, target.value, target.is_met) for target in herd_targets(ours, [12.0])]
-    assert results == [("celery beat", pytest.approx(120.0), True), ("", 1.1, True)]
+@pytest.mark.parametrize(
+    ("outcomes", "executions", "expected"),
+    [
+        ([(1, 2.0), (2, 0.5)], [1, 1], (2.0, 2, 0, 0)),
+        ([(1, 2.0)], [1, 0], (10, 1, 0, 0)),
+        ([(1, 2.0), (2, 10.1)], [1, 1], (10, 1, 0, 0)),
+        ([(1, 2.0), (2, 0.5)], [2, 0], (2.0, 2, 1, 1)),
+        ([(1, 2.0), (1, 0.5)], [1, 0], (10, 1, 0, 1)),
+    ],
+)
+def test_a_burst_lasts_until_every_schedule_has_an_outcome_or_until_the_cap(
+    outcomes: list[tuple[int, float]], executions: list[int], expected: tuple[float, ...]
+) -> None:
+    results = burst_figures(outcomes, bytes([0, *executions]), size=2, cap_seconds=10)
+    assert results == dict(zip(("seconds", "finished", "lost", "doubled"), expected, strict=True))
+
+
+@pytest.mark.parametrize(("ours", "is_met"), [(0.5, True), (1.0, False)])
+def test_a_burst_is_compared_with_the_faster_peer_of_each_round(ours: float, is_met: bool) -> None:
+    seconds = {"distcron": [ours] * 2, "django-q2": [4, 20], "django-celery-beat": [20, 4]}
+    rounds = {system: [{"seconds": value} for value in each] for system, each in seconds.items()}
+    result = schedulers.compare(1_000, rounds)
+    assert (result.value, result.is_met) == (4 / ours, is_met)
 
 
 @pytest.mark.parametrize(
@@ -232,6 +251,29 @@ def test_the_tables_show_a_faster_peer_first() -> None:
     ]
     inline = [regions[name] for name in ("noop-rate", "noop-rate-id", "disk")]
     assert inline == ["1,200", "1.200", "0.81"]
+
+
+def test_the_scheduler_table_shows_unfinished_bursts_and_a_peers_errors() -> None:
+    complete = {"seconds": 1.5, "finished": 1_000, "lost": 0, "doubled": 0}
+    burst = {
+        "distcron": complete,
+        "django-q2": {**complete, "seconds": 3, "doubled": 2},
+        "django-celery-beat": {**complete, "seconds": 90, "finished": 612},
+    }
+    result = {"bursts": {"1000": burst}, "ratios": {"1000": 2}, "cases": {}, "machine": machine()}
+    table = render({"schedulers": result})["schedulers"]
+    assert [line.strip("| ").split(" | ")[1] for line in table.strip().splitlines()[2:]] == [
+        "1.5 s",
+        "3 s, 2 doubled",
+        "over 90 s, 612 finished",
+        "2.0×",
+    ]
+    burst["django-q2"]["finished"] = 999
+    assert "| over 2.0× |" in render({"schedulers": result})["schedulers"]
+
+
+def test_every_schedule_option_has_a_row() -> None:
+    assert {"plain", *OPTION_ROWS.values()} == set(schedule_options.CASES)
 
 
 def test_the_failover_headline_is_the_longest_round_rounded_up() -> None:
@@ -320,7 +362,7 @@ def test_the_pages_show_the_stored_results(path: Path) -> None:
 
 
 def test_every_benchmark_that_make_bench_runs_is_a_module_with_a_documented_method() -> None:
-    methods = PAGE.read_text() + BENCHMARKS_README.read_text()
+    methods = BENCHMARKS_README.read_text()
     for name in BENCHMARKS:
         assert importlib.util.find_spec(f"benchmarks.{name}")
         assert f"| `{name}` |" in methods

@@ -53,12 +53,8 @@ class Failover:
 
     def _kill_running_node(self, now: datetime, next_counted_at: datetime) -> None:
         schedule = Schedule.objects.get(key=SLOW_REPORT)
-        # A later attempt is what an earlier demo left, and has used up a recovery.
-        run = (
-            Run.objects.filter(schedule_id=schedule.pk, state=Run.State.RUNNING, attempt=1)
-            .select_related("node")
-            .first()
-        )
+        running = Run.objects.filter(schedule_id=schedule.pk, state=Run.State.RUNNING)
+        run = running.filter(cancel_requested_at=None).select_related("node").first()
         if run is None or run.node is None or run.started_at is None:
             return
         if now - run.started_at < RUNS_FOR or next_counted_at - now < QUIET_FOR:

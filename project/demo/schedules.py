@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
+from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.models import ChainLink, Schedule
+from distcron_app.models import ChainLink, Run, Schedule
 
 HEARTBEAT = "heartbeat"
 SLOW_REPORT = "slow-report"
@@ -113,6 +114,9 @@ def seed(lock_level: str) -> int:
             schedule.lock_level = lock_level
         schedule.full_clean()
         schedule.save()
+    # A report that an earlier demo left would make the overlap policy skip this demo's.
+    left = Run.objects.open().filter(schedule__key=SLOW_REPORT).values_list("pk", flat=True)
+    lifecycle.request_cancel(list(left), cause="the demo was restarted")
     for source, event, target in _LINKS:
         if target not in known:
             _link(source, event, target)

@@ -9,6 +9,7 @@ from celery import Celery
 from benchmarks.counting import count_one
 
 app = Celery("benchmarks", broker=os.environ["DISTCRON_BENCH_BROKER"])
+app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks(["distcron_app"])
 
 

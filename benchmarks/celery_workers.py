@@ -1,10 +1,11 @@
-"""Benchmark no-op jobs on Celery workers, beside a plain Celery task.
+"""Benchmark no-op jobs on Celery workers, beside django-celery-results and a plain task.
 
     python -m benchmarks.celery_workers [--quick] [--rounds 3] [--tasks 4000]
 
-The same worker command, with two prefork processes and default settings, drains a prefilled
-RabbitMQ queue of each kind in turn. The plain task stores no result. The rate is taken over the
-middle of the queue, and every run is checked once the queue is empty.
+The same worker command, with two prefork processes, drains a prefilled RabbitMQ queue of each kind
+in turn. distcron has default settings. django-celery-results stores each start and outcome over
+persistent connections, and the plain task stores nothing. The rate is taken over the middle of the
+queue, and every run is checked once the queue is empty.
 """
 
 from __future__ import annotations
@@ -23,19 +24,24 @@ from benchmarks.servers import server_versions, until
 from benchmarks.workloads import ERRORS, combine
 from tests.services import RabbitServer
 
-MINIMUM_RATIO = 0.5
+MINIMUM_RATIO = 1.0
 # Celery's default queue, which the benchmark settings list in CELERY_QUEUES.
 QUEUE = "celery"
 # The shares of the queue between which the rate is measured.
 WINDOW = (0.15, 0.9)
 _WORKER = ["-m", "celery", "--app", "benchmarks.celery_app", "worker", "--without-mingle"]
 _WAITING = "SELECT count(*) FROM distcron_run WHERE state = 'claimed' AND node_id IS NULL"
+_STORED = "SELECT count(*) FROM django_celery_results_taskresult WHERE status = 'SUCCESS'"
 
 
 def main() -> None:
     options = read_options(__doc__, {"rounds": 3, "tasks": 4000}, {"rounds": 1, "tasks": 1500})
-    environment = machine("celery", **server_versions())
-    cases = {"celery-dispatch": dispatched_runs, "celery-plain": plain_tasks}
+    environment = machine("celery", "django-celery-results", **server_versions())
+    cases = {
+        "celery-dispatch": dispatched_runs,
+        "celery-results": recorded_tasks,
+        "celery-plain": plain_tasks,
+    }
     rounds: dict[str, list[Figures]] = {case: [] for case in cases}
     with RabbitServer() as broker, Nodes(1) as nodes:
         nodes.overrides = {"DISTCRON_BENCH_BROKER": broker.url}
@@ -45,11 +51,12 @@ def main() -> None:
                 progress(f"Round {number} of {options.rounds}: {case}")
                 rounds[case].append(measure(backlogs, options.tasks))
                 show(f"round {number}", {case: rounds[case][-1]})
-    ours, plain = ([figures["per_second"] for figures in rounds[case]] for case in cases)
+    ours, recorded, plain = ([figures["per_second"] for figures in rounds[case]] for case in cases)
     results = {case: combine(rounds[case]) for case in cases}
-    what, peer = "no-op on Celery workers", "a plain Celery task"
+    what, peer = "no-op on Celery workers", "django-celery-results"
     targets = [
-        ratio_target(peer, what, ours, plain, MINIMUM_RATIO, unit="/s", at_least=True),
+        ratio_target(peer, what, ours, recorded, MINIMUM_RATIO, unit="/s", at_least=True),
+        ratio_target("a plain Celery task", what, ours, plain, None, unit="/s"),
         *zero_targets(**{name: int(results["celery-dispatch"][name]) for name in ERRORS}),
     ]
     report("celery_workers", options, environment, {"cases": results}, targets)
@@ -69,6 +76,18 @@ def dispatched_runs(backlogs: Backlogs, count: int) -> Figures:
     figures = _drain(nodes, count, backlogs.executed, lambda: backlogs.succeeded() == count)
     nodes.drain()
     return figures | backlogs.verify()
+
+
+def recorded_tasks(backlogs: Backlogs, count: int) -> Figures:
+    """Like ``plain_tasks``, with django-celery-results on an empty table."""
+    nodes, overrides = backlogs.nodes, backlogs.nodes.overrides
+    nodes.overrides = {**overrides, "DJANGO_SETTINGS_MODULE": "benchmarks.peers.results_settings"}
+    nodes.manage("migrate", "django_celery_results", "--verbosity", "0")
+    figures = plain_tasks(backlogs, count)
+    nodes.overrides = overrides
+    if (stored := nodes.postgres.value(_STORED)) != count:
+        raise SystemExit(f"django-celery-results stored {stored} of {count} outcomes.")
+    return figures
 
 
 def plain_tasks(backlogs: Backlogs, count: int) -> Figures:

@@ -68,7 +68,7 @@ class Compiled(Generic[Q]):
         """
         if self._statement is None or limit == 0:
             return []
-        compiler, sql, params = self._statement
+        _compiler, sql, params = self._statement
         connection = connections[self._queryset.db]
         if limit is not None:
             sql = f"{sql} {connection.ops.limit_offset_sql(0, limit)}"
@@ -83,8 +83,12 @@ class Compiled(Generic[Q]):
             )
         with connection.cursor() as cursor:
             cursor.execute(sql, params)
-            rows = cursor.fetchall()
-        return list(compiler.results_iter([rows], tuple_expected=True))
+            return self.convert(cursor.fetchall())
+
+    def convert(self, rows: list[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
+        """Convert the driver's values in rows that have this query's columns."""
+        assert self._statement is not None  # noqa: S101
+        return list(self._statement[0].results_iter([rows], tuple_expected=True))
 
     @property
     def _is_combinable(self) -> bool:

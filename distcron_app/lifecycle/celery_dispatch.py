@@ -6,7 +6,7 @@ tokens, so a delayed original is still valid.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -15,11 +15,12 @@ from django.db import connection, transaction
 from django.db.models import BigIntegerField, CharField, QuerySet
 
 from distcron_app.conf import Environment, current_environment
+from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
-from distcron_app.lifecycle.outcome import lock_owned, start
+from distcron_app.lifecycle.outcome import NODE_IS_ALIVE, START_ASSIGNMENTS, lock_owned, start
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Run, Schedule
 
@@ -36,6 +37,19 @@ _SCHEDULE_COLUMNS = [
     for field in Schedule._meta.concrete_fields
     if field.attname in {*SCHEDULE_FIELDS, "lock_level", "overlap", "max_active"}
 ]
+_COLUMNS = [*_RUN_COLUMNS, *(f"schedule__{name}" for name in _SCHEDULE_COLUMNS)]
+# CASE leaves the planner only the primary keys. Otherwise planning takes longer than the update.
+_START_ONE_SQL = f"""
+UPDATE distcron_run r SET {START_ASSIGNMENTS}
+FROM distcron_schedule s
+WHERE r.id = %(id)s AND s.id = r.schedule_id AND CASE WHEN
+  r.state = 'claimed' AND r.owner_token = %(token)s AND r.attempt = 0
+  AND r.job = ANY (string_to_array(%(jobs)s, ' ')) AND s.lock_level = ANY (%(levels)s)
+  AND coalesce(r.requested_in = %(environment)s, s.environments = ANY (%(here)s))
+  AND {NODE_IS_ALIVE} THEN true END
+RETURNING {", ".join(f'r."{name}"' for name in _RUN_COLUMNS)},
+          {", ".join(f's."{name}"' for name in _SCHEDULE_COLUMNS)}
+"""  # noqa: S608
 
 
 class CeleryMessage(NamedTuple):
@@ -63,9 +77,53 @@ def dispatched_run(run_id: int, owner_token: str) -> ClaimedRun | None:
 def read_dispatched(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | None:
     """Like ``dispatched_run``, but also return the row, with the fields that determine its lock."""
     rows = _waiting(current_environment()).rows(run_id=run_id, owner_token=owner_token)
-    if not rows:
+    return _to_run(rows[0]) if rows else None
+
+
+def read_started(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | None:
+    """Like ``read_dispatched``, for a run that was started with this new token."""
+    started = Run.objects.filter(pk=run_id, owner_token=owner_token, state=Run.State.RUNNING)
+    row = started.values_list(*_COLUMNS).first()
+    return _to_run(row) if row else None
+
+
+def start_if_ready(
+    run_id: int,
+    owner_token: str,
+    node_id: UUID,
+    new_token: str,
+    jobs: Iterable[str],
+    lock_levels: Iterable[str],
+) -> tuple[ClaimedRun, Run] | None:
+    """Do ``start_dispatched`` and ``read_started`` in one statement, if that is possible.
+
+    It is for a first attempt on PostgreSQL, of one of ``jobs``, at one of ``lock_levels``, whose
+    schedule lists at most one environment. If it returns None, call ``read_dispatched``.
+    """
+    if connection.vendor != "postgresql":
         return None
-    own, joined = rows[0][: len(_RUN_COLUMNS)], rows[0][len(_RUN_COLUMNS) :]
+    environment = current_environment()
+    with connection.cursor() as cursor:
+        cursor.execute(
+            _START_ONE_SQL,
+            {
+                "id": run_id,
+                "token": owner_token,
+                "node": node_id,
+                "new_token": new_token,
+                # One string is much cheaper than a list. The names have no spaces.
+                "jobs": " ".join(jobs),
+                "levels": list(lock_levels),
+                "environment": environment.name,
+                "here": list(filter(environment.runs, ("", EVERYWHERE, environment.name))),
+            },
+        )
+        rows = _waiting(environment).convert(cursor.fetchall())
+    return _to_run(rows[0]) if rows else None
+
+
+def _to_run(row: Sequence[Any]) -> tuple[ClaimedRun, Run]:
+    own, joined = row[: len(_RUN_COLUMNS)], row[len(_RUN_COLUMNS) :]
     run = Run.from_db(connection.alias, _RUN_COLUMNS, own)
     schedule = Schedule.from_db(connection.alias, _SCHEDULE_COLUMNS, joined)
     # A run keeps the id of a deleted schedule, so only a joined column shows whether it exists.
@@ -126,4 +184,4 @@ def _waiting(environment: Environment) -> QuerySet[Any, Any]:
             state=Run.State.CLAIMED,
         )
     )
-    return rows.values_list(*_RUN_COLUMNS, *(f"schedule__{name}" for name in _SCHEDULE_COLUMNS))
+    return rows.values_list(*_COLUMNS)

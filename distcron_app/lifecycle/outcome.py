@@ -63,6 +63,7 @@ _FINISH_FIELDS = (
 _MARIADB_DEPTH = 31
 _MYSQL_DEPTH = 100
 _NOW = DatabaseNow()
+_FINISHED_AT = Run._meta.get_field("finished_at")
 # This runs once per run, and the ORM takes longer to build it than the database to execute it.
 # CASE keeps the planner on the primary key instead of an index of open runs.
 _COMMIT_SQL = """
@@ -73,9 +74,9 @@ SET finished_at = {greatest}({now}, started_at), state = %s, reason = %s, result
 WHERE id = %s AND fencing_token = %s AND owner_token = %s
   AND CASE WHEN state = 'running' THEN true END
 """
-_RETURNING_IS_FOLLOWED = """
-RETURNING EXISTS (SELECT 1 FROM distcron_chainlink l WHERE l.schedule_id = distcron_run.schedule_id)
-"""
+_IS_FOLLOWED = (
+    "EXISTS (SELECT 1 FROM distcron_chainlink l WHERE l.schedule_id = distcron_run.schedule_id)"
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,23 +95,27 @@ class FinishResult:
     followers_skipped: int = 0
 
 
+START_ASSIGNMENTS = """
+state = 'running', node_id = %(node)s, started_at = statement_timestamp(), attempt = r.attempt + 1,
+first_started_at = coalesce(r.first_started_at, statement_timestamp()),
+over_limit_at = NULL, finished_at = NULL, owner_token = coalesce(%(new_token)s, r.owner_token)
+"""
+NODE_IS_ALIVE = """
+EXISTS (SELECT 1 FROM distcron_node n
+        WHERE n.id = %(node)s AND n.state IN ('active', 'draining')
+          AND n.expires_at > statement_timestamp())
+"""
 # CASE hides the state condition from the planner. Its statistics say that almost no run is open, so
 # it might otherwise scan once per run instead of using the primary key.
-_START_SQL = """
-UPDATE distcron_run r
-SET state = 'running', node_id = %(node)s, started_at = statement_timestamp(),
-    attempt = r.attempt + 1,
-    first_started_at = coalesce(r.first_started_at, statement_timestamp()),
-    over_limit_at = NULL, finished_at = NULL, owner_token = coalesce(%(new_token)s, r.owner_token)
+_START_SQL = f"""
+UPDATE distcron_run r SET {START_ASSIGNMENTS}
 FROM unnest(%(ids)s::bigint[], %(fencing)s::bigint[], %(tokens)s::text[])
      AS p(id, fencing_token, owner_token)
 WHERE r.id = ANY (%(ids)s::bigint[]) AND CASE WHEN r.state = 'claimed' THEN true END
   AND r.id = p.id AND r.fencing_token = p.fencing_token AND r.owner_token = p.owner_token
-  AND EXISTS (SELECT 1 FROM distcron_node n
-              WHERE n.id = %(node)s AND n.state IN ('active', 'draining')
-                AND n.expires_at > statement_timestamp())
+  AND {NODE_IS_ALIVE}
 RETURNING r.id
-"""
+"""  # noqa: S608
 
 
 def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = None) -> set[int]:
@@ -202,6 +207,8 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
     """
     if not reports:
         return FinishResult()
+    if len(reports) == 1 and _finish_alone(reports[0]):
+        return FinishResult(accepted=frozenset([reports[0].run_id]))
     with transaction.atomic():
         committed = _store_committed_output([report for report in reports if report.committed])
         reports = [report for report in reports if report.run_id not in committed]
@@ -230,6 +237,19 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         retried=retried,
         followers_skipped=followers_skipped,
     )
+
+
+def _finish_alone(report: Finished) -> bool:
+    """Write a success that changes no other row, without a transaction. Return whether it did."""
+    if report.state != Run.State.SUCCEEDED or report.committed or report.output or report.traceback:
+        return False
+    connection = connections[DEFAULT_DB_ALIAS]
+    finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
+    report = report._replace(result=_storable(report.result))
+    sql, params = _finish_statement(report, connection, "%s", [finished_at])
+    with connection.cursor() as cursor:
+        cursor.execute(f"{sql} AND NOT {_IS_FOLLOWED}", params)
+        return bool(cursor.rowcount)
 
 
 def _write_outcomes(reports: Sequence[Finished]) -> dict[int, Accepted]:
@@ -445,9 +465,10 @@ def finish_in_transaction(report: Finished) -> bool:
     """
     connection = connections[DEFAULT_DB_ALIAS]
     can_return = connection.vendor == "postgresql"
-    sql, params = _finish_statement(report, connection)
+    now = _NOW.as_sql(None, connection)  # type: ignore[arg-type]
+    sql, params = _finish_statement(report, connection, *now)
     with connection.cursor() as cursor:
-        cursor.execute(sql + _RETURNING_IS_FOLLOWED if can_return else sql, params)
+        cursor.execute(f"{sql} RETURNING {_IS_FOLLOWED}" if can_return else sql, params)
         if cursor.rowcount != 1:
             return False
         is_followed = cursor.fetchone()[0] if can_return else _followed().rows(run=report.run_id)
@@ -469,8 +490,9 @@ def has_succeeded(run_id: int, fencing_token: int, owner_token: str) -> bool:
         return bool(lock_owned({run_id: (fencing_token, owner_token)}, ["succeeded"]))
 
 
-def _finish_statement(report: Finished, connection: Any) -> tuple[str, list[Any]]:
-    now, now_params = _NOW.as_sql(None, connection)  # type: ignore[arg-type]
+def _finish_statement(
+    report: Finished, connection: Any, now: str, now_params: Sequence[Any]
+) -> tuple[str, list[Any]]:
     greatest = "MAX" if connection.vendor == "sqlite" else "GREATEST"
     result = Run._meta.get_field("result").get_db_prep_save(report.result, connection)
     values = (str(report.state), str(report.reason), result, report.error)

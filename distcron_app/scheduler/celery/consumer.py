@@ -1,9 +1,9 @@
 """Execute dispatched runs in a Celery worker process.
 
 The process registers as a node with its own lease, so other nodes recover its runs if it dies.
-The thread that receives a message acquires the lock, commits the start, executes the job and
-waits until the outcome is stored. A monitor thread writes progress and applies cancellations.
-``CeleryJobs`` enforces timeouts.
+The thread that receives a message executes the job, and waits for the database thread twice: for
+the ``Delivery`` before it, and for the outcome after it. A monitor thread writes progress and
+applies cancellations. ``CeleryJobs`` enforces timeouts.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.reporting import log_failure
-from distcron_app.errors import ConfigurationError, LockUnavailable, NotYet
-from distcron_app.jobs import capture, registry
+from distcron_app.errors import NotYet
+from distcron_app.jobs import capture
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
-from distcron_app.locks import close_backends, get_level, new_owner_token
-from distcron_app.locks.base import run_lock_name
-from distcron_app.models import Run, is_exclusive
+from distcron_app.locks import close_backends
+from distcron_app.models import Run
 from distcron_app.scheduler.attempts import (
     build_assignment,
     timed_out_before_start,
     transaction_lock_name,
 )
+from distcron_app.scheduler.celery.delivery import Delivery, lenient_levels
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.console import EventLog, TextConsole
@@ -76,6 +76,7 @@ class Consumer:
             processes=1,
             threads=1,
         )
+        self._lenient = lenient_levels(self._config)
         self._clock = clock or Clock()
         self._stopping = threading.Event()
         self._jobs = CeleryJobs(
@@ -156,107 +157,57 @@ class Consumer:
         Blocks until the outcome is stored, however long the database is unavailable. Raise NotYet
         if the run cannot start now, for example because its lock is held.
         """
-        if sender and not self._retry_on_db_error(sender.is_in_this_environment):
-            return ""
-        found = self._retry_on_db_error(lambda: lifecycle.read_dispatched(run_id, owner_token))
-        if found is None:
-            return ""
-        claim, row = found
-        if (job := claim.schedule.job) not in registry.names():
-            raise NotYet(run_id, f"job {job!r} is not registered in this worker", _RETRY_SECONDS)
         with self._lock:
-            if self._deliveries.get(run_id) == owner_token:
-                return ""
-            if run_id in self._deliveries:
-                raise NotYet(run_id, "an earlier attempt is still running here", _RETRY_SECONDS)
-            self._deliveries[run_id] = owner_token
-        try:
-            return self._deliver(claim, row)
-        finally:
-            with self._lock:
-                del self._deliveries[run_id]
+            handled = self._deliveries.get(run_id)
+            self._deliveries.setdefault(run_id, owner_token)
+        if handled == owner_token:
+            return ""
+        obstacle = "an earlier attempt is still running here"
+        if handled is None:
+            delivery = Delivery(self._config, run_id, owner_token, sender)
+            try:
+                if state := self._deliver(delivery):
+                    return state
+            finally:
+                with self._lock:
+                    del self._deliveries[run_id]
+            obstacle = delivery.obstacle
+        # Meanwhile another copy of the message may have started the run.
+        if obstacle and self._retry_on_db_error(
+            lambda: lifecycle.dispatched_run(run_id, owner_token)
+        ):
+            raise NotYet(run_id, obstacle, _RETRY_SECONDS)
+        return ""
 
-    def _deliver(self, claim: ClaimedRun, row: Run) -> str:
-        """Start and execute a run under a token that no other copy of its message shares."""
-        run = claim._replace(owner_token=new_owner_token())
-        grant = self._lock_request(row, run.owner_token)
-        if grant.level.is_strict:
-            grant, cause = self._acquire(grant)
-            if grant.lease is None:
-                return self._retry_if_waiting(claim, cause)
-        outcome, node_id = None, self._session.node_id
+    def _deliver(self, delivery: Delivery) -> str:
+        """Start and execute a run. Return its state, or "" if its job did not begin."""
+        session = self._session
+        outcome, node_id = None, session.node_id
         try:
-            if started := self._commit_start(claim, run.owner_token):
-                if not grant.level.is_strict:
-                    # The database has decided, so a duplicate never competes for this lock. If
-                    # it is unavailable now, a later renewal acquires it.
-                    grant, _cause = self._acquire(grant)
-                if self._session.heartbeat.may_claim and self._session.node_id == node_id:
-                    outcome = self._run_job(started, grant)
+            # Locks are acquired in that thread too, so a large pool needs one Redis connection.
+            run = self._retry_on_db_error(lambda: delivery.start(session.node_id, self._lenient))
+            if run and delivery.grant:
+                if session.heartbeat.may_claim and session.node_id == node_id:
+                    outcome = self._run_job(run, delivery.grant)
                 else:
                     # A reply was so late that others may have recovered the run.
-                    unstarted = [started._replace(state=Run.State.RUNNING)]
+                    unstarted = [run._replace(state=Run.State.RUNNING)]
                     self._retry_on_db_error(lambda: lifecycle.requeue_unstarted(unstarted))
         except BaseException:
             # A job's own errors become outcomes, so this process is broken or being terminated.
-            self._retry_on_db_error(lambda: _recover([run], Run.Reason.WORKER_DIED))
-            self._session.leases.release([grant])
+            self._retry_on_db_error(
+                lambda: _recover(delivery.started_runs(), Run.Reason.WORKER_DIED)
+            )
             with self._lock:
-                self._session.forget([run.run_id])
+                session.forget([delivery.run_id])
             raise
+        finally:
+            if outcome is None and delivery.grant:
+                session.leases.release([delivery.grant])
         if outcome is None:
-            self._session.leases.release([grant])
-            return self._retry_if_waiting(claim, "this process was declared dead")
+            return ""
         self._finish(outcome)
         return outcome.state
-
-    def _lock_request(self, run: Run, owner_token: str) -> Grant:
-        """Return the lock that a node would hold for the run, not yet acquired."""
-        if (schedule := run.schedule) is None:
-            raise NotYet(run.pk, "its schedule was deleted", _RETRY_SECONDS)
-        try:
-            level = get_level(schedule.lock_level, config=self._config)
-        except ConfigurationError as error:
-            raise NotYet(run.pk, error.problem, _RETRY_SECONDS) from error
-        exclusive = is_exclusive(schedule.overlap, schedule.max_active)
-        name = run_lock_name(schedule.pk, run.due_at, run.concurrency_key, is_exclusive=exclusive)
-        return Grant(level, name, owner_token, is_exclusive=exclusive)
-
-    def _acquire(self, grant: Grant) -> tuple[Grant, str]:
-        """Return the grant with its lease, or without one and the reason."""
-        wanted, ttl_ms = {grant.name: grant.owner_token}, int(self._config.lock_ttl_seconds * 1000)
-        try:
-            # In one thread, so that a large pool does not exhaust the Redis connections.
-            leases = self._retry_on_db_error(lambda: grant.level.backend.acquire(wanted, ttl_ms))
-        except LockUnavailable as error:
-            return grant, error.cause
-        if grant.name not in leases:
-            return grant, f"another process holds lock {grant.name!r}"
-        return grant.with_lease(leases[grant.name]), ""
-
-    def _commit_start(self, claim: ClaimedRun, owner_token: str) -> ClaimedRun | None:
-        """Commit the start. If the connection broke, check whether the commit went through."""
-        was_tried = False
-
-        def start() -> ClaimedRun | None:
-            nonlocal was_tried
-            node_id = self._session.node_id
-            if was_tried and (found := lifecycle.committed_claims([owner_token], node_id)):
-                return found[0]
-            was_tried = True
-            if lifecycle.start_dispatched(claim, node_id, owner_token):
-                return claim._replace(owner_token=owner_token)
-            return None
-
-        return self._retry_on_db_error(start)
-
-    def _retry_if_waiting(self, claim: ClaimedRun, cause: str) -> str:
-        """Raise NotYet if the run still waits; return "" if another delivery has started it."""
-        if self._retry_on_db_error(
-            lambda: lifecycle.dispatched_run(claim.run_id, claim.owner_token)
-        ):
-            raise NotYet(claim.run_id, cause, _RETRY_SECONDS)
-        return ""
 
     def _run_job(self, run: ClaimedRun, grant: Grant) -> Outcome:
         session = self._session

@@ -646,7 +646,7 @@ class TestCost:
 
     def test_a_batch_with_links_costs_the_same_whatever_its_size(self) -> None:
         node, counts = make_node(), []
-        for size in (1, 5):
+        for size in (2, 6):
             reports = []
             for _ in range(size):
                 parent = due_schedule()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,7 +17,7 @@ from celery import Celery
 from celery.exceptions import Retry
 from django.contrib.auth.models import Group
 from django.core.exceptions import ValidationError
-from django.db import connection
+from django.db import OperationalError, connection
 from django.test import Client
 
 from distcron_app import job, lifecycle, tasks
@@ -25,6 +27,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BrokerAway, NotYet
 from distcron_app.jobs import capture, registry
+from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks import get_level, schedule_lock_name
 from distcron_app.models import Node, Run, RunOutput, Schedule
@@ -32,6 +35,7 @@ from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.stalls import find_stalls
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
 from distcron_app.scheduler.celery.consumer import Consumer
+from distcron_app.scheduler.celery.delivery import Delivery
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from distcron_app.scheduler.celery.sender import Sender
 from tests.celery_apps import forget_celery_apps
@@ -116,15 +120,15 @@ def test_a_ticket_lets_a_process_of_celery_execute_the_run_once(consumer: Consum
 def test_a_job_does_not_begin_if_the_process_was_declared_dead_during_its_start(
     consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_recovered: bool, state: str
 ) -> None:
-    def start(claim, node_id, token, real=lifecycle.start_dispatched):
-        started = real(claim, node_id, token)
+    def start(delivery, node_id, levels, real=Delivery.start):
+        started = real(delivery, node_id, levels)
         Node.objects.filter(pk=node_id).update(state=Node.State.DEAD)
         if is_recovered:
             lifecycle.recover()
         wait_for(lambda: consumer._session.node_id != node_id, SECONDS)
         return started
 
-    monkeypatch.setattr(lifecycle, "start_dispatched", start)
+    monkeypatch.setattr(Delivery, "start", start)
     run = dispatched(job="tests.echo", arguments={"text": "hello"})
     assert execute(consumer, run) == ""
     run.refresh_from_db()
@@ -160,6 +164,114 @@ def test_starting_a_dispatched_run_replaces_its_token() -> None:
     assert (run.state, run.attempt, run.owner_token) == ("running", 1, "first")
 
 
+def on_database_thread(consumer: Consumer, wrapper: Callable[..., Any]) -> None:
+    consumer._retry_on_db_error(lambda: connection.execute_wrappers.append(wrapper))
+
+
+@pytest.mark.databases("postgresql")
+@pytest.mark.parametrize("environments", ["", "*", "production"])
+def test_a_run_takes_two_statements_and_no_transaction(
+    consumer: Consumer, settings: Any, environments: str
+) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "production"}
+    job(name="test.quiet")(lambda: {"rows": 3})
+    run, statements = dispatched(job="test.quiet", environments=environments), []
+
+    def record(execute, sql, *arguments):
+        statements.append((sql.split()[0], connection.in_atomic_block))
+        return execute(sql, *arguments)
+
+    on_database_thread(consumer, record)
+    assert execute(consumer, run) == "succeeded"
+    assert statements == [("UPDATE", False)] * 2
+    assert Run.objects.get().result == {"rows": 3}
+
+
+@pytest.mark.databases("postgresql")
+def test_one_statement_starts_a_run_as_the_read_and_the_start_would() -> None:
+    run, node = dispatched(job="tests.echo", arguments={"text": "hello"}), make_node()
+    message = run.pk, run.owner_token
+    claim, _row = start_if_ready(*message, node.pk, "new", ["tests.echo"], ["standard"])
+    assert [claim] == lifecycle.committed_claims(["new"], node.pk)
+    assert (claim.state, claim.attempt_number) == ("running", 1)
+    assert start_if_ready(*message, node.pk, "other", ["tests.echo"], ["standard"]) is None
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(
+    ("environments", "requested_in", "state"),
+    [
+        ("staging production", None, "succeeded"),
+        ("staging", "production", "succeeded"),
+        ("staging", None, ""),
+        ("", "staging", ""),
+        ("*", "", ""),
+    ],
+)
+def test_a_run_starts_only_in_its_environment(
+    consumer: Consumer, settings: Any, environments: str, requested_in: str | None, state: str
+) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "production"}
+    run = dispatched(environments=environments)
+    Run.objects.update(requested_in=requested_in)
+    assert execute(consumer, run) == state
+    assert Run.objects.get().state == (state or "claimed")
+
+
+@pytest.mark.every_database
+def test_a_job_that_this_worker_lacks_does_not_start(consumer: Consumer) -> None:
+    run = dispatched()
+    Run.objects.update(job="tests")
+    with pytest.raises(NotYet, match="'tests' is not registered"):
+        execute(consumer, run)
+    assert Run.objects.get().state == "claimed"
+
+
+@pytest.mark.databases("postgresql")
+@pytest.mark.parametrize("lost_reply", [1, 2])
+def test_a_run_is_executed_once_if_a_reply_is_lost(consumer: Consumer, lost_reply: int) -> None:
+    calls, replies = [], itertools.count(1)
+    job(name="test.count")(lambda: calls.append(1))
+    run = dispatched(job="test.count")
+
+    def lose(execute, *arguments):
+        result = execute(*arguments)
+        if next(replies) == lost_reply:
+            raise OperationalError("server closed the connection unexpectedly")
+        return result
+
+    on_database_thread(consumer, lose)
+    assert execute(consumer, run) == "succeeded"
+    run.refresh_from_db()
+    assert (run.state, run.attempt, calls) == ("succeeded", 1, [1])
+    assert get_level().backend.inspect([schedule_lock_name(run.schedule_id)]) == {}
+
+
+@pytest.mark.databases("postgresql")
+def test_a_start_that_commits_after_its_connection_broke_is_noticed(consumer: Consumer) -> None:
+    run, unanswered = dispatched(), []
+    blocked = "SELECT 1 FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))"
+
+    def break_first(execute, sql, params, *arguments):
+        if unanswered:
+            return execute(sql, params, *arguments)
+        other = connection.get_new_connection(connection.get_connection_params())
+        other.cursor().execute(sql, params)
+        unanswered.append(other)
+        raise OperationalError("server closed the connection unexpectedly")
+
+    on_database_thread(consumer, break_first)
+    with ThreadPoolExecutor(1) as pool:
+        state = pool.submit(execute, consumer, run)
+        wait_for(lambda: unanswered, SECONDS, "the first start")
+        with unanswered[0] as other:
+            wait_for(lambda: other.execute(blocked).fetchone(), SECONDS, "the second start")
+        assert state.result(SECONDS) == "succeeded"
+        pool.submit(lambda: connection.close())
+    assert Run.objects.get().attempt == 1
+
+
+@pytest.mark.every_database
 def test_a_run_without_a_schedule_does_not_start(consumer: Consumer) -> None:
     run = dispatched()
     Schedule.objects.filter(pk=run.schedule_id).delete()
@@ -237,13 +349,13 @@ def test_a_process_that_was_declared_dead_continues_under_another_id(
     (first,) = Node.objects.filter(is_celery=True)
     run = dispatched()
 
-    def start(*args, real=lifecycle.start_dispatched):
+    def start(*args, real=Delivery.start):
         # Any earlier, and the process could notice and rejoin before it starts the run.
         Node.objects.filter(pk=first.pk).update(state="dead")
         return real(*args)
 
     with monkeypatch.context() as patch, pytest.raises(NotYet, match="declared dead"):
-        patch.setattr(lifecycle, "start_dispatched", start)
+        patch.setattr(Delivery, "start", start)
         execute(consumer, run)
     wait_for(Node.objects.alive().filter(is_celery=True).exists, SECONDS, "another membership")
     assert execute(consumer, run) == "succeeded"

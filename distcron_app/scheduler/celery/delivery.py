@@ -1,0 +1,112 @@
+"""Start the run of one Celery message, and acquire the lock that a node would hold for it."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from distcron_app import lifecycle
+from distcron_app.conf import Config
+from distcron_app.errors import ConfigurationError, LockUnavailable
+from distcron_app.jobs import registry
+from distcron_app.lifecycle import ClaimedRun
+from distcron_app.lifecycle.celery_dispatch import read_started, start_if_ready
+from distcron_app.locks import get_level, level_names, new_owner_token
+from distcron_app.locks.base import run_lock_name
+from distcron_app.models import Run, Schedule, is_exclusive
+from distcron_app.scheduler.celery.sender import Sender
+from distcron_app.scheduler.leases import Grant
+
+
+def lenient_levels(config: Config) -> list[str]:
+    """Return the usable lock levels at which a run may start before it has its lock."""
+    names = level_names(config)
+    return [name for name in names if not get_level(name, config=config).is_strict]
+
+
+class Delivery:
+    """One copy of a message. The run starts under a token that no other copy shares.
+
+    After ``start``, the caller must release ``grant`` if there is one. ``obstacle`` says why the
+    run did not start, unless it does not wait here for this message.
+    """
+
+    def __init__(
+        self, config: Config, run_id: int, owner_token: str, sender: Sender | None
+    ) -> None:
+        self._config = config
+        self.run_id = run_id
+        self._message_token = owner_token
+        self._sender = sender
+        self._token = new_owner_token()
+        self._was_tried = False
+        self.grant: Grant | None = None
+        self.obstacle = ""
+
+    def start(self, node_id: UUID, lenient: list[str]) -> ClaimedRun | None:
+        """Commit the start and return the run, or None. Repeat the call after a database error."""
+        if self._sender and not self._sender.is_in_this_environment():
+            return None
+        is_repeat, self._was_tried = self._was_tried, True
+        message = self.run_id, self._message_token
+        found = start_if_ready(*message, node_id, self._token, registry.names(), lenient)
+        found = found or self._check_and_start(node_id)
+        if found is None and is_repeat:
+            # Not earlier: an unanswered start may still be under way, and those above wait for it.
+            found = read_started(self.run_id, self._token)
+        if found is None:
+            return None
+        if self.grant is None or self.grant.lease is None:
+            # The database has decided, so a duplicate never competes for this lock. If it is
+            # unavailable now, a later renewal acquires it.
+            self._acquire(self._lock_request(found[1]))
+        return found[0]
+
+    def started_runs(self) -> list[ClaimedRun]:
+        """Return the run if the database shows it as started by this delivery."""
+        found = read_started(self.run_id, self._token)
+        return [found[0]] if found else []
+
+    def _check_and_start(self, node_id: UUID) -> tuple[ClaimedRun, Run] | None:
+        """Read the run first, to find what it lacks or to acquire a strict lock."""
+        found = lifecycle.read_dispatched(self.run_id, self._message_token)
+        self.obstacle = self._prepare(found[1]) if found else ""
+        if found is None or self.obstacle:
+            return None
+        claim, row = found
+        if lifecycle.start_dispatched(claim, node_id, self._token):
+            return claim._replace(owner_token=self._token), row
+        self.obstacle = "this process was declared dead"
+        return None
+
+    def _prepare(self, run: Run) -> str:
+        """Return why the run cannot start yet, or ""."""
+        if run.job not in registry.names():
+            return f"job {run.job!r} is not registered in this worker"
+        if run.schedule is None:
+            return "its schedule was deleted"
+        try:
+            request = self._lock_request(run)
+        except ConfigurationError as error:
+            return error.problem
+        is_held = self.grant is not None and self.grant.lease is not None
+        return self._acquire(request) if request.level.is_strict and not is_held else ""
+
+    def _lock_request(self, run: Run) -> Grant:
+        """Return the run's lock, not yet acquired. Raise ConfigurationError."""
+        schedule = run.schedule or Schedule(pk=run.schedule_id)
+        level = get_level(schedule.lock_level, config=self._config)
+        exclusive = is_exclusive(schedule.overlap, schedule.max_active)
+        name = run_lock_name(schedule.pk, run.due_at, run.concurrency_key, is_exclusive=exclusive)
+        return Grant(level, name, self._token, is_exclusive=exclusive)
+
+    def _acquire(self, request: Grant) -> str:
+        """Set ``grant``, and return why it has no lease, or ""."""
+        self.grant, ttl_ms = request, int(self._config.lock_ttl_seconds * 1000)
+        try:
+            leases = request.level.backend.acquire({request.name: request.owner_token}, ttl_ms)
+        except LockUnavailable as error:
+            return error.cause
+        if request.name not in leases:
+            return f"another process holds lock {request.name!r}"
+        self.grant = request.with_lease(leases[request.name])
+        return ""

@@ -78,6 +78,7 @@ from distcron_app.lifecycle.partitions import (
 )
 from distcron_app.lifecycle.pauses import last_consecutive_failure, skip_paused
 from distcron_app.lifecycle.progress import (
+    record_late_starts,
     record_lease_lost,
     record_timeout_exceeded,
     report_progress,
@@ -177,6 +178,7 @@ __all__ = [
     "queue_manual",
     "queue_retry",
     "read_dispatched",
+    "record_late_starts",
     "record_lease_lost",
     "record_timeout_exceeded",
     "recover",

@@ -7,6 +7,7 @@ tokens are ignored.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import Any
 
 from django.db import connection, transaction
@@ -59,6 +60,23 @@ def record_lease_lost(causes: Mapping[int, str], tokens: Tokens) -> None:
             for pk in _lock_running(causes, tokens)
         ]
         update_instances(rows, ["details"])
+
+
+def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
+    """Move each attempt's start to the time at which its job began. Repeating it is harmless.
+
+    This includes a transactional run, which has committed its own success.
+    """
+    with transaction.atomic():
+        owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])
+        fields = ["started_at", "first_started_at"]
+        rows = list(Run.objects.filter(pk__in=owned).only(*fields, "attempt", "finished_at"))
+        for run in rows:
+            start = min(starts[run.pk], run.finished_at or starts[run.pk])
+            run.started_at = max(start, run.started_at or start)
+            if run.attempt == 1:
+                run.first_started_at = run.started_at
+        update_instances(rows, fields)
 
 
 def record_timeout_exceeded(tokens: Tokens) -> None:

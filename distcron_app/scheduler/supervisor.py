@@ -25,6 +25,7 @@ from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.slots import LoopSlots, PrefetchEstimator, Slots
 from distcron_app.scheduler.workers import (
     Broken,
+    Delayed,
     Died,
     Ended,
     OverLimit,
@@ -192,6 +193,8 @@ class RunSupervisor:
     def _handle_event(self, event: WorkerEvent) -> None:
         if isinstance(event, Died):
             self._handle_crash(event)
+        elif isinstance(event, Delayed):
+            self._runs.mark_delayed(event.run_ids, event.until)
         elif isinstance(event, OverLimit):
             self._session.record_timeout(event.run_id, event.cause)
         elif isinstance(event, Stuck):

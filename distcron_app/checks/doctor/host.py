@@ -1,9 +1,11 @@
-"""Health checks for this host's open file limit and disk space."""
+"""Health checks for this host's open file limit, disk space and worker start method."""
 
 from __future__ import annotations
 
 import os
+import platform
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 
 from django.utils.translation import gettext as _
@@ -74,6 +76,35 @@ def evaluate_open_files(limit: int, needed: int) -> Finding:
             "ulimit -n. This is the current shell's limit; the service's may differ."
         ),
     )
+
+
+def evaluate_start_method(
+    method: str, hazards: Sequence[str], *, load_seconds: float, megabytes: float
+) -> Finding:
+    """Describe how workers start with ``WORKER_START_METHOD`` set to ``method``.
+
+    Spawning is slow but correct, so it passes, and ``--strict`` keeps its exit code.
+    """
+    if method == "fork" or (method == "auto" and not hazards):
+        return Finding(code="host.start_method", level=OK, text=_("workers are forked"))
+    text = _(
+        "workers are spawned (%(cause)s): each new one loads the project, which takes about "
+        "%(seconds).1f s of CPU time and %(megabytes)d MB."
+    ) % {
+        "cause": "WORKER_START_METHOD" if method == "spawn" else ", ".join(hazards),
+        "seconds": load_seconds,
+        "megabytes": megabytes,
+    }
+    if method == "spawn":
+        remedy = _("To fork them if that is safe, set WORKER_START_METHOD to 'auto'")
+    elif platform.system() != "Linux":
+        remedy = _("To fork them, run nodes on Linux")
+    else:
+        remedy = _(
+            "To fork them, import or start the library that causes this on first use, or set "
+            "WORKER_START_METHOD to 'fork' if no job needs it"
+        )
+    return Finding(code="host.start_method", level=OK, text=f"{text} {remedy}")
 
 
 def evaluate_disk(path: str, free_bytes: int, free_files: int | None) -> Finding:

@@ -8,6 +8,7 @@ either a thread of a shared worker or a separate process, which can be killed on
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
+    Delayed,
     Died,
     Ended,
     OverLimit,
@@ -28,6 +29,7 @@ from distcron_app.scheduler.workers.progress import ProgressReporter
 __all__ = [
     "Broken",
     "Checkpointed",
+    "Delayed",
     "Died",
     "Ended",
     "OverLimit",

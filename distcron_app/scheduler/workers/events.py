@@ -25,6 +25,14 @@ class Ended(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
+class Delayed:
+    """These runs had to wait for a spawned worker until the monotonic time ``until``."""
+
+    run_ids: tuple[int, ...]
+    until: float
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
 class Progressed:
     """A running job reported its progress."""
 
@@ -123,6 +131,7 @@ def decode_event(item: Sequence[Any]) -> Progressed | Checkpointed | Printed:
 
 WorkerEvent = (
     Ended
+    | Delayed
     | Progressed
     | Checkpointed
     | Printed

@@ -2,7 +2,11 @@
 
 Forked workers start in milliseconds and share memory. But a fork loses the project's threads
 and duplicates its sockets and exit handlers, so a node that has any of these starts its
-workers as new interpreters instead (see ``spawning``).
+workers as new interpreters instead (see ``spawning``). Trial forks reveal the harmless ones:
+
+- A native thread that its library stops before a fork, as OpenBLAS does, is started on demand.
+- An exit handler that has no effect outside a new fork has inherited nothing to deliver or
+  delete. In a worker it can act only on what the jobs have added, so every worker runs it.
 """
 
 from __future__ import annotations
@@ -13,23 +17,46 @@ import gc
 import io
 import logging
 import os
+import shutil
 import socket
 import stat
 import sys
 import threading
 import weakref
+from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 from django.core.cache import caches
 from django.db import connections
 
+from distcron_app.clock import Clock
 from distcron_app.private_apis import has_private, warn_missing
+from distcron_app.scheduler.workers.renewal import (
+    IdleLoop,
+    InputFile,
+    find_idle_loops,
+    find_input_files,
+)
+from distcron_app.scheduler.workers.trial_fork import holds_in_fork, stays_in_process
 
 # Packages whose exit handlers affect only the calling process, so every fork can run them.
 _FORK_AWARE_PACKAGES = frozenset(
     {"logging", "weakref", "threading", "multiprocessing", "concurrent", "colorama", "certifi"}
     | {"sentry_sdk", "opentelemetry", "distcron_app"}
 )
+# As exit handlers, these delete the node's temporary files, such as matplotlib's cache directory.
+_NODE_ONLY_HANDLERS = (shutil.rmtree, os.remove, os.unlink, os.rmdir)
+# In a fork, jemalloc (in pyarrow and Polars) does this thread's work in the calling threads.
+_DISPENSABLE_THREADS = frozenset({"jemalloc_bg_thd"})
+# OpenTelemetry restarts these in a fork, with an empty queue. They stay idle in the fork server.
+_RESTARTED_THREADS = frozenset({"OtelBatchSpanRecordProcessor", "OtelBatchLogRecordProcessor"})
+# The kernel lists a thread for a moment after it has been joined.
+_THREAD_EXIT_SECONDS = 0.1
+# The exit handlers that have passed their trial.
+_harmless_handlers: list[object] = []
+# Found once in the fork server, and renewed in every worker.
+_renewable: list[IdleLoop | InputFile] = []
 # Inherited connections stay referenced: finalizing one would close the parent's session.
 _detached: list[object] = []
 # Remembered because gc.get_objects() omits the objects that the fork server has frozen.
@@ -47,30 +74,33 @@ def close_connections() -> None:
 
 def unsafe_to_fork() -> list[str]:
     """Describe the database connections and Python threads of this process."""
-    opened = [each for each in connections.all(initialized_only=True) if each.connection]
-    threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
-    return [f"database connection {each.alias!r}" for each in opened] + [
-        f"thread {each.name!r}" for each in threads
-    ]
+    return _open_connections() + [f"thread {name!r}" for name in _python_threads()]
 
 
 def fork_hazards() -> list[str]:
-    """Describe everything that a forked worker would lose or share with the node."""
+    """Describe what a forked worker would lose or share with the node. This takes trial forks."""
+    hazards = evident_hazards()
+    if sys.platform != "linux" or "gevent" in hazards or _lost_threads():
+        return hazards  # a trial could hang, or repeat the work of a thread
+    return hazards + _hazards_in_trials()
+
+
+def evident_hazards() -> list[str]:
+    """Describe the hazards that are found without a fork."""
     if sys.platform != "linux":
         return [f"platform {sys.platform}"]  # the system libraries of macOS are not fork-safe
     gc.collect()  # closes the sockets of unreachable clients
-    hazards = unsafe_to_fork()
-    if len(os.listdir("/proc/self/task")) > threading.active_count():
-        hazards.append("native threads")
-    if _sockets():
+    hazards = _open_connections() + [f"thread {name!r}" for name in _lost_threads()]
+    if (sockets := set(_sockets())) and sockets.difference(
+        *(loop.socket_pair for loop in find_idle_loops())
+    ):
         hazards.append("open sockets")
     if "gevent.monkey" in sys.modules:
         hazards.append("gevent")
-    if not (handlers := _exit_handlers()):  # logging always registers one
+    if not _exit_handlers():  # logging always registers one
         warn_missing("atexit.unregister")
         hazards.append("unknown atexit handlers")
-    packages = {_package(handler) for handler in handlers} - _FORK_AWARE_PACKAGES
-    return hazards + [f"atexit handler of {package!r}" for package in sorted(packages)]
+    return hazards
 
 
 def flush_buffers() -> None:
@@ -80,9 +110,15 @@ def flush_buffers() -> None:
         if issubclass(type(each), kinds):
             with contextlib.suppress(TypeError):  # not hashable
                 _buffers.add(each)
-    for each in list(_buffers):
-        with contextlib.suppress(Exception):
-            each.flush()
+    _flush(_buffers)
+
+
+def renew_shared_state() -> None:
+    """In a forked worker, replace what it must not have in common with the other workers."""
+    for each in _renewable:
+        each.renew()
+    if generator := sys.modules.get("numpy.random"):
+        generator.seed()  # Python does this only for its own generator
 
 
 def run_exit_handlers() -> None:
@@ -95,12 +131,15 @@ def run_exit_handlers() -> None:
 def detach_from_node(*, keep: int) -> None:
     """In a fork of the node, give up its exit handlers and all connections except ``keep``."""
     for handler in _exit_handlers():
-        if _package(handler) not in _FORK_AWARE_PACKAGES:
+        if not _runs_in_workers(handler):
             atexit.unregister(handler)
     for each in gc.get_referrers(weakref.finalize):
         if type(each) is weakref.finalize:
             each.atexit = False  # it would delete the node's TemporaryDirectory, for example
-    for descriptor in set(_sockets()) - {keep}:
+    _renewable.extend(find_input_files())
+    if sockets := set(_sockets()) - {keep}:
+        _renewable.extend(find_idle_loops())
+    for descriptor in sockets:
         with socket.socket(fileno=os.dup(descriptor)) as inherited:
             if inherited.type != socket.SOCK_STREAM:
                 continue  # datagrams (syslog, statsd) do not interleave
@@ -115,6 +154,76 @@ def detach_connections() -> None:
     for connection in connections.all():
         _detached.append((connection, _detach_pool(connection)))
         del connections[connection.alias]
+
+
+def _open_connections() -> list[str]:
+    opened = [each for each in connections.all(initialized_only=True) if each.connection]
+    return [f"database connection {each.alias!r}" for each in opened]
+
+
+def _python_threads() -> list[str]:
+    main = threading.main_thread()
+    return sorted(each.name for each in threading.enumerate() if each is not main)
+
+
+def _lost_threads() -> list[str]:
+    return [name for name in _python_threads() if name not in _RESTARTED_THREADS]
+
+
+def _hazards_in_trials() -> list[str]:
+    flush_buffers()
+    restarted = _python_threads()
+    if not holds_in_fork(lambda: _python_threads() == restarted):
+        return [f"thread {name!r}" for name in restarted] or ["a thread that starts after a fork"]
+    if threads := _lasting_native_threads():
+        return [f"native thread {name!r}" for name in sorted(threads)]
+    handlers = [each for each in _exit_handlers() if each not in _NODE_ONLY_HANDLERS]
+    unknown = [each for each in handlers if not _runs_in_workers(each)]
+    _harmless_handlers.extend(filter(_is_harmless, unknown))
+    packages = {_package(each) for each in unknown if not _runs_in_workers(each)}
+    return [f"atexit handler of {package!r}" for package in sorted(packages)]
+
+
+def _lasting_native_threads() -> set[str]:
+    clock = Clock()
+    deadline = clock.monotonic() + _THREAD_EXIT_SECONDS
+    while (names := _native_threads() - _DISPENSABLE_THREADS) and clock.monotonic() < deadline:
+        clock.wait(threading.Event(), 0.005)
+    return names
+
+
+def _native_threads() -> set[str]:
+    # Thread.native_id of the main thread is stale after a fork.
+    python = {os.getpid(), *(each.native_id for each in threading.enumerate())}
+    names = set()
+    for task in Path("/proc/self/task").iterdir():
+        if int(task.name) not in python:
+            with contextlib.suppress(OSError):
+                names.add((task / "comm").read_text(errors="replace").strip())
+    return names
+
+
+def _runs_in_workers(handler: object) -> bool:
+    return _package(handler) in _FORK_AWARE_PACKAGES or handler in _harmless_handlers
+
+
+def _is_harmless(handler: object) -> bool:
+    others = [each for each in _exit_handlers() if each != handler]
+    files = [each for each in _buffers if isinstance(each, io.IOBase)]
+
+    def run_alone() -> None:
+        for other in others:
+            atexit.unregister(other)
+        atexit._run_exitfuncs()  # only atexit knows the handler's arguments
+        _flush(files)
+
+    return has_private(atexit, "_run_exitfuncs") and stays_in_process(run_alone)
+
+
+def _flush(buffers: Iterable[Any]) -> None:
+    for each in list(buffers):
+        with contextlib.suppress(Exception):
+            each.flush()
 
 
 def _detach_pool(connection: Any) -> object:

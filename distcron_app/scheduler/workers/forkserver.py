@@ -41,16 +41,14 @@ _JOIN_SECONDS = 5.0
 _SERVER_EXITED = "The workers' fork server exited. Restart the node."
 
 
-def fork_server(main: WorkerMain, *, allow_threads: bool) -> tuple[int, socket.socket]:
+def fork_server(main: WorkerMain) -> tuple[int, socket.socket]:
     """Fork a fork server whose workers call ``main``; return its pid and the control socket.
 
-    Raise UnsafeToFork if a library starts a thread after the fork, unless ``allow_threads``.
+    Raise UnsafeToFork if it exits before it is ready.
     """
     ours, theirs = _control_sockets()
 
     def serve() -> None:
-        if not allow_threads and threading.active_count() > 1:
-            return
         forking.detach_from_node(keep=theirs.fileno())
         capture.install()  # once here instead of in every fork
         theirs.sendall(b"\n")
@@ -65,7 +63,7 @@ def fork_server(main: WorkerMain, *, allow_threads: bool) -> tuple[int, socket.s
     if not ours.recv(1):
         ours.close()
         os.waitpid(pid, 0)
-        raise UnsafeToFork("a thread that starts after a fork")
+        raise UnsafeToFork("a fork that exits at once")
     return pid, ours
 
 
@@ -204,6 +202,7 @@ class _Server:
             os.close(inherited)
         self._spared.connect_worker()
         processes.become_worker(parent)
+        forking.renew_shared_state()
         os.set_inheritable(descriptor, False)
         self._main(kind, socket.socket(fileno=descriptor))
         # A fork must not unwind the node's stack, so it performs the interpreter's exit steps.

@@ -73,7 +73,7 @@ class WorkerHandle:
         self.pid = 0
         self.running: dict[int, Assignment] = {}
         self.run_count = 0
-        # When a run last ended here, or the worker last became busy.
+        # When a run last ended here, or the worker last became busy or ready.
         self.quiet_since = 0.0
         # The worker has loaded the project.
         self.is_ready = False
@@ -90,6 +90,8 @@ class WorkerHandle:
 
     def mark_ready(self) -> None:
         self.is_ready = True
+        if not self.running:
+            self.quiet_since = self._clock.monotonic()
 
     def mark_stopping(self, reason: str, cause: str) -> None:
         """Record a stop request. The first one is kept."""

@@ -27,6 +27,7 @@ from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome, Transac
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
+    Delayed,
     Ended,
     PoolBroken,
     Recycled,
@@ -46,7 +47,7 @@ from distcron_app.scheduler.workers.handle import SHARED_KINDS, StopRequest, Wor
 from distcron_app.scheduler.workers.loop_handle import LoopHandle
 from distcron_app.scheduler.workers.process_queue import ProcessQueue
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
-from distcron_app.scheduler.workers.spawning import run_worker
+from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
 from distcron_app.scheduler.workers.timeouts import TimeoutEnforcer
 from distcron_app.scheduler.workers.worker import WorkerOptions
 from distcron_app.scheduler.workers.worker_list import RECALL_SECONDS, WorkerList
@@ -84,6 +85,10 @@ def _synchronized(
     return locked
 
 
+def _process_kind(assignment: Assignment) -> WorkerKind:
+    return "own" if assignment.own_process else "dedicated"
+
+
 class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
@@ -116,6 +121,8 @@ class ProcessPool:
         self._process_jobs: set[str] = set()
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
+        # When a worker last became ready.
+        self._loaded_at = 0.0
         self._check_at = 0.0
         self._probe_at = 0.0
         self._last_leak: tuple[Broken, float] | None = None
@@ -123,17 +130,16 @@ class ProcessPool:
         # Busy workers that died of SIGTERM, and until when the node's own signal may follow.
         self._terminated: dict[WorkerHandle, float] = {}
 
-    def start(self, *, allow_threads: bool = True) -> None:
+    def start(self) -> None:
         """Fork the fork server and the workers. Returns before the workers are ready.
 
-        Raise UnsafeToFork if a database connection is open, or if a library starts a thread after
-        the fork and ``allow_threads`` is false.
+        Raise UnsafeToFork if a database connection is open, or if the fork exits at once.
         """
         shared = [hazard for hazard in unsafe_to_fork() if hazard.startswith("database")]
         if shared:
             raise UnsafeToFork(f"The workers would share {', '.join(shared)}. Close it first.")
         main = functools.partial(run_worker, options=self._options)
-        self._connect(*fork_server(main, allow_threads=allow_threads))
+        self._connect(*fork_server(main), is_spawning=False)
 
     @_synchronized
     def start_spawned(self, command: Sequence[str]) -> None:
@@ -141,7 +147,7 @@ class ProcessPool:
 
         Raise PoolBroken if they are not; the pool can then be started again.
         """
-        self._connect(*spawn_server(command, self._options.to_json()))
+        self._connect(*spawn_server(command, self._options.to_json()), is_spawning=True)
         deadline = self._clock.monotonic() + START_SECONDS
         try:
             while sum(worker.is_ready for worker in self._workers) < self._processes:
@@ -320,7 +326,9 @@ class ProcessPool:
 
     # Starting and stopping
 
-    def _connect(self, server_pid: int, control: socket.socket) -> None:
+    def _connect(self, server_pid: int, control: socket.socket, *, is_spawning: bool) -> None:
+        self._is_spawning = is_spawning
+        self._max_starting = min(MAX_STARTING, loading_limit()) if is_spawning else MAX_STARTING
         self._server = ForkServerClient(server_pid, control)
         self._timeouts = TimeoutEnforcer(
             self._clock, find_worker=self._worker_by_run.get, send_signal=self._server.send_signal
@@ -383,7 +391,7 @@ class ProcessPool:
             return
         self._check_at = now + CHECK_SECONDS
         for worker in self._workers.idle("dedicated"):
-            if now - worker.quiet_since > IDLE_SECONDS:
+            if worker.is_ready and now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
         for worker in self._workers.usable_loops()[self._processes :]:
             if not worker.running:  # it stood in for a blocked loop
@@ -430,20 +438,44 @@ class ProcessPool:
         )
 
     def _start_waiting(self) -> None:
-        """Give waiting runs a separate process, in order, while slots are free."""
-        for _slot in range(min(len(self._waiting), self._workers.idle_slots())):
-            assignment = self._waiting.first()
-            kind: WorkerKind = "own" if assignment.own_process else "dedicated"
-            idle = self._workers.idle(kind)
-            if not idle and sum(not worker.is_ready for worker in self._workers) >= MAX_STARTING:
+        """Give waiting runs a separate process, in order, while slots are free.
+
+        A run is not tied to a worker that loads the project, because another may be free sooner.
+        """
+        if not self._waiting:
+            return
+        awaited: list[WorkerHandle] = []
+        for assignment in self._waiting.first(self._workers.idle_slots()):
+            kind = _process_kind(assignment)
+            idle = [worker for worker in self._workers.idle(kind) if worker not in awaited]
+            if not idle and not self._may_start():
                 return
-            worker = idle[0] if idle else self._spawn(kind)
-            self._assign(worker, self._waiting.pop(assignment.run_id))
-            worker.connection.send("run", [assignment.to_wire()])
-            if self._max_runs and worker.run_count >= self._max_runs:
-                worker.retire()
-            while kind == "own" and len(self._workers.idle(kind)) < SPARE_PROCESSES:
-                self._spawn(kind)
+            worker = max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind)
+            if self._is_spawning and not worker.is_ready:
+                awaited.append(worker)
+            else:
+                self._start_in_process(worker, assignment)
+
+    def _may_start(self) -> bool:
+        return self._workers.starting_count() < self._max_starting
+
+    def _start_in_process(self, worker: WorkerHandle, assignment: Assignment) -> None:
+        if self._is_spawning and self._waiting.added_at(assignment.run_id) < self._loaded_at:
+            self._pending_events.append(Delayed((assignment.run_id,), self._clock.monotonic()))
+        self._assign(worker, self._waiting.pop(assignment.run_id))
+        worker.connection.send("run", [assignment.to_wire()])
+        if self._max_runs and worker.run_count >= self._max_runs:
+            worker.retire()
+        if worker.kind == "own":
+            while len(self._workers.idle("own")) < SPARE_PROCESSES and self._may_start():
+                self._spawn("own")
+
+    def _assign_to_failed(self, worker: WorkerHandle) -> None:
+        """Let a run that waits for a worker share its failure to load, rather than wait forever."""
+        for assignment in self._waiting.first(len(self._waiting)):
+            if _process_kind(assignment) == worker.kind:
+                self._assign(worker, self._waiting.pop(assignment.run_id))
+                return
 
     def _recall(self) -> list[WorkerEvent]:
         """Take back prefetched runs that find no slot, so that the node can requeue them."""
@@ -527,6 +559,9 @@ class ProcessPool:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
                 worker.mark_ready()
+                self._loaded_at = self._clock.monotonic()
+                if self._is_spawning and worker.running:
+                    return Delayed(tuple(worker.running), self._loaded_at)
             case ["logging", run_id] if isinstance(worker, LoopHandle):
                 # Waiting behind the failure logs of other runs must not cause a timeout.
                 worker.mark_job_ended(run_id)
@@ -577,6 +612,8 @@ class ProcessPool:
         # Messages that it sent before it died are still in the socket, and still count.
         events = self._read_worker(worker)
         worker.killed_programs = killed
+        if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
+            self._assign_to_failed(worker)
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):
             # It was still loading the project, or its job had restored the default handler.
             worker.retire()

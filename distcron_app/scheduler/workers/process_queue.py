@@ -27,8 +27,11 @@ class ProcessQueue:
         self._assignments[assignment.run_id] = assignment
         self._added_at[assignment.run_id] = self._clock.monotonic()
 
-    def first(self) -> Assignment:
-        return next(iter(self._assignments.values()))
+    def first(self, count: int) -> list[Assignment]:
+        return list(itertools.islice(self._assignments.values(), count))
+
+    def added_at(self, run_id: int) -> float:
+        return self._added_at[run_id]
 
     def pop(self, run_id: int) -> Assignment:
         del self._added_at[run_id]

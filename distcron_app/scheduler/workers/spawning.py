@@ -31,6 +31,11 @@ def worker_command(*, from_command_line: bool) -> list[str] | None:
     return None
 
 
+def loading_limit() -> int:
+    """Return how many workers can load the project at once without slowing each other down."""
+    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+
+
 def run_if_worker() -> None:
     """If the fork server has spawned this process, serve the node and exit."""
     request = os.environ.pop(SPAWN_VARIABLE, "")

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 from django.utils.translation import gettext as _
 
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
-from distcron_app.scheduler.workers.forking import close_connections, fork_hazards
+from distcron_app.scheduler.workers.forking import close_connections, evident_hazards, fork_hazards
 from distcron_app.scheduler.workers.pool import ProcessPool
 
 
@@ -17,6 +17,13 @@ class Started(NamedTuple):
 
     method: Literal["fork", "spawn"]
     hazards: list[str]
+
+
+def find_hazards(method: str) -> list[str]:
+    """Close Django's connections, and return the reasons against forking that remain."""
+    close_connections()
+    # A project may have chosen "spawn" because even a trial fork does harm.
+    return evident_hazards() if method == "spawn" else fork_hazards()
 
 
 def start_workers(
@@ -31,11 +38,10 @@ def start_workers(
     because it binds a port on import for example, it forks after all. Raise PoolBroken if
     "spawn" was requested and fails. ``before_spawn`` may start threads.
     """
-    close_connections()
-    hazards = fork_hazards()
+    hazards = find_hazards(method)
     if method == "auto" and not hazards:
         try:
-            pool.start(allow_threads=False)
+            pool.start()
             return Started("fork", hazards)
         except UnsafeToFork as error:
             hazards.append(str(error))

@@ -30,6 +30,9 @@ class WorkerList(list[WorkerHandle]):
     def idle(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self.accepting(kind) if not worker.running]
 
+    def starting_count(self) -> int:
+        return sum(not worker.is_ready for worker in self)
+
     def loops(self) -> list[LoopHandle]:
         return [worker for worker in self if isinstance(worker, LoopHandle)]
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from django.core.checks import run_checks
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -21,7 +25,12 @@ from distcron_app.checks.doctor import (
     run_deployment_checks,
     serialize_finding,
 )
+from distcron_app.checks.doctor.host import evaluate_start_method
 from distcron_app.clock import utc_now
+from distcron_app.conf import get_config, setting_errors
+from distcron_app.conf.platforms import IS_POSIX
+from distcron_app.jobs.memory import resident_mb
+from distcron_app.locks import close_backends
 from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import seconds
 from distcron_app.management.cli.console import Console
@@ -72,6 +81,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
+    start_method = _check_start_method()
     progress = _Progress(console)
     try:
         findings = diagnose(
@@ -84,6 +94,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(USAGE, text) from error
     finally:
         progress.clear()
+    findings += start_method
     if options["deploy"]:
         findings += run_deployment_checks()
     counts = {level: _count(findings, level) for level in _LEVEL_STYLES}
@@ -95,6 +106,24 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     else:
         _show_table(console, findings)
     _summarize(console, findings, counts, healthy=healthy)
+
+
+def _check_start_method() -> list[Finding]:
+    """Examine this process as a node examines itself, before the other checks open connections.
+
+    Under ``call_command()``, the process has done more than load the project, so it tells nothing.
+    """
+    if not IS_POSIX or "schedulerctl" not in sys.orig_argv or setting_errors():
+        return []
+    from distcron_app.scheduler.workers.startup import find_hazards
+
+    with contextlib.suppress(Exception):  # a node would not start, and the other checks say why
+        run_checks()  # which import the URLconf, and Pillow for an ImageField
+    close_backends()
+    used, megabytes = os.times(), resident_mb(os.getpid()) or 0.0
+    method = get_config().worker_start_method
+    hazards, cpu_seconds = find_hazards(method), used.user + used.system
+    return [evaluate_start_method(method, hazards, load_seconds=cpu_seconds, megabytes=megabytes)]
 
 
 def _count(findings: Sequence[Finding], level: str) -> int:

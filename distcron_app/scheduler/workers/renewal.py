@@ -1,0 +1,104 @@
+"""Give each forked worker its own copy of the files and event loops opened on import (Linux).
+
+Workers that shared the descriptors would move each other's file positions and take each other's
+events. ``Image.open()`` keeps its file open, and Daphne creates a loop when Django starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import os
+import select
+import selectors
+import socket
+import stat
+import sys
+from typing import NamedTuple
+
+
+class InputFile(NamedTuple):
+    """A regular file that is open only for reading."""
+
+    descriptor: int
+    position: int
+
+    def renew(self) -> None:
+        """Open the file again under the same number, if the permissions still allow that."""
+        with contextlib.suppress(OSError), open(f"/proc/self/fd/{self.descriptor}", "rb", 0) as own:
+            own.seek(self.position)
+            os.dup2(own.fileno(), self.descriptor, os.get_inheritable(self.descriptor))
+
+
+class IdleLoop(NamedTuple):
+    """The descriptors of a loop that watches nothing but the channels with which it is woken."""
+
+    epoll: int
+    watched: list[int]
+    socket_pair: list[int]
+    # The read end and the write end of each; Twisted adds a pipe.
+    pipes: list[tuple[int, int]]
+
+    def renew(self) -> None:
+        """Replace every descriptor with a new one of the same number."""
+        _replace(self.socket_pair, [end.detach() for end in socket.socketpair()])
+        for pipe in self.pipes:
+            _replace(list(pipe), list(os.pipe()))
+        with select.epoll() as epoll:
+            for descriptor in self.watched:
+                epoll.register(descriptor, select.EPOLLIN)
+            os.dup2(epoll.fileno(), self.epoll, inheritable=False)
+
+
+def find_input_files() -> list[InputFile]:
+    """Return the files that can be renewed, except for the standard input."""
+    import fcntl  # not available on Windows
+
+    found = []
+    for descriptor in map(int, os.listdir("/proc/self/fd") if sys.platform == "linux" else ()):
+        with contextlib.suppress(OSError):
+            is_input = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+            if descriptor and is_input and stat.S_ISREG(os.fstat(descriptor).st_mode):
+                found.append(InputFile(descriptor, os.lseek(descriptor, 0, os.SEEK_CUR)))
+    return found
+
+
+def find_idle_loops() -> list[IdleLoop]:
+    """Return the asyncio loops that can be renewed."""
+    if sys.platform != "linux":
+        return []
+    loops = [each for each in gc.get_objects() if issubclass(type(each), asyncio.SelectorEventLoop)]
+    return [idle for loop in loops if not loop.is_running() and (idle := _describe(loop))]
+
+
+def _describe(loop: asyncio.AbstractEventLoop) -> IdleLoop | None:
+    parts = vars(loop).values()
+    pair = [each.fileno() for each in parts if isinstance(each, socket.socket)]
+    selector = next((each for each in parts if isinstance(each, selectors.EpollSelector)), None)
+    if selector is None or len(pair) != 2:
+        return None
+    keys = selector.get_map().values()
+    if any(key.events != selectors.EVENT_READ for key in keys):
+        return None
+    pipes = [[key.fd, *_other_pipe_ends(key.fd)] for key in keys if key.fd not in pair]
+    if any(len(ends) != 2 for ends in pipes):
+        return None
+    watched = [key.fd for key in keys]
+    return IdleLoop(selector.fileno(), watched, pair, [(read, write) for read, write in pipes])
+
+
+def _other_pipe_ends(descriptor: int) -> list[int]:
+    pipe, found = os.fstat(descriptor), []
+    for other in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if other != descriptor and os.path.samestat(pipe, os.fstat(other)):
+                found.append(other)
+    return found if stat.S_ISFIFO(pipe.st_mode) else []
+
+
+def _replace(old: list[int], new: list[int]) -> None:
+    for target, source in zip(old, new, strict=True):
+        os.set_blocking(source, False)
+        os.dup2(source, target, inheritable=False)
+        os.close(source)

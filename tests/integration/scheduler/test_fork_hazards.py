@@ -1,0 +1,150 @@
+"""What a library does on import decides whether the node may fork. Each case has a stand-in."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
+
+# Each case runs in its own fork of a new interpreter, which has none of pytest's threads.
+PROGRAM = """
+import asyncio, atexit, ctypes, gc, json, os, pathlib, shutil, socket, sys, threading
+from django.conf import settings
+
+settings.configure()
+from distcron_app.scheduler.workers import forking
+
+libc, BUFFER, PID = ctypes.CDLL(None), [], os.getpid()
+
+def native_thread(name):
+    thread = ctypes.c_ulong()
+    libc.pthread_create(ctypes.byref(thread), None, libc.pause, None)
+    libc.pthread_setname_np(thread, name)
+    return thread
+
+def stop_before_fork(thread):
+    running = [thread]
+    def stop():
+        while running:
+            libc.pthread_cancel(thread)
+            libc.pthread_join(running.pop(), None)
+    os.register_at_fork(before=stop)
+
+def python_thread(name):
+    threading.Thread(target=threading.Event().wait, name=name, daemon=True).start()
+
+def deliver():
+    if BUFFER:
+        pathlib.Path("delivered").write_text("twice")
+
+def loop_reading(descriptor):
+    loop = asyncio.new_event_loop()
+    loop.add_reader(descriptor, print)
+    return loop
+
+def read_in_two_workers():
+    pathlib.Path("input").write_text("skip, rest")
+    file = open("input", "rb", 0)
+    file.read(6)
+    read, write = os.pipe()
+    loop, seen = asyncio.new_event_loop(), []
+    loop.add_reader(read, lambda: seen.append(os.read(read, 9)))
+    forking.detach_from_node(keep=-1)
+    for data in (b"first", b"second"):
+        if pid := os.fork():
+            os.waitpid(pid, 0)
+            continue
+        forking.renew_shared_state()
+        os.write(write, data)
+        pathlib.Path("from-file").write_bytes(file.read())
+        if data == b"second":
+            loop.run_until_complete(loop.run_in_executor(None, int))
+            pathlib.Path("from-loop").write_bytes(b"".join(seen))
+        os._exit(0)
+
+gc.freeze()  # makes each search of the heap short
+for key, code in json.loads(sys.argv[1]).items():
+    if pid := os.fork():
+        os.waitpid(pid, 0)
+        continue
+    exec(code)
+    print(json.dumps([key, forking.fork_hazards()]), flush=True)
+    os._exit(0)
+"""
+HANDLER = ["atexit handler of '__main__'"]
+OTEL = "python_thread('OtelBatchSpanRecordProcessor')"
+CASES = {
+    "handler in C that frees memory": ("atexit.register([1].clear)", []),
+    "handler with an empty buffer": ("atexit.register(deliver)", []),
+    "handler that closes a file": ("atexit.register(open('log', 'w').close)", []),
+    "temporary directory": ("os.mkdir('cache'); atexit.register(shutil.rmtree, 'cache')", []),
+    "handler with data of the node": ("BUFFER.append(1); atexit.register(deliver)", HANDLER),
+    "handler that checks its pid": ("atexit.register(lambda: os.getpid() == PID)", HANDLER),
+    "handler that exits": ("atexit.register(lambda: os._exit(0))", HANDLER),
+    "handler that fails": ("atexit.register(lambda: 1 / 0)", HANDLER),
+    "handler that writes a footer": (
+        "F = open('footer', 'w'); atexit.register(lambda: F.write('end'))",
+        HANDLER,
+    ),
+    "handler that deletes a file in C": (
+        "open('pid', 'w').close(); atexit.register(lambda: libc.unlink(b'pid'))",
+        HANDLER,
+    ),
+    "native thread": ("native_thread(b'pool')", ["native thread 'pool'"]),
+    "native thread that stops for a fork": ("stop_before_fork(native_thread(b'blas'))", []),
+    "jemalloc": ("native_thread(b'jemalloc_bg_thd')", []),
+    "thread": ("python_thread('sender')", ["thread 'sender'"]),
+    "OpenTelemetry": (f"{OTEL}; os.register_at_fork(after_in_child=lambda: {OTEL})", []),
+    "OpenTelemetry without a restart": (OTEL, ["thread 'OtelBatchSpanRecordProcessor'"]),
+    "idle loop": ("LOOP = loop_reading(os.pipe()[0])", []),
+    "loop with a socket": (
+        "PAIR = socket.socketpair(); LOOP = loop_reading(PAIR[0])",
+        ["open sockets"],
+    ),
+    "loop with the pipe of another process": (
+        "read, write = os.pipe(); os.close(write); LOOP = loop_reading(read)",
+        ["open sockets"],
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory):
+    return tmp_path_factory.mktemp("trials")
+
+
+@pytest.fixture(scope="module")
+def hazards(directory):
+    cases = {key: code for key, (code, _expected) in CASES.items()}
+    cases["workers"] = "read_in_two_workers()"
+    root = str(Path(__file__).parents[3])
+    program = f"import sys; sys.path.insert(0, {root!r})\n{PROGRAM}"
+    command = [sys.executable, "-c", program, json.dumps(cases)]
+    output = subprocess.check_output(command, cwd=directory, text=True, timeout=120)
+    return dict(map(json.loads, output.splitlines()))
+
+
+@pytest.mark.parametrize("key", CASES)
+def test_hazards(hazards, key):
+    assert hazards[key] == CASES[key][1]
+
+
+@pytest.mark.usefixtures("hazards")
+def test_trials_neither_delete_nor_write_files(directory):
+    assert (directory / "pid").exists()
+    assert (directory / "cache").exists()
+    assert not (directory / "delivered").exists()
+    assert (directory / "footer").read_text() == ""
+
+
+@pytest.mark.usefixtures("hazards")
+def test_a_loop_gets_only_the_events_of_its_own_worker(directory):
+    assert (directory / "from-loop").read_text() == "second"
+
+
+@pytest.mark.usefixtures("hazards")
+def test_each_worker_continues_a_file_from_the_position_of_the_node(directory):
+    assert (directory / "from-file").read_text() == "rest"

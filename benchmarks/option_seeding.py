@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from distcron_app import lifecycle
 from distcron_app.database import instances
-from distcron_app.models import Backfill, ChainLink, Run, Schedule
+from distcron_app.models import Backfill, ChainLink, Schedule
 
 DAY = timedelta(days=1)
 
@@ -38,7 +38,6 @@ def add_manual_runs() -> None:
     for each, pk in zip(copies, ids, strict=True):
         each.schedule_id = pk
     instances.insert(copies)
-    Run.objects.update(due_at=run.due_at + DAY)
 
 
 @transaction.atomic
@@ -55,4 +54,4 @@ def add_backfills(days: int) -> None:
             planned=days,
             created_at=now,
         )
-        lifecycle.queue_backfill(backfill, schedule, times, start=now + DAY)
+        lifecycle.queue_backfill(backfill, schedule, times, start=now)

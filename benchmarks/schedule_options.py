@@ -73,14 +73,23 @@ CASES: Mapping[str, Case] = {
 }
 
 _POSTPONE = "UPDATE distcron_schedule SET next_run_at = next_run_at + interval '1 day'"
-# The timetable starts only the schedules that have neither a queued run nor a parent.
+# Not by a later due time, which a node would take for a step of the clock and undo.
+_HOLD_BACK = """
+CREATE TABLE held_backfill AS TABLE distcron_backfill;
+CREATE TABLE held_run AS TABLE distcron_run;
+TRUNCATE distcron_backfill, distcron_run CASCADE
+"""
 _MAKE_DUE = (
+    # The timetable starts only the schedules that have neither a queued run nor a parent.
     """
     UPDATE distcron_schedule s SET next_run_at = %(at)s, interval_anchor = %(at)s
-    WHERE NOT EXISTS (SELECT 1 FROM distcron_run WHERE schedule_id = s.id)
+    WHERE NOT EXISTS (SELECT 1 FROM held_run WHERE schedule_id = s.id)
       AND NOT EXISTS (SELECT 1 FROM distcron_chainlink WHERE follower_id = s.id)
     """,
-    "UPDATE distcron_run SET due_at = due_at - (SELECT min(due_at) - %(at)s FROM distcron_run)",
+    "ANALYZE distcron_schedule (next_run_at)",
+    "UPDATE held_run SET due_at = due_at - (SELECT min(due_at) - %(at)s FROM held_run)",
+    "INSERT INTO distcron_backfill TABLE held_backfill",
+    "INSERT INTO distcron_run TABLE held_run",
 )
 _ENDED = """
 SELECT count(*), max(at) FROM (
@@ -133,7 +142,8 @@ def build(nodes: Nodes, name: str, runs: int) -> None:
             connection.execute(case.sql)
         if case.seed:
             nodes.call(f"option_seeding.{case.seed[0]}", *case.seed[1:])
-        connection.execute("VACUUM distcron_schedule, distcron_run")
+        connection.execute(_HOLD_BACK)
+        connection.execute("VACUUM distcron_schedule")
     postgres.copy_database("distcron", name)
 
 

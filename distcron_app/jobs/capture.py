@@ -70,6 +70,7 @@ class OutputBuffer:
         self._lines = 0
         self._lock = threading.RLock()  # a job's signal handler may print
         self.is_closed = False
+        self.takes_records = True
 
     @property
     def total_bytes(self) -> int:
@@ -354,7 +355,7 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 
     def capture_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
         buffer = _active_buffer()
-        if buffer is not None:
+        if buffer is not None and buffer.takes_records:
             _capture_record(buffer, record)
         token = _in_log_handler.set(True)
         try:

@@ -322,7 +322,10 @@ def log_failure(
     fields: OutcomeFields, exception: BaseException, assignment: Assignment, context: JobContext
 ) -> None:
     # Masked like the job's own records, but not added to its output.
-    with captured(0, assignment.masker()), use_context(context):
+    mask = assignment.masker()
+    with captured(0, mask) as buffer, use_context(context):
+        # Without secrets, the traceback need not be formatted a second time.
+        buffer.takes_records = mask is not str
         run = (assignment.schedule_key, assignment.run_id, assignment.job, assignment.attempt)
         FailureRecord(*run, "failed", fields["reason"], fields["error"]).log(exception)
     fields["is_logged"] = True

@@ -18,6 +18,7 @@ from distcron_app.lifecycle.overlap import OpenRuns
 from distcron_app.lifecycle.pruning_sql import among
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
 from distcron_app.models.relations import has_relations, unprotected
+from distcron_app.models.runs import unindexed
 
 _CHUNK = 500  # rows per statement
 # Minimum gap between due times. It keeps an unthrottled backfill in order and its lock names, which
@@ -138,8 +139,9 @@ def finish_backfills() -> int:
 
 @compiled
 def _completed_backfills() -> BackfillQuerySet:
-    is_open = Exists(Run.objects.open().filter(backfill=OuterRef("pk")).order_by())
-    return Backfill.objects.active().exclude(is_open)
+    is_open = unindexed(models.Q(state__in=Run.OPEN_STATES))
+    open_runs = Run.objects.filter(is_open, backfill=OuterRef("pk")).order_by()
+    return Backfill.objects.active().exclude(Exists(open_runs))
 
 
 def prune_backfills() -> int:

@@ -123,33 +123,24 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         One query runs immediately, and it is the only one if no backfill is waiting. Runs that are
         waiting for a retry are not counted here; the claim counts them.
         """
-        waiting = Run.objects.filter(_waits_in_backfill(), backfill=models.OuterRef("pk"))
+        waiting = Run.objects.filter(
+            unindexed(_waits_in_backfill()), backfill=models.OuterRef("pk")
+        )
         first = models.Subquery(waiting.order_by("nominal_at").values("pk")[:1])
-        found = Backfill.objects.active().here().order_by().annotate(first=first)
-        ids = [pk for pk in found.values_list("first", flat=True) if pk is not None]
-        if not ids:
-            return self.none()
         active = Run.objects.filter(
             schedule=models.OuterRef("schedule"), state__in=Run.ACTIVE_STATES
         ).order_by()
-        backfill_count = (
-            active.filter(backfill=models.OuterRef("backfill"))
-            .values("backfill")
-            .annotate(count=models.Count("pk"))
-            .values("count")
+        own_count = Coalesce(_count(active.filter(backfill=models.OuterRef("pk")), "backfill"), 0)
+        sequential = Q(overlap=Backfill.Overlap.ONE_BY_ONE) & Q(~Exists(active))
+        concurrent = Q(overlap=Backfill.Overlap.SIDE_BY_SIDE) & (
+            Q(most_active=None) | Q(most_active__gt=own_count)
         )
-        sequential = Q(backfill__overlap=Backfill.Overlap.ONE_BY_ONE) & Q(~Exists(active))
-        concurrent = Q(backfill__overlap=Backfill.Overlap.SIDE_BY_SIDE) & (
-            Q(backfill__most_active=None) | Q(beside__lt=models.F("backfill__most_active"))
-        )
-        return (
-            self.filter(
-                pk__in=inline_ids(ids), due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))
-            )
-            .annotate(beside=Coalesce(models.Subquery(backfill_count), 0))
-            .filter(sequential | concurrent)
-            .order_by("due_at", "id")
-        )
+        ready = Backfill.objects.active().here().filter(sequential | concurrent).order_by()
+        ids = [pk for pk in ready.values_list(first, flat=True) if pk is not None]
+        if not ids:
+            return self.none()
+        horizon = DatabaseNow(timedelta(seconds=within_seconds))
+        return self.filter(pk__in=inline_ids(ids), due_at__lte=horizon).order_by("due_at", "id")
 
     def startable(self) -> RunQuerySet:
         """Exclude queued runs that must wait for other runs of their schedule or scope.
@@ -196,6 +187,15 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         """Return claimed and running runs whose node is dead or stopped."""
         gone = Node.objects.exclude(state__in=Node.MEMBER_STATES).values("id")
         return self.filter(state__in=["claimed", "running"], node__in=gone)
+
+
+def unindexed(condition: Q) -> models.Case:
+    """Hide a condition on the state from the planner, so that it uses another column's index.
+
+    Its statistics say that almost no run is open, so a correlated subquery would otherwise read the
+    whole index of open runs for each outer row.
+    """
+    return models.Case(models.When(condition, then=True), default=False)
 
 
 def _at_limit(runs: Any, column: str, limit: models.Case) -> Any:

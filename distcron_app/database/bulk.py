@@ -10,10 +10,11 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from django.db import DEFAULT_DB_ALIAS, connection, connections
-from django.db.models import JSONField, Model, QuerySet
+from django.db.models import JSONField, Model
 from django.db.models.expressions import RawSQL
 
 T = TypeVar("T")
@@ -98,6 +99,15 @@ def insert_rows(model: type[Model], names: Sequence[str], rows: Collection[Row])
     return []
 
 
+def insert_instances(instances: Sequence[Model]) -> list[int]:
+    """Insert instances of one model as ``insert_rows`` does, without signals or setting ids."""
+    if not instances:
+        return []
+    meta = instances[0]._meta
+    names = [field.attname for field in meta.concrete_fields if field is not meta.auto_field]
+    return insert_rows(type(instances[0]), names, list(map(attrgetter(*names), instances)))
+
+
 def update_rows(model: type[Model], names: Sequence[str], rows: Mapping[int, Row]) -> None:
     """Set the named fields of rows that the caller has locked. ``rows`` maps ids to values."""
     if not rows:
@@ -121,15 +131,10 @@ def update_rows(model: type[Model], names: Sequence[str], rows: Mapping[int, Row
 
 
 def update_instances(instances: Sequence[Model], names: Sequence[str]) -> None:
-    """Save the named attributes of locked instances of one model, on any database."""
-    if not instances:
-        return
-    model = type(instances[0])
-    if connection.vendor == "postgresql":
-        QuerySet[Model](model).bulk_update(instances, names, batch_size=200)
-    else:
+    """Save the named attributes, which are not expressions, of locked instances of one model."""
+    if instances:
         rows = {each.pk: [getattr(each, name) for name in names] for each in instances}
-        update_rows(model, names, rows)
+        update_rows(type(instances[0]), names, rows)
 
 
 def _by_primary_key(model: type[Model]) -> str:

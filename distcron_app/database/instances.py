@@ -7,14 +7,13 @@ before its first ``post_save``. These functions must be called in a transaction.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from operator import attrgetter
 from typing import Any, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connection, router
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save, pre_save
 
-from distcron_app.database.bulk import batches, insert_rows, update_rows
+from distcron_app.database.bulk import batches, insert_instances, update_rows
 
 
 class Update(NamedTuple):
@@ -51,8 +50,7 @@ def insert(instances: Sequence[Model], *, unique: str = "") -> None:
     model = type(instances[0])
     for instance in instances:
         _send(pre_save, instance, None)
-    names = [field.attname for field in model._meta.concrete_fields if not field.primary_key]
-    ids = insert_rows(model, names, list(map(attrgetter(*names), instances)))
+    ids = insert_instances(instances)
     if unique and not ids:
         values, found = [getattr(each, unique) for each in instances], dict[Any, int]()
         for batch in batches(values):

@@ -16,11 +16,13 @@ from django.db import connection
 from django.db.models import Count, Exists, F, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
-from distcron_app.database.bulk import inline_ids
+from distcron_app.database.bulk import inline_ids, insert_instances
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle import catching_up
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.overlap import (
+    POLICY_FIELDS,
     OpenRuns,
     OverlapAction,
     Scope,
@@ -33,6 +35,16 @@ from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 # Validation rejects cycles, but rows written without it may contain one.
 MAX_CHAIN_DEPTH = 50
 _CHUNK = 200
+# The fields that are read here. Any other would cost a query for each run.
+_PARENT_FIELDS = (
+    *("state", "reason", "attempt", "result", "requested_in", "environment"),
+    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *("schedule__key", "schedule__environments", "chain_start__depth", "chain_start__scheduled_at"),
+)
+_FOLLOWER_FIELDS = (
+    *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
+    *("state", "environments", *POLICY_FIELDS),
+)
 
 _EVENTS = {
     Run.State.SUCCEEDED: ChainLink.Event.SUCCEEDED,
@@ -80,7 +92,7 @@ def queue_followers(run_ids: Collection[int]) -> int:
 def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
     """Return the parent of each chained run by run id, using at most one query."""
     run_ids = [run.pk for run in runs if run.trigger == Run.Trigger.CHAIN]
-    starts = ChainStart.objects.filter(pk__in=run_ids) if run_ids else ()
+    starts = ChainStart.objects.filter(pk__in=inline_ids(run_ids)) if run_ids else ()
     return {
         start.run_id: ParentRun(
             run_id=start.parent_id,
@@ -98,8 +110,9 @@ def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
 def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     """Queue the direct followers. Return the ids of skipped runs, which may trigger others."""
     ended = list(
-        Run.objects.filter(has_followers("schedule"), pk__in=list(run_ids))
+        Run.objects.filter(has_followers("schedule"), pk_in(run_ids))
         .select_related("schedule", "chain_start")
+        .only(*_PARENT_FIELDS)
         .order_by("pk")
     )
     if not ended:
@@ -112,17 +125,17 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     # claim holds that row while it waits for the runs that are locked here.
     list(
         ChainLink.objects.select_for_update()
-        .filter(follower__in=follower_ids)
+        .filter(follower__in=inline_ids(follower_ids))
         .order_by("pk")
         .values_list("pk", flat=True)
     )
     already_triggered = set(
-        ChainStart.objects.filter(parent__in=[run.pk for run in ended]).values_list(
+        ChainStart.objects.filter(parent__in=inline_ids(run_ids)).values_list(
             "parent_id", "attempt", "schedule_id"
         )
     )
     triggers = [trigger for trigger in triggers if trigger.key not in already_triggered]
-    followers = Schedule.objects.in_bulk(follower_ids)
+    followers = Schedule.objects.filter(pk_in(follower_ids)).only(*_FOLLOWER_FIELDS).in_bulk()
     batch = _FollowerBatch(followers, _follower_runs(followers.values()), database_now())
     for trigger in triggers:
         batch.add(trigger)
@@ -130,9 +143,8 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
         batch.replaced, with_followers={scope.schedule_id for scope in batch.replaced}
     ).parent_ids
     _insert(batch.rows)
-    ChainStart.objects.bulk_create(
-        [trigger.start(run) for trigger, run in zip(batch.triggers, batch.rows, strict=True)],
-        batch_size=_CHUNK,
+    insert_instances(
+        [trigger.start(run) for trigger, run in zip(batch.triggers, batch.rows, strict=True)]
     )
     catching_up.mark_skips(batch.blockers(skipped))
     return [*skipped, *(run.pk for run in batch.rows if run.state == Run.State.SKIPPED)]
@@ -272,9 +284,13 @@ class _FollowerBatch:
 
 def _find_triggers(ended: Sequence[Run]) -> list[_Trigger]:
     links: dict[tuple[int, str], list[int]] = {}
-    rows = ChainLink.objects.filter(schedule__in={run.schedule_id for run in ended})
-    for link in rows.order_by("pk"):
-        links.setdefault((link.schedule_id, link.event), []).append(link.follower_id)
+    rows = ChainLink.objects.filter(
+        schedule__in=inline_ids({run.schedule_id or 0 for run in ended})
+    )
+    for schedule_id, on, follower_id in rows.order_by("pk").values_list(
+        "schedule", "event", "follower"
+    ):
+        links.setdefault((schedule_id, on), []).append(follower_id)
     return [
         _Trigger(parent=run, follower_id=follower_id)
         for run in ended
@@ -312,7 +328,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     }
     scopes = [_scope_of(each) for each in followers]
     unkeyed = Run.objects.blocking().filter(
-        schedule__in=[scope.schedule_id for scope in scopes if not scope.key]
+        schedule__in=inline_ids([scope.schedule_id for scope in scopes if not scope.key])
     )
     rows = [
         *unkeyed.order_by().values("schedule_id").annotate(**aggregates),
@@ -363,8 +379,11 @@ def _skip(run: Run, reason: str, details: dict[str, Any] | None = None) -> None:
 
 def _insert(rows: Sequence[Run]) -> None:
     """Insert the runs and set their ids, which MySQL does not return from a bulk insert."""
-    if connection.features.can_return_rows_from_bulk_insert:
+    if connection.vendor == "postgresql":
+        for run, pk in zip(rows, insert_instances(rows), strict=True):
+            run.pk = pk
+    elif connection.features.can_return_rows_from_bulk_insert:
         Run.objects.bulk_create(rows, batch_size=_CHUNK)
-        return
-    for run in rows:
-        run.save(force_insert=True)
+    else:
+        for run in rows:
+            run.save(force_insert=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from uuid import UUID
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact_json import unpack
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle.chains import parent_runs
@@ -72,16 +73,17 @@ def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EndedAttempt]:
     """Return the latest finished attempt of each run, using at most one query."""
     if not run_ids:
         return {}
-    rows = Attempt.objects.filter(run__in=run_ids).select_related("node").order_by("fencing_token")
+    rows = Attempt.objects.filter(run__in=inline_ids(run_ids)).order_by("fencing_token")
+    columns = ("run", "number", "node__name", "reason", "progress_percent", "progress_message")
     return {
-        row.run_id: EndedAttempt(
-            number=row.number,
-            node=row.node.name if row.node else "",
-            reason=row.reason,
-            progress_percent=row.progress_percent,
-            progress_message=row.progress_message,
+        run_id: EndedAttempt(
+            number=number,
+            node=node or "",
+            reason=reason,
+            progress_percent=percent,
+            progress_message=message,
         )
-        for row in rows.defer("output", "traceback")
+        for run_id, number, node, reason, percent, message in rows.values_list(*columns)
     }
 
 

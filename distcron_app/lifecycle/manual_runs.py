@@ -15,7 +15,13 @@ from distcron_app.database import instances
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.outcome import store_attempts
-from distcron_app.lifecycle.overlap import Scope, open_runs, overlap_action, runs_in_scope
+from distcron_app.lifecycle.overlap import (
+    Scope,
+    ScopeIndex,
+    open_runs,
+    overlap_action,
+    runs_in_scope,
+)
 from distcron_app.lifecycle.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
@@ -128,12 +134,13 @@ def _busy_errors(runs: Mapping[Run, Schedule]) -> dict[int, ScheduleBusy]:
     """Return an error for each run that the limit blocks, counting the retries before it."""
     scopes = {run: Scope(schedule.pk, run.concurrency_key) for run, schedule in runs.items()}
     counts = open_runs(scopes.values())
+    index = ScopeIndex(counts)
     blocked: dict[Run, int] = {}
     for run, scope in scopes.items():
         if overlap_action(runs[run], counts[scope], was_queued=True) != "start":
             blocked[run] = counts[scope].blocked_by or 0
         elif run.attempt:  # It is active while it waits.
-            for other in filter(scope.counts_for, counts):
+            for other in index.affected_by(scope):
                 old = counts[other]
                 first = min(old.blocked_by or run.pk, run.pk) if old.active else run.pk
                 counts[other] = dataclasses.replace(old, active=old.active + 1, blocked_by=first)

@@ -19,13 +19,14 @@ from uuid import UUID
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connection, connections, models, transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, QuerySet
 
 from distcron_app.database.bulk import (
     Row,
     as_utc,
     batches,
-    insert_rows,
+    inline_ids,
+    insert_instances,
     lock_rows,
     update_instances,
     update_rows,
@@ -34,9 +35,14 @@ from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.jobs.runner import RESULT_REPR_LENGTH
 from distcron_app.lifecycle import claim_postgres
-from distcron_app.lifecycle.arrays import array_literal, datetime_array_literal, force_index_scan
+from distcron_app.lifecycle.arrays import (
+    array_literal,
+    datetime_array_literal,
+    force_index_scan,
+    pk_in,
+)
 from distcron_app.lifecycle.chains import followed_schedules, has_followers, queue_followers
-from distcron_app.lifecycle.retries import decide_retry, retry_policy
+from distcron_app.lifecycle.retries import POLICY_FIELDS, decide_retry, retry_policy
 from distcron_app.lifecycle.types import Accepted, ClaimedRun, Failure, Finished
 from distcron_app.models import Attempt, Node, Run, RunOutput, Schedule, ended_attempt
 
@@ -133,7 +139,7 @@ def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = 
     with transaction.atomic():
         started = _start(runs, node_id, new_token)
         # The earlier attempt's text is kept in its Attempt row.
-        RunOutput.objects.filter(run__in=started & retry_ids).delete()
+        RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
     return started
 
 
@@ -292,7 +298,8 @@ def _retry(reports: Sequence[Finished]) -> dict[int, datetime]:
     retried: dict[int, datetime] = {}
     rows: list[Run] = []
     attempts: list[Attempt] = []
-    for run in Run.objects.filter(pk__in=owned).select_related("schedule").order_by("pk"):
+    runs = Run.objects.filter(pk_in(owned)).select_related("schedule").only(*_RETRY_INPUTS)
+    for run in runs.order_by("pk"):
         due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
         if due_at is None:
             continue
@@ -365,6 +372,14 @@ def _unless_all_default(values: list[str | None], default: str | None) -> list[s
     return [] if values.count(default) == len(values) else values
 
 
+# The fields that ``_retry`` reads. Any other would cost a query for each run.
+_RETRY_INPUTS = (
+    *("trigger", "scheduled_at", "nominal_at", *Run.POSTPONED_FIELDS),
+    *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
+    *("started_at", "first_started_at", "cancel_requested_at"),
+    *(f"schedule__{name}" for name in POLICY_FIELDS),
+    *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
+)
 _RETRY_FIELDS = (
     "state",
     "reason",
@@ -511,9 +526,7 @@ def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list
     if connection.vendor != "postgresql":
         return list(lock_owned_rows(tokens, states))
     rows: QuerySet[Run] = (
-        Run.objects.select_for_update()
-        .filter(Q(pk__in=list(tokens)), state__in=states)
-        .order_by("pk")
+        Run.objects.select_for_update().filter(pk_in(tokens), state__in=states).order_by("pk")
     )
     found = rows.values_list("pk", "fencing_token", "owner_token")
     return [pk for pk, fencing, owner in found if tokens[pk] == (fencing, owner)]
@@ -545,12 +558,12 @@ def store_output(rows: Iterable[RunOutput]) -> None:
 
 def store_attempts(attempts: Sequence[Attempt]) -> None:
     """Insert attempts. One without text gets its run's, which the next start will clear."""
-    texts = RunOutput.objects.in_bulk([attempt.run_id for attempt in attempts])
+    run_ids = inline_ids([attempt.run_id for attempt in attempts])
+    texts = RunOutput.objects.filter(run__in=run_ids).in_bulk()
     for attempt in attempts:
         if text := texts.get(attempt.run_id):
             attempt.output = attempt.output or text.output
             attempt.traceback = attempt.traceback or text.traceback
     # Not bulk_create(), which needs a statement for every 80 rows on SQLite.
-    names = [field.attname for field in Attempt._meta.concrete_fields if not field.primary_key]
     for batch in batches(attempts, lambda each: len(each.output or "") + len(each.traceback or "")):
-        insert_rows(Attempt, names, [[getattr(each, name) for name in names] for each in batch])
+        insert_instances(batch)

@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple
 
 from django.db import models
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunQuerySet, Schedule
@@ -19,6 +20,8 @@ from distcron_app.models import Run, RunQuerySet, Schedule
 REPLACE_CAUSE = "a newer occurrence replaces it"
 
 OverlapAction = Literal["start", "queue", "skip"]
+# The fields of a schedule that ``overlap_action`` reads.
+POLICY_FIELDS = ("kind", "overlap", "max_active", "max_queued")
 
 
 # Manual and backfill runs do not count towards the queue limit.
@@ -41,6 +44,26 @@ class Scope(NamedTuple):
         if scope.key and self.key:
             return scope.key == self.key
         return scope.schedule_id == self.schedule_id
+
+
+class ScopeIndex:
+    """Finds the scopes that a run counts for, without comparing it with every scope of a batch."""
+
+    def __init__(self, scopes: Iterable[Scope]) -> None:
+        # By schedule id and by concurrency key.
+        self._scopes: dict[int | str, list[Scope]] = {}
+        for scope in scopes:
+            self._scopes.setdefault(scope.schedule_id, []).append(scope)
+            if scope.key:
+                self._scopes.setdefault(scope.key, []).append(scope)
+
+    def affected_by(self, run_scope: Scope) -> set[Scope]:
+        """Return the scopes towards whose limits a run in ``run_scope`` counts."""
+        related = (
+            *self._scopes.get(run_scope.schedule_id, ()),
+            *self._scopes.get(run_scope.key, ()),
+        )
+        return set(filter(run_scope.counts_for, related))
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +124,7 @@ def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
     schedule with that key, and its own schedule's runs that have none.
     """
     keys = {scope.key for scope in scopes if scope.key}
-    own = _count_open_runs("schedule_id", [scope.schedule_id for scope in scopes])
+    own = _count_open_runs("schedule_id", inline_ids({scope.schedule_id for scope in scopes}))
     shared = _count_open_runs("concurrency_key", keys) if keys else {}
     return {
         scope: _sum_counts(
@@ -148,7 +171,7 @@ def _sum_counts(counted: Iterable[_RunCounts]) -> OpenRuns:
     )
 
 
-def _count_open_runs(column: str, values: Collection[Any]) -> dict[Any, list[_RunCounts]]:
+def _count_open_runs(column: str, values: object) -> dict[Any, list[_RunCounts]]:
     """Count open runs by ``column``, with one entry per schedule and concurrency key.
 
     Keys are compared exactly, regardless of the collation.
@@ -156,7 +179,7 @@ def _count_open_runs(column: str, values: Collection[Any]) -> dict[Any, list[_Ru
     is_active = ~models.Q(state=Run.State.QUEUED) | models.Q(attempt__gt=0)
     rows = (
         Run.objects.open()
-        .filter(**{f"{column}__in": list(values)})
+        .filter(**{f"{column}__in": values})
         .order_by()
         .annotate(exactly=ExactText("concurrency_key"))
         .values_list("schedule_id", "concurrency_key", "exactly")

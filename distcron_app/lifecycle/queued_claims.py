@@ -13,13 +13,16 @@ from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lifecycle import catching_up
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import has_followers, queue_followers
-from distcron_app.lifecycle.claim_loading import to_claimed_runs
+from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.overlap import (
+    POLICY_FIELDS,
     OpenRuns,
     OverlapAction,
     Scope,
+    ScopeIndex,
     open_runs,
     overlap_action,
     replace_runs,
@@ -49,7 +52,7 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
     """
     if not owner_tokens:
         return Claimed()
-    queued = Run.objects.here().filter(pk__in=owner_tokens, state="queued")
+    queued = Run.objects.here().filter(pk_in(owner_tokens), state="queued")
     candidates = list(queued.values_list("pk", "schedule_id", "concurrency_key", "backfill_id"))
     keys = {key for _pk, _schedule_id, key, _backfill in candidates if key}
     with transaction.atomic():
@@ -64,9 +67,11 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
             [Scope(pk or 0, key) for _id, pk, key, _backfill in candidates if key in locked_keys]
         )
         backfills = _backfills(backfill for *_rest, backfill in candidates)
+        run_ids = [pk for pk, schedule_id in rows.items() if schedule_id in schedules]
         locked = (
             Run.objects.select_for_update(skip_locked=_can_skip_locked())
-            .filter(pk__in=rows, state="queued", schedule__in=schedules, due_at__lte=DatabaseNow())
+            .filter(pk_in(run_ids), state="queued", due_at__lte=DatabaseNow())
+            .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
             .order_by("id")
         )
         batch = _Batch(schedules, counts, backfills)
@@ -86,6 +91,7 @@ class _Batch:
     ) -> None:
         self.schedules, self.counts, self.backfills = schedules, counts, backfills
         self.backfill_counts = Counter(active_counts(backfills))
+        self.scopes = ScopeIndex(counts)
         self.now = database_now()
         self.claimed: list[Run] = []
         self.decided: list[Run] = []
@@ -110,7 +116,7 @@ class _Batch:
             self._apply_overlap(run, schedule, action, existing)
         if action == "start":
             self.claimed.append(run)
-            _count_as_active(self.counts, run)
+            self._count_as_active(run)
             self.backfill_counts[backfill_id] += 1
 
     def write(self, owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
@@ -144,6 +150,19 @@ class _Batch:
         elif action != "start":
             self._skip(run, Run.Reason.OVERLAP, existing.skip_details)
 
+    def _count_as_active(self, run: Run) -> None:
+        """Add a claimed run to the counts that the rest of the batch is checked against."""
+        added = 0 if run.attempt else 1
+        for scope in self.scopes.affected_by(_scope_of(run)):
+            existing = self.counts[scope]
+            self.counts[scope] = OpenRuns(
+                active=existing.active + added,
+                executing=existing.executing + 1,
+                backfilling=existing.backfilling + (added if run.backfill_id else 0),
+                blocked_by=existing.blocked_by or run.pk,
+                waiting=existing.waiting,
+            )
+
     def _skip(self, run: Run, reason: str, details: dict[str, Any] | None) -> None:
         run.state, run.reason, run.details = Run.State.SKIPPED, reason, details
         run.finished_at = self.now
@@ -152,26 +171,15 @@ class _Batch:
 
 def _backfills(ids: Iterable[int | None]) -> dict[int, Backfill]:
     backfill_ids = {pk for pk in ids if pk is not None}
-    return Backfill.objects.in_bulk(list(backfill_ids)) if backfill_ids else {}
+    return (
+        Backfill.objects.filter(pk_in(backfill_ids)).only("overlap", "most_active").in_bulk()
+        if backfill_ids
+        else {}
+    )
 
 
 def _scope_of(run: Run) -> Scope:
     return Scope(run.schedule_id or 0, run.concurrency_key)
-
-
-def _count_as_active(counts: dict[Scope, OpenRuns], run: Run) -> None:
-    """Add a claimed run to the counts that the rest of the batch is checked against."""
-    run_scope = _scope_of(run)
-    added = 0 if run.attempt else 1
-    for scope, existing in counts.items():
-        if run_scope.counts_for(scope):
-            counts[scope] = OpenRuns(
-                active=existing.active + added,
-                executing=existing.executing + 1,
-                backfilling=existing.backfilling + (added if run.backfill_id else 0),
-                blocked_by=existing.blocked_by or run.pk,
-                waiting=existing.waiting,
-            )
 
 
 def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
@@ -190,7 +198,8 @@ def _lock_schedules(schedule_ids: Collection[int | None], node_id: UUID) -> dict
         return {}
     rows = (
         Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
-        .filter(pk__in=[pk for pk in schedule_ids if pk is not None])
+        .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
+        .only(*SCHEDULE_FIELDS, *POLICY_FIELDS, "state", "fencing_token")
         .annotate(is_followed=has_followers("pk", ChainLink.Event.SKIPPED))
         .order_by("pk")
     )

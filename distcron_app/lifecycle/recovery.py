@@ -13,6 +13,7 @@ from django.db.models import QuerySet
 
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
+from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
@@ -372,23 +373,10 @@ def _requeue(run: Run) -> None:
 
 
 def _write(rows: Sequence[Run], *extra_fields: str) -> None:
-    if rows:
-        Run.objects.bulk_update(
-            rows,
-            [
-                "state",
-                "reason",
-                "error",
-                "fingerprint",
-                "owner_token",
-                "fencing_token",
-                "node_id",
-                "recoveries",
-                "finished_at",
-                "progress_percent",
-                "progress_message",
-                "details",
-                *extra_fields,
-            ],
-            batch_size=200,
-        )
+    update_instances(rows, [*_RECOVERED_FIELDS, *extra_fields])
+
+
+_RECOVERED_FIELDS = (
+    *("state", "reason", "error", "fingerprint", "owner_token", "fencing_token", "node_id"),
+    *("recoveries", "finished_at", "progress_percent", "progress_message", "details"),
+)

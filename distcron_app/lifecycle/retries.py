@@ -16,6 +16,11 @@ logger = logging.getLogger("distcron.lifecycle")
 # Exponential backoff reaches any limit by then; larger powers overflow.
 _MAX_DOUBLINGS = 40
 _GIVE_UP = f"{GiveUp.__module__}.{GiveUp.__qualname__}"
+# The fields that ``retry_policy`` reads.
+POLICY_FIELDS = (
+    *("key", "max_attempts", "retry_on", "give_up_on", "retry_stops_at_next", "retry_on_timeout"),
+    *("backoff", "backoff_delays", "backoff_longest_seconds", "backoff_jitter"),
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,9 +18,9 @@ from distcron_app import lifecycle
 from distcron_app.database.instants import Microseconds
 from distcron_app.lifecycle import ClaimedRun, Failure
 from distcron_app.locks import new_owner_token
-from distcron_app.models import Node, Run, RunOutput, Schedule
+from distcron_app.models import ChainLink, Node, Run, RunOutput, Schedule
 from distcron_app.scheduler.due.queries import ScheduleFilter, due_in_shard
-from tests.factories import make_node
+from tests.factories import make_node, make_run
 from tests.integration.lifecycle.fixtures import decide, due_schedule, report
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -106,6 +106,62 @@ def test_statement_count_does_not_depend_on_the_batch_size(node: Node, overlap: 
 
     count_statements(1)  # A new connection first inspects the server.
     assert count_statements(25) == count_statements(70)
+
+
+@pytest.mark.databases("postgresql")
+def test_chained_runs_take_a_fixed_number_of_statements(node: Node) -> None:
+    def count_statements(size: int) -> list[int]:
+        parents, followers = due_schedules(size), due_schedules(size)
+        ChainLink.objects.bulk_create(
+            ChainLink(schedule=parent, follower=follower)
+            for parent, follower in zip(parents, followers, strict=True)
+        )
+        runs = claim_all(parents, node)
+        lifecycle.start(runs, node.pk)
+        reports = [report(run, result={TEXT: run.run_id}) for run in runs]
+        counts: list[int] = []
+        with counting(counts):
+            lifecycle.finish(reports)
+        tokens = {run.pk: new_owner_token() for run in Run.objects.filter(state="queued")}
+        with counting(counts):
+            chained = lifecycle.claim_queued(tokens, node.pk).runs
+        assert [
+            (run.schedule.schedule_id, run.schedule.arguments, run.parent and run.parent.result)
+            for run in chained
+        ] == [
+            (follower.pk, follower.arguments, {TEXT: parent.run_id})
+            for follower, parent in zip(followers, runs, strict=True)
+        ]
+        return counts
+
+    assert count_statements(25) == count_statements(210)
+
+
+def test_jittered_runs_are_decided_in_a_fixed_number_of_statements(node: Node) -> None:
+    def count_statements(size: int) -> list[int]:
+        schedules = due_schedules(3 * size, overlap="queue_one")
+        paused, busy = schedules[:size], schedules[size : 2 * size]
+        claim_all(busy, node)
+        Schedule.objects.filter(pk__in=[each.pk for each in paused]).update(state="paused")
+        runs = [
+            make_run(each, state="queued", scheduled_at=at - timedelta(hours=1), due_at=at)
+            for each in schedules
+            if (at := each.next_run_at)
+        ]
+        counts: list[int] = []
+        with counting(counts):
+            lifecycle.claim_queued({run.pk: new_owner_token() for run in runs}, node.pk)
+        stored = Run.objects.filter(pk__in=[run.pk for run in runs]).order_by("pk")
+        assert [(run.state, run.reason, bool(run.details), run.is_final) for run in stored] == [
+            *[("skipped", "paused", False, True)] * size,
+            *[("queued", "overlap", True, False)] * size,
+            *[("claimed", "", False, False)] * size,
+        ]
+        assert stored.filter(details__isnull=True, finished_at__isnull=False).count() == size
+        return counts
+
+    count_statements(1)  # A new connection first inspects the server.
+    assert count_statements(2) == count_statements(5)
 
 
 @pytest.fixture

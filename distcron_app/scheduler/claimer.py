@@ -112,7 +112,11 @@ class Claimer:
         started_at = self._clock.monotonic()
         capacity, reserved = self._slots.capacity()
         queued = self.dispatcher.claim_queued(
-            self._session.node_id, capacity, reserved=reserved, active_here=self._session.runs.ids
+            self._session.node_id,
+            capacity,
+            reserved=reserved,
+            shard=self._session.heartbeat.shard,
+            active_here=self._session.runs.ids,
         )
         self._supervisor.accept(queued.runs, self._slots)
         self._timer.record_queue_poll(started_at)

@@ -41,6 +41,8 @@ from distcron_app.scheduler.replanning import REJECTED, mark_invalid
 BACKLOG_BACKOFF_SECONDS = 0.02
 # How long a late run waits for its predecessor before the overlap policy applies.
 OVERLAP_GRACE_SECONDS = 0.5
+# The most batches of queued runs that one poll reads, since other nodes may take the first ones.
+MAX_QUEUED_BATCHES = 3
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,16 +157,25 @@ class Dispatcher:
         )
 
     def claim_queued(
-        self, node_id: UUID, capacity: int, *, reserved: int = 0, active_here: Collection[int] = ()
+        self,
+        node_id: UUID,
+        capacity: int,
+        *,
+        reserved: int = 0,
+        shard: Shard = SINGLE_SHARD,
+        active_here: Collection[int] = (),
     ) -> Claimed:
         """Claim the queued runs (manual, requeued, recovered or backfill) that are due.
 
-        ``capacity`` and ``reserved`` are as in ``tick``.
+        ``capacity`` and ``reserved`` are as in ``tick``. All nodes read the same runs, so a node
+        that gets none of the first batch tries the next one.
         """
         blocked_levels = self.gate.blocked_levels()
         self._locked_runs.refresh()
-        rows = self._reader.queued(capacity, reserved, without=blocked_levels)
-        backfill_rows = self._reader.backfill_runs(capacity, reserved, without=blocked_levels)
+        batches = min(shard.nodes, MAX_QUEUED_BATCHES)
+        wanted = capacity * batches
+        rows = self._reader.queued(wanted, reserved, without=blocked_levels)
+        backfill_rows = self._reader.backfill_runs(wanted, reserved, without=blocked_levels)
         # Last, so that the regular runs of the same schedule go first.
         rows += backfill_rows
         self.has_queued = bool(rows)
@@ -175,10 +186,13 @@ class Dispatcher:
             self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
         )
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
-        selected = self._select_queued(due, capacity, reserved)
-        if not selected:
-            return Claimed()
-        claimed = self._claim_runs(selected, node_id)
+        claimed = Claimed()
+        for _batch in range(batches):
+            if claimed.runs or not (selected := self._select_queued(due, capacity, reserved)):
+                break
+            claimed = _merge([claimed, self._claim_runs(selected, node_id)])
+            tried = {row.scope for row in selected}
+            due = [row for row in due if row.scope not in tried]
         if {row.pk for row in backfill_rows} & {run.run_id for run in claimed.runs}:
             # The backfill's next run may be allowed to start concurrently.
             self.queued_wait_seconds = 0.0

@@ -482,6 +482,16 @@ class TestQueued:
         backend.release([lease])
         assert member.dispatcher.claim_queued(member.row.pk, 5).runs
 
+    def test_a_node_that_loses_the_first_runs_to_another_claims_the_next(
+        self, backend: Counting
+    ) -> None:
+        runs = [make_run(state="queued", due_at=whole_second(-ago)) for ago in (9, 7, 5, 3, 1)]
+        names = [schedule_lock_name(run.schedule_id) for run in runs[:2]]
+        backend.acquire(dict.fromkeys(names, new_owner_token()), 15_000)
+        member = Member(backend)
+        claimed = member.dispatcher.claim_queued(member.row.pk, 2, shard=Shard(0, 3))
+        assert [run.run_id for run in claimed.runs] == [runs[2].pk, runs[3].pk]
+
     def test_a_run_whose_earlier_attempt_is_still_here_is_left_to_others(
         self, backend: Counting
     ) -> None:

@@ -17,6 +17,7 @@ from django.db.models import Count, Exists, F, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import inline_ids, insert_instances
+from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle import catching_up
@@ -26,9 +27,9 @@ from distcron_app.lifecycle.overlap import (
     OpenRuns,
     OverlapAction,
     Scope,
+    ScopeIndex,
     overlap_action,
     replace_runs,
-    runs_in_scope,
 )
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 
@@ -304,7 +305,7 @@ def _scope_of(schedule: Schedule) -> Scope:
 
 
 def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
-    """Return the followers' open runs, using one query plus one per concurrency key.
+    """Return the followers' open runs, using one query, or two with concurrency keys.
 
     A queued run that only needs a free slot counts as active, so that the result does not depend on
     how quickly a node claims it. The claim checks again under the scope lock.
@@ -327,31 +328,34 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
         "waiting": Count("id", filter=in_queue),
     }
     scopes = [_scope_of(each) for each in followers]
-    unkeyed = Run.objects.blocking().filter(
-        schedule__in=inline_ids([scope.schedule_id for scope in scopes if not scope.key])
+    keys = {scope.key for scope in scopes if scope.key}
+    # Keys are compared exactly, regardless of the collation.
+    runs = Run.objects.blocking().order_by().annotate(exactly=ExactText("concurrency_key"))
+    groups = runs.values("schedule_id", "concurrency_key", "exactly").annotate(**aggregates)
+    own = groups.filter(schedule__in=inline_ids([scope.schedule_id for scope in scopes]))
+    counted = {
+        Scope(row["schedule_id"] or 0, row["concurrency_key"]): row
+        for row in (*own, *groups.filter(concurrency_key__in=keys))
+    }
+    index = ScopeIndex(scopes)
+    rows: dict[int, list[Mapping[str, Any]]] = {}
+    for group, row in counted.items():
+        for scope in index.affected_by(group):
+            rows.setdefault(scope.schedule_id, []).append(row)
+    return [_sum_follower_runs(pk, each) for pk, each in rows.items()]
+
+
+def _sum_follower_runs(schedule_id: int, rows: Sequence[Mapping[str, Any]]) -> _FollowerRuns:
+    active_id, first_id = (
+        min((row[name] for row in rows if row[name]), default=None) for name in ("active", "first")
     )
-    rows = [
-        *unkeyed.order_by().values("schedule_id").annotate(**aggregates),
-        *(
-            runs_in_scope(scope).blocking().aggregate(**aggregates)
-            | {"schedule_id": scope.schedule_id}
-            for scope in scopes
-            if scope.key
-        ),
-    ]
-    return [
-        _FollowerRuns(
-            schedule_id=row["schedule_id"],
-            runs=OpenRuns(
-                active=row["ahead"],
-                backfilling=row["backfilling"],
-                blocked_by=row["active"] or row["first"],
-                waiting=row["waiting"],
-            ),
-            active_id=row["active"],
-        )
-        for row in rows
-    ]
+    runs = OpenRuns(
+        active=sum(row["ahead"] for row in rows),
+        backfilling=sum(row["backfilling"] for row in rows),
+        blocked_by=active_id or first_id,
+        waiting=sum(row["waiting"] for row in rows),
+    )
+    return _FollowerRuns(schedule_id, runs, active_id)
 
 
 def _new_run(schedule: Schedule, parent: Run, now: datetime) -> Run:

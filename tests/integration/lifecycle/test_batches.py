@@ -18,7 +18,8 @@ from distcron_app import lifecycle
 from distcron_app.database.instants import Microseconds
 from distcron_app.lifecycle import ClaimedRun, Failure
 from distcron_app.locks import new_owner_token
-from distcron_app.models import ChainLink, Node, Run, RunOutput, Schedule
+from distcron_app.models import ChainLink, Node, Run, RunOutput, Schedule, ScopeLock
+from distcron_app.models.scopes import SCOPE_BUCKETS
 from distcron_app.scheduler.due.queries import ScheduleFilter, due_in_shard
 from tests.factories import make_node, make_run
 from tests.integration.lifecycle.fixtures import decide, due_schedule, report
@@ -109,9 +110,14 @@ def test_statement_count_does_not_depend_on_the_batch_size(node: Node, overlap: 
 
 
 @pytest.mark.databases("postgresql")
-def test_chained_runs_take_a_fixed_number_of_statements(node: Node) -> None:
+@pytest.mark.parametrize("has_keys", [False, True])
+def test_chained_runs_take_a_fixed_number_of_statements(node: Node, has_keys: bool) -> None:
     def count_statements(size: int) -> list[int]:
         parents, followers = due_schedules(size), due_schedules(size)
+        if has_keys:
+            models.QuerySet(Schedule).filter(pk__gt=parents[-1].pk).update(
+                concurrency_key=models.F("key")
+            )
         ChainLink.objects.bulk_create(
             ChainLink(schedule=parent, follower=follower)
             for parent, follower in zip(parents, followers, strict=True)
@@ -134,6 +140,7 @@ def test_chained_runs_take_a_fixed_number_of_statements(node: Node) -> None:
         ]
         return counts
 
+    ScopeLock.objects.bulk_create(map(ScopeLock, range(SCOPE_BUCKETS)), ignore_conflicts=True)
     assert count_statements(25) == count_statements(210)
 
 

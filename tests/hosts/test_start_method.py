@@ -90,6 +90,28 @@ def test_workers_are_forked_with_pillow_numpy_and_harmless_exit_handlers(make_ho
     assert start_method(host)["text"] == "workers are forked"
 
 
+@pytest.mark.parametrize(
+    ("generator", "distinct", "is_spawned"),
+    [("numpy.random; RANDOM.seed(7)", 1, False), ("numpy.random.default_rng()", 2, True)],
+)
+def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, distinct, is_spawned):
+    jobs = """
+        from django.conf import settings
+        from distcron_app import job
+
+        @job
+        def draw():
+            return settings.RANDOM.random()
+    """
+    host = make_host(IMAGING, settings=f"import numpy.random; RANDOM = {generator}", jobs=jobs)
+    host.create_schedules(**{key: {"job": "shop.draw", "isolation": "own"} for key in "ab"})
+
+    output = host.manage("runscheduler", "--once", "--processes=1").stdout
+
+    assert ("NumPy random generator" in output) == is_spawned
+    assert len({run["result"] for run in host.runs()} - {None}) == distinct
+
+
 @pytest.fixture(scope="module")
 def spawning(make_module_host):
     host = make_module_host(database="postgresql", settings=SLOW_LOAD, jobs=SLOW_JOBS)

@@ -32,6 +32,7 @@ from django.db import connections
 
 from distcron_app.clock import Clock
 from distcron_app.private_apis import has_private, warn_missing
+from distcron_app.scheduler.workers.numpy_random import has_own_numpy_generator, reseed_numpy
 from distcron_app.scheduler.workers.renewal import (
     IdleLoop,
     InputFile,
@@ -95,6 +96,8 @@ def evident_hazards() -> list[str]:
         *(loop.socket_pair for loop in find_idle_loops())
     ):
         hazards.append("open sockets")
+    if has_own_numpy_generator():
+        hazards.append("NumPy random generator")
     if "gevent.monkey" in sys.modules:
         hazards.append("gevent")
     if not _exit_handlers():  # logging always registers one
@@ -117,8 +120,7 @@ def renew_shared_state() -> None:
     """In a forked worker, replace what it must not have in common with the other workers."""
     for each in _renewable:
         each.renew()
-    if generator := sys.modules.get("numpy.random"):
-        generator.seed()  # Python does this only for its own generator
+    reseed_numpy()
 
 
 def run_exit_handlers() -> None:

@@ -189,7 +189,7 @@ def plain_host(make_module_host):
 
 STARTUP = {
     "socket": ("PAIR = socket.socketpair(); socket.setdefaulttimeout(0.01)", "workers_spawned"),
-    "atexit": ("atexit.register(lambda: open(os.devnull).close())", "workers_spawned"),
+    "atexit": ("atexit.register(lambda: None)", "workers_spawned"),
     "thread-after-fork": (
         "os.register_at_fork(after_in_child=lambda: "
         "threading.Thread(target=threading.Event().wait, daemon=True).start())",

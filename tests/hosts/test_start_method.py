@@ -10,21 +10,29 @@ from tests.hosts.environments import Environment
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
 IMAGING = Environment("imaging", ("Pillow", "numpy"))
-LIBRARIES = """
-    import atexit, shutil, tempfile
-    import numpy.random, PIL.Image
+TRACKER = """
+    import atexit, pathlib
 
-    if not (BASE_DIR / "logo.png").exists():
-        PIL.Image.effect_noise((300, 300), 99).save(BASE_DIR / "logo.png")
-    LOGO = PIL.Image.open(BASE_DIR / "logo.png")
-    CACHE, EVENTS = tempfile.mkdtemp(dir=BASE_DIR), []
-    atexit.register(shutil.rmtree, CACHE)
+    EVENTS = []
 
     @atexit.register
     def deliver():
         for event in EVENTS:
-            with open(BASE_DIR / "events", "a") as file:
+            with open(pathlib.Path(__file__).parents[1] / "events", "a") as file:
                 print(event, file=file)
+"""
+LIBRARIES = """
+    import atexit, shutil, sys, tempfile
+    import numpy.random, PIL.Image
+
+    sys.path.append(str(BASE_DIR / "site-packages"))
+    from tracker import EVENTS
+
+    if not (BASE_DIR / "logo.png").exists():
+        PIL.Image.effect_noise((300, 300), 99).save(BASE_DIR / "logo.png")
+    LOGO = PIL.Image.open(BASE_DIR / "logo.png")
+    CACHE = tempfile.mkdtemp(dir=BASE_DIR)
+    atexit.register(shutil.rmtree, CACHE)
 """
 LIBRARY_JOBS = """
     import os
@@ -69,7 +77,8 @@ def start_method(host):
 
 
 def test_workers_are_forked_with_pillow_numpy_and_harmless_exit_handlers(make_host):
-    host = make_host(IMAGING, settings=LIBRARIES, jobs=LIBRARY_JOBS)
+    files = {"site-packages/tracker.py": TRACKER}
+    host = make_host(IMAGING, settings=LIBRARIES, jobs=LIBRARY_JOBS, files=files)
     options = {
         "own-1": {"isolation": "own"},
         "own-2": {"isolation": "own"},

@@ -101,7 +101,7 @@ def evaluate_start_method(
         remedy = _("To fork them, run nodes on Linux")
     else:
         remedy = _(
-            "To fork them, import or start the library that causes this on first use, or set "
+            "To fork them, run the code that causes this on first use, not on import, or set "
             "WORKER_START_METHOD to 'fork' if no job needs it"
         )
     return Finding(code="host.start_method", level=OK, text=f"{text} {remedy}")

@@ -5,14 +5,16 @@ and duplicates its sockets and exit handlers, so a node that has any of these st
 workers as new interpreters instead (see ``spawning``). Trial forks reveal the harmless ones:
 
 - A native thread that its library stops before a fork, as OpenBLAS does, is started on demand.
-- An exit handler that has no effect outside a new fork has inherited nothing to deliver or
-  delete. In a worker it can act only on what the jobs have added, so every worker runs it.
+- A library's exit handler that has no effect outside a new fork has inherited nothing to deliver,
+  so every worker runs it. The project's own handlers get no trial: after a job has run, they may
+  delete something that all workers share.
 """
 
 from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import gc
 import io
 import logging
@@ -25,12 +27,14 @@ import threading
 import weakref
 from collections.abc import Iterable
 from pathlib import Path
+from types import MethodType
 from typing import Any
 
 from django.core.cache import caches
 from django.db import connections
 
 from distcron_app.clock import Clock
+from distcron_app.jobs.runner import is_library
 from distcron_app.private_apis import has_private, warn_missing
 from distcron_app.scheduler.workers.numpy_random import has_own_numpy_generator, reseed_numpy
 from distcron_app.scheduler.workers.renewal import (
@@ -181,9 +185,10 @@ def _hazards_in_trials() -> list[str]:
         return [f"native thread {name!r}" for name in sorted(threads)]
     handlers = [each for each in _exit_handlers() if each not in _NODE_ONLY_HANDLERS]
     unknown = [each for each in handlers if not _runs_in_workers(each)]
-    _harmless_handlers.extend(filter(_is_harmless, unknown))
-    packages = {_package(each) for each in unknown if not _runs_in_workers(each)}
-    return [f"atexit handler of {package!r}" for package in sorted(packages)]
+    _harmless_handlers.extend(
+        each for each in unknown if _is_from_library(each) and _is_harmless(each)
+    )
+    return sorted({_describe(each) for each in unknown if not _runs_in_workers(each)})
 
 
 def _lasting_native_threads() -> set[str]:
@@ -207,6 +212,16 @@ def _native_threads() -> set[str]:
 
 def _runs_in_workers(handler: object) -> bool:
     return _package(handler) in _FORK_AWARE_PACKAGES or handler in _harmless_handlers
+
+
+def _is_from_library(handler: object) -> bool:
+    if isinstance(handler, functools.partial):
+        return _is_from_library(handler.func)
+    if isinstance(handler, MethodType):  # an inherited method may call the project's overrides
+        return _is_from_library(handler.__func__) and _is_from_library(handler.__self__)
+    module = _module(handler)
+    path = getattr(sys.modules.get(module), "__file__", None) or ""
+    return module in sys.builtin_module_names or is_library(path)
 
 
 def _is_harmless(handler: object) -> bool:
@@ -261,6 +276,16 @@ def _exit_handlers() -> list[Any]:
     return handlers
 
 
+def _describe(handler: object) -> str:
+    if isinstance(handler, functools.partial):
+        return _describe(handler.func)
+    name = getattr(handler, "__qualname__", type(handler).__qualname__)
+    return f"atexit handler of {_package(handler)!r} ({name})"
+
+
 def _package(handler: object) -> str:
-    module = getattr(handler, "__module__", None) or type(handler).__module__
-    return module.partition(".")[0]
+    return _module(handler).partition(".")[0]
+
+
+def _module(handler: object) -> str:
+    return getattr(handler, "__module__", None) or type(handler).__module__

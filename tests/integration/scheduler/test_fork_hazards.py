@@ -9,15 +9,48 @@ import pytest
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
+LIBRARY = """
+import ctypes, os, pathlib
+
+BUFFER, PID = [], os.getpid()
+
+def deliver():
+    if BUFFER:
+        pathlib.Path("delivered").write_text("twice")
+
+def check_pid(): return os.getpid() == PID
+def leave(): os._exit(0)
+def fail(): 1 / 0
+def write_footer(file): file.write("end")
+def unlink(libc=ctypes.CDLL(None)): libc.unlink(b"pid")
+
+class Client:
+    def close(self): deliver()
+"""
+PROJECT = """
+import shutil, library
+
+USED = False
+
+def clean():
+    if USED:
+        shutil.rmtree("shared")
+
+class Cleaner(library.Client):
+    def __call__(self): clean()
+    def clean(self): clean()
+"""
 # Each case runs in its own fork of a new interpreter, which has none of pytest's threads.
 PROGRAM = """
 import asyncio, atexit, ctypes, gc, json, os, pathlib, shutil, socket, sys, threading
+from functools import partial
+import library, shop
 from django.conf import settings
 
 settings.configure()
 from distcron_app.scheduler.workers import forking
 
-libc, BUFFER, PID = ctypes.CDLL(None), [], os.getpid()
+libc = ctypes.CDLL(None)
 
 def native_thread(name):
     thread = ctypes.c_ulong()
@@ -35,10 +68,6 @@ def stop_before_fork(thread):
 
 def python_thread(name):
     threading.Thread(target=threading.Event().wait, name=name, daemon=True).start()
-
-def deliver():
-    if BUFFER:
-        pathlib.Path("delivered").write_text("twice")
 
 def loop_reading(descriptor):
     loop = asyncio.new_event_loop()
@@ -74,24 +103,52 @@ for key, code in json.loads(sys.argv[1]).items():
     print(json.dumps([key, forking.fork_hazards()]), flush=True)
     os._exit(0)
 """
-HANDLER = ["atexit handler of '__main__'"]
 OTEL = "python_thread('OtelBatchSpanRecordProcessor')"
+
+
+def handler(package, name):
+    return [f"atexit handler of {package!r} ({name})"]
+
+
 CASES = {
     "handler in C that frees memory": ("atexit.register([1].clear)", []),
-    "handler with an empty buffer": ("atexit.register(deliver)", []),
+    "handler with an empty buffer": ("atexit.register(library.deliver)", []),
+    "partial of a library": ("atexit.register(partial(library.deliver))", []),
+    "method of a library": ("atexit.register(library.Client().close)", []),
+    "function of the project": ("atexit.register(shop.clean)", handler("shop", "clean")),
+    "partial of the project": ("atexit.register(partial(shop.clean))", handler("shop", "clean")),
+    "object of the project": ("atexit.register(shop.Cleaner())", handler("shop", "Cleaner")),
+    "method of the project": (
+        "atexit.register(shop.Cleaner().clean)",
+        handler("shop", "Cleaner.clean"),
+    ),
+    "method that the project inherits": (
+        "atexit.register(shop.Cleaner().close)",
+        handler("library", "Client.close"),
+    ),
+    "handler in C that writes": (
+        "atexit.register(open('log', 'w').write, 'end')",
+        handler("builtins", "TextIOWrapper.write"),
+    ),
     "handler that closes a file": ("atexit.register(open('log', 'w').close)", []),
     "temporary directory": ("os.mkdir('cache'); atexit.register(shutil.rmtree, 'cache')", []),
-    "handler with data of the node": ("BUFFER.append(1); atexit.register(deliver)", HANDLER),
-    "handler that checks its pid": ("atexit.register(lambda: os.getpid() == PID)", HANDLER),
-    "handler that exits": ("atexit.register(lambda: os._exit(0))", HANDLER),
-    "handler that fails": ("atexit.register(lambda: 1 / 0)", HANDLER),
+    "handler with data of the node": (
+        "library.BUFFER.append(1); atexit.register(library.deliver)",
+        handler("library", "deliver"),
+    ),
+    "handler that checks its pid": (
+        "atexit.register(library.check_pid)",
+        handler("library", "check_pid"),
+    ),
+    "handler that exits": ("atexit.register(library.leave)", handler("library", "leave")),
+    "handler that fails": ("atexit.register(library.fail)", handler("library", "fail")),
     "handler that writes a footer": (
-        "F = open('footer', 'w'); atexit.register(lambda: F.write('end'))",
-        HANDLER,
+        "atexit.register(library.write_footer, open('footer', 'w'))",
+        handler("library", "write_footer"),
     ),
     "handler that deletes a file in C": (
-        "open('pid', 'w').close(); atexit.register(lambda: libc.unlink(b'pid'))",
-        HANDLER,
+        "open('pid', 'w').close(); atexit.register(library.unlink)",
+        handler("library", "unlink"),
     ),
     "native thread": ("native_thread(b'pool')", ["native thread 'pool'"]),
     "native thread that stops for a fork": ("stop_before_fork(native_thread(b'blas'))", []),
@@ -113,15 +170,19 @@ CASES = {
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory):
-    return tmp_path_factory.mktemp("trials")
+    path = tmp_path_factory.mktemp("trials")
+    (path / "site-packages").mkdir()
+    (path / "site-packages" / "library.py").write_text(LIBRARY)
+    (path / "shop.py").write_text(PROJECT)
+    return path
 
 
 @pytest.fixture(scope="module")
 def hazards(directory):
     cases = {key: code for key, (code, _expected) in CASES.items()}
     cases["workers"] = "read_in_two_workers()"
-    root = str(Path(__file__).parents[3])
-    program = f"import sys; sys.path.insert(0, {root!r})\n{PROGRAM}"
+    paths = [str(Path(__file__).parents[3]), str(directory), str(directory / "site-packages")]
+    program = f"import sys; sys.path[:0] = {paths!r}\n{PROGRAM}"
     command = [sys.executable, "-c", program, json.dumps(cases)]
     output = subprocess.check_output(command, cwd=directory, text=True, timeout=120)
     return dict(map(json.loads, output.splitlines()))

@@ -8,7 +8,7 @@ is still respected.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from django.conf import settings
 from django.core.checks import CheckMessage
@@ -67,6 +67,13 @@ class PrimaryModel(models.Model):
         abstract = True
         # Used for related objects, deferred fields and refresh_from_db().
         base_manager_name = "objects"
+
+    @classmethod
+    def from_db(
+        cls, db: str | None, field_names: Collection[str], *args: Any, **options: Any
+    ) -> Self:
+        """Pass the names as a set. After ``only()``, Django searches them once for every field."""
+        return super().from_db(db, frozenset(field_names), *args, **options)
 
     def clean_fields(self, exclude: Collection[str] | None = None) -> None:
         """Accept a related object that has not reached the replica, where Django looks for it."""

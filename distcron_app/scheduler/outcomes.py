@@ -181,15 +181,19 @@ class OutcomeWriter:
             self._runs.mark_recovered(report.run_id, report.state)
 
     def _announce(self, reports: Sequence[Finished], result: FinishResult) -> None:
-        final = []
+        final, retried = [], []
         for report in reports:
             if report.run_id in result.retried:
-                due_at = result.retried[report.run_id]
-                self._log("retry_planned", **self._fields(report, result), due_at=due_at)
+                retried.append(report)
             elif report.run_id in result.rejected:
                 self._log_rejected(report, result)
             else:
                 final.append(report)
+        self._log.each(
+            "retry_planned",
+            retried,
+            lambda report: self._fields(report, result) | {"due_at": result.retried[report.run_id]},
+        )
         self._log.each("run_finished", final, lambda report: self._fields(report, result))
         self._count(final)
         if self._config.ping_schedules:

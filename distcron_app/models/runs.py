@@ -111,11 +111,15 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         excluded, because they would fill every batch.
         """
         horizon = DatabaseNow(timedelta(seconds=within_seconds))
+        queued = self.filter(state=Run.State.QUEUED, due_at__lte=horizon)
+        return queued.exclude(_waits_in_backfill()).in_queue_order()
+
+    def in_queue_order(self) -> RunQuerySet:
+        """Order runs as ``queued_due`` does."""
         is_due = models.Q(due_at__lte=DatabaseNow())
         # Runs that are not due yet must not fill the batch, whatever their priority.
         rank = models.Case(models.When(is_due, then=-models.F("priority")), default=_LAST_RANK)
-        queued = self.filter(state=Run.State.QUEUED, due_at__lte=horizon)
-        return queued.exclude(_waits_in_backfill()).order_by(rank, "due_at", "id")
+        return self.order_by(rank, "due_at", "id")
 
     def next_of_backfills(self, within_seconds: float = 0.0) -> RunQuerySet:
         """Return the next run of each active backfill whose overlap setting allows a start.

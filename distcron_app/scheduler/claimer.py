@@ -118,6 +118,7 @@ class Claimer:
             shard=self._session.heartbeat.shard,
             active_here=self._session.runs.ids,
         )
+        self._slots.prefetch.record_claim(len(queued.runs), self._clock.monotonic() - started_at)
         self._supervisor.accept(queued.runs, self._slots)
         self._timer.record_queue_poll(started_at)
         return queued

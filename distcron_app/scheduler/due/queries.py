@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, NamedTuple
@@ -11,8 +12,10 @@ from django.db.models import (
     BooleanField,
     Case,
     OuterRef,
+    Q,
     QuerySet,
     Subquery,
+    TextField,
     Value,
     When,
 )
@@ -20,9 +23,10 @@ from django.db.models.functions import Mod
 from django.db.models.lookups import Exact
 
 from distcron_app.conf import Environment
-from distcron_app.database.compiled import compiled
+from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.jobs import registry
+from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.definitions import DEFINITION_DIGEST
 from distcron_app.models import (
     Backfill,
@@ -33,6 +37,7 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
+from distcron_app.models.runs import unindexed
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
     QueuedRun,
@@ -143,22 +148,48 @@ class RunFilter(NamedTuple):
 
     def runs(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
         # An inner join, so that a poll can skip locked schedules.
-        queued = queued.here(self.environment).filter(schedule__state__isnull=False)
+        queued = self.candidates(queued).filter(schedule__state__isnull=False)
+        queued = queued.filter(self.lane.condition("schedule__"))
+        startable = queued.startable().exclude(schedule__lock_level__in=self.without)
+        return startable.annotate(now=DatabaseNow()).values_list(*_QUEUED_COLUMNS)
+
+    def candidates(self, queued: RunQuerySet) -> RunQuerySet:
+        """Apply the conditions that need no lookup for each run."""
+        queued = queued.here(self.environment).exclude(queue__in=self.celery_queues)
         if self.queues:
             queued = queued.filter(queue__in=self.queues)
-        queued = queued.exclude(queue__in=self.celery_queues)
-        queued = queued.filter(self.lane.condition("schedule__"))
         if self.jobs is not None:
             queued = queued.filter(job__in=self.jobs)
         if self.min_priority is not None:
             queued = queued.filter(priority__gte=self.min_priority)
-        startable = queued.startable().exclude(schedule__lock_level__in=self.without)
-        return startable.annotate(now=DatabaseNow()).values_list(*_QUEUED_COLUMNS)
+        return queued
 
 
 @compiled
 def queued_runs(startable: RunFilter) -> QuerySet[Any, Any]:
     return startable.runs(Run.objects.queued_due(startable.within_seconds))
+
+
+@compiled
+def head_of_queue(wanted: RunFilter) -> QuerySet[Any, Any]:
+    return wanted.candidates(Run.objects.queued_due(wanted.within_seconds)).values_list("pk")
+
+
+def queued_among(wanted: RunFilter, ids: list[int]) -> Callable[..., list[tuple[Any, ...]]]:
+    """Return the ``rows`` method of ``queued_runs``, limited to runs from ``head_of_queue``."""
+    if connection.vendor == "postgresql":
+        return functools.partial(_queued_by_ids(wanted).rows, ids=array_literal(ids))
+    return Compiled(_queued_among(wanted, ids)).rows
+
+
+@compiled
+def _queued_by_ids(wanted: RunFilter) -> QuerySet[Any, Any]:
+    return _queued_among(wanted, Placeholder("ids", TextField()))
+
+
+def _queued_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QuerySet[Any, Any]:
+    runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
+    return wanted.runs(runs.in_queue_order())
 
 
 def read_registered(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import operator
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -32,8 +32,10 @@ from distcron_app.scheduler.due.queries import (
     first_backfill,
     first_due,
     first_queued,
+    head_of_queue,
     oldest_due,
     poll_columns,
+    queued_among,
     queued_runs,
     read_registered,
     urgent_due,
@@ -80,6 +82,8 @@ class DueReader:
         self.locked_runs = LockedWork(clock, locked_queued_runs)
         # Whether the last poll found more due schedules than one query returns.
         self.has_backlog = False
+        # The same for queued runs.
+        self._is_queue_long = False
         # The rows of the last poll, if none of them was due yet.
         self._preloaded: list[DueSchedule] = []
         # The database's time at the last query, and the monotonic time of that query.
@@ -235,8 +239,7 @@ class DueReader:
             return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            self._run_filter(capacity, without),
-            lambda wanted: self._read_runs(queued_runs(wanted), limit),
+            self._run_filter(capacity, without), lambda wanted: self._read_queue(wanted, limit)
         )
 
     def backfill_runs(
@@ -249,12 +252,24 @@ class DueReader:
         next_runs = Run.objects.next_of_backfills(wanted.within_seconds)
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            wanted, lambda narrowed: self._read_runs(Compiled(narrowed.runs(next_runs)), limit)
+            wanted, lambda narrowed: self._read_runs(Compiled(narrowed.runs(next_runs)).rows, limit)
         )
 
-    def _read_runs(self, runs: Compiled[Any], limit: int) -> list[QueuedRun]:
+    def _read_queue(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
+        """Examine only the head of a long queue, unless too few of the runs there can start."""
+        if self._is_queue_long:
+            # Another node may claim a batch between the two queries.
+            head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
+            rows = self._read_runs(queued_among(wanted, head), limit) if head else []
+            if len(rows) == limit:
+                return rows
+        rows = self._read_runs(queued_runs(wanted).rows, limit)
+        self._is_queue_long = len(rows) == limit
+        return rows
+
+    def _read_runs(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
         def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
-            rows = runs.rows(size, unlocked=(Run, Schedule) if skip_locked else ())
+            rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
             return [QueuedRun(*row) for row in rows]
 
         return self.locked_runs.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Collection
 from datetime import timedelta
 from itertools import pairwise
@@ -491,6 +492,26 @@ class TestQueued:
         member = Member(backend)
         claimed = member.dispatcher.claim_queued(member.row.pk, 2, shard=Shard(0, 3))
         assert [run.run_id for run in claimed.runs] == [runs[2].pk, runs[3].pk]
+
+    @pytest.mark.every_database
+    @pytest.mark.parametrize("blocked", [0, 1, 6])
+    def test_the_head_of_a_long_queue_gives_the_same_runs_as_all_of_it(
+        self, monkeypatch: pytest.MonkeyPatch, blocked: int
+    ) -> None:
+        monkeypatch.setattr("distcron_app.scheduler.due.reader.MIN_READ_ROWS", 1)
+        runs = [make_run(state="queued", due_at=whole_second(ago - 20)) for ago in range(10)]
+        reader = due_reading.DueReader(dataclasses.replace(CONFIG, batch_size=2), Clock())
+
+        def read() -> list[int]:
+            return [row.pk for row in reader.queued(3, 0, without=())]
+
+        assert read() == [run.pk for run in runs[:3]]
+        Run.objects.filter(pk=runs[-1].pk).update(priority=1)
+        for run in runs[:blocked]:
+            make_run(schedule=run.schedule, state="running", attempt=1)
+        assert read() == [run.pk for run in (runs[-1], *runs[blocked : blocked + 2])]
+        Run.objects.update(state="cancelled")
+        assert read() == []
 
     def test_a_run_whose_earlier_attempt_is_still_here_is_left_to_others(
         self, backend: Counting

@@ -58,6 +58,7 @@ from distcron_app.jobs.failure_log import FailureRecord
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.masking import MASK, masker
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
+from distcron_app.jobs.stack_cache import use_cached_frames
 
 # Keyword arguments for Outcome.
 OutcomeFields = dict[str, Any]
@@ -625,6 +626,7 @@ def _traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
         formatted = traceback.TracebackException(
             type(error), error, job_frames, limit=-FRAME_LIMIT, compact=True
         )
+        use_cached_frames(formatted)
         for line in formatted.format():
             buffer.write(line)
     except Exception as problem:  # noqa: BLE001 - for example MemoryError

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import textwrap
 import threading
+import traceback
 from datetime import UTC, date, datetime
 
 import pytest
@@ -149,6 +150,20 @@ def test_traceback_shows_causes():
 
     text = run(chained).traceback
     assert text.index("KeyError: 'inner'") < text.index("ValueError: outer")
+
+
+def test_repeated_failures_on_one_line_keep_their_own_carets():
+    def fail(first, second):
+        try:
+            return first["a"] + second["b"]
+        except KeyError as error:
+            raise ValueError("outer") from error
+
+    for first, second in [({}, {}), ({"a": 1}, {})] * 2:
+        with pytest.raises(ValueError, match="outer") as caught:
+            fail(first, second)
+        expected = "".join(traceback.format_exception(caught.value.__cause__))
+        assert run(lambda: fail(first, second)).traceback.startswith(expected)  # noqa: B023
 
 
 def test_exception_group_is_formatted():

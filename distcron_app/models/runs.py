@@ -121,30 +121,18 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         rank = models.Case(models.When(is_due, then=-models.F("priority")), default=_LAST_RANK)
         return self.order_by(rank, "due_at", "id")
 
-    def next_of_backfills(self, within_seconds: float = 0.0) -> RunQuerySet:
-        """Return the next run of each active backfill whose overlap setting allows a start.
-
-        One query runs immediately, and it is the only one if no backfill is waiting. Runs that are
-        waiting for a retry are not counted here; the claim counts them.
-        """
-        waiting = Run.objects.filter(
-            unindexed(_waits_in_backfill()), backfill=models.OuterRef("pk")
-        )
-        first = models.Subquery(waiting.order_by("nominal_at").values("pk")[:1])
-        active = Run.objects.filter(
-            schedule=models.OuterRef("schedule"), state__in=Run.ACTIVE_STATES
-        ).order_by()
-        own_count = Coalesce(_count(active.filter(backfill=models.OuterRef("pk")), "backfill"), 0)
-        sequential = Q(overlap=Backfill.Overlap.ONE_BY_ONE) & Q(~Exists(active))
-        concurrent = Q(overlap=Backfill.Overlap.SIDE_BY_SIDE) & (
-            Q(most_active=None) | Q(most_active__gt=own_count)
-        )
-        ready = Backfill.objects.active().here().filter(sequential | concurrent).order_by()
-        ids = [pk for pk in ready.values_list(first, flat=True) if pk is not None]
-        if not ids:
-            return self.none()
+    def due_in_order(self, within_seconds: float = 0.0) -> RunQuerySet:
+        """Of runs chosen by id, return those due now or within ``within_seconds``, oldest first."""
         horizon = DatabaseNow(timedelta(seconds=within_seconds))
-        return self.filter(pk__in=inline_ids(ids), due_at__lte=horizon).order_by("due_at", "id")
+        return self.filter(unindexed(Q(due_at__lte=horizon))).order_by("due_at", "id")
+
+    def next_of_backfills(self, within_seconds: float = 0.0) -> RunQuerySet:
+        """Return the runs of ``next_backfill_runs`` that are due.
+
+        One query runs immediately, and it is the only one if no backfill is waiting.
+        """
+        ids = [pk for (pk,) in next_backfill_runs() if pk is not None]
+        return self.filter(pk__in=inline_ids(ids)).due_in_order(within_seconds)
 
     def startable(self) -> RunQuerySet:
         """Exclude queued runs that must wait for other runs of their schedule or scope.
@@ -193,8 +181,27 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(state__in=["claimed", "running"], node__in=gone)
 
 
+def next_backfill_runs(environment: Environment | None = None) -> models.QuerySet[Any, Any]:
+    """Select the next run's id, or None, for each active backfill whose overlap allows a start.
+
+    Runs that are waiting for a retry are not counted here; the claim counts them.
+    """
+    waiting = Run.objects.filter(unindexed(_waits_in_backfill()), backfill=models.OuterRef("pk"))
+    first = models.Subquery(waiting.order_by("nominal_at").values("pk")[:1])
+    active = Run.objects.filter(
+        schedule=models.OuterRef("schedule"), state__in=Run.ACTIVE_STATES
+    ).order_by()
+    own_count = Coalesce(_count(active.filter(backfill=models.OuterRef("pk")), "backfill"), 0)
+    sequential = Q(overlap=Backfill.Overlap.ONE_BY_ONE) & Q(~Exists(active))
+    concurrent = Q(overlap=Backfill.Overlap.SIDE_BY_SIDE) & (
+        Q(most_active=None) | Q(most_active__gt=own_count)
+    )
+    ready = Backfill.objects.active().here(environment).filter(sequential | concurrent)
+    return ready.order_by().values_list(first)
+
+
 def unindexed(condition: Q) -> models.Case:
-    """Hide a condition on the state from the planner, so that it uses another column's index.
+    """Hide a condition on the state or due time from the planner, so that it uses another index.
 
     Its statistics say that almost no run is open, so a correlated subquery would otherwise read the
     whole index of open runs for each outer row.

@@ -37,7 +37,7 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import next_backfill_runs, unindexed
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
     QueuedRun,
@@ -175,21 +175,35 @@ def head_of_queue(wanted: RunFilter) -> QuerySet[Any, Any]:
     return wanted.candidates(Run.objects.queued_due(wanted.within_seconds)).values_list("pk")
 
 
-def queued_among(wanted: RunFilter, ids: list[int]) -> Callable[..., list[tuple[Any, ...]]]:
-    """Return the ``rows`` method of ``queued_runs``, limited to runs from ``head_of_queue``."""
+@compiled
+def heads_of_backfills(environment: Environment) -> QuerySet[Any, Any]:
+    return next_backfill_runs(environment)
+
+
+def queued_among(
+    wanted: RunFilter, ids: list[int], *, of_backfills: bool = False
+) -> Callable[..., list[tuple[Any, ...]]]:
+    """Return the ``rows`` method of ``queued_runs``, limited to runs from ``head_of_queue``.
+
+    With ``of_backfills``, the ids come from ``heads_of_backfills`` instead.
+    """
     if connection.vendor == "postgresql":
-        return functools.partial(_queued_by_ids(wanted).rows, ids=array_literal(ids))
-    return Compiled(_queued_among(wanted, ids)).rows
+        return functools.partial(_queued_by_ids(wanted, of_backfills).rows, ids=array_literal(ids))
+    return Compiled(_queued_among(wanted, ids, of_backfills)).rows
 
 
 @compiled
-def _queued_by_ids(wanted: RunFilter) -> QuerySet[Any, Any]:
-    return _queued_among(wanted, Placeholder("ids", TextField()))
+def _queued_by_ids(wanted: RunFilter, of_backfills: bool) -> QuerySet[Any, Any]:
+    return _queued_among(wanted, Placeholder("ids", TextField()), of_backfills)
 
 
-def _queued_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QuerySet[Any, Any]:
+def _queued_among(
+    wanted: RunFilter, ids: list[int] | Placeholder, of_backfills: bool
+) -> QuerySet[Any, Any]:
     runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
-    return wanted.runs(runs.in_queue_order())
+    return wanted.runs(
+        runs.due_in_order(wanted.within_seconds) if of_backfills else runs.in_queue_order()
+    )
 
 
 def read_registered(

@@ -33,6 +33,7 @@ from distcron_app.scheduler.due.queries import (
     first_due,
     first_queued,
     head_of_queue,
+    heads_of_backfills,
     oldest_due,
     poll_columns,
     queued_among,
@@ -249,10 +250,12 @@ class DueReader:
         if capacity + reserved <= 0 or not active_backfills(current_environment()).exists():
             return []
         wanted = self._run_filter(capacity, without)
-        next_runs = Run.objects.next_of_backfills(wanted.within_seconds)
+        ids = [pk for (pk,) in heads_of_backfills(wanted.environment).rows() if pk is not None]
+        if not ids:
+            return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            wanted, lambda narrowed: self._read_runs(Compiled(narrowed.runs(next_runs)).rows, limit)
+            wanted, lambda each: self._read_runs(queued_among(each, ids, of_backfills=True), limit)
         )
 
     def _read_queue(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:

@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.conf.platforms import IS_POSIX
+from distcron_app.formatting import format_duration
 from distcron_app.timetable.text.phrases import group_digits
 
 _MIN_FREE_BYTES = 100 * 1024 * 1024
@@ -89,10 +90,10 @@ def evaluate_start_method(
         return Finding(code="host.start_method", level=OK, text=_("workers are forked"))
     text = _(
         "workers are spawned (%(cause)s): each new one loads the project, which takes about "
-        "%(seconds).1f s of CPU time and %(megabytes)d MB."
+        "%(time)s of CPU time and %(megabytes)d MB."
     ) % {
         "cause": "WORKER_START_METHOD" if method == "spawn" else ", ".join(hazards),
-        "seconds": load_seconds,
+        "time": format_duration(load_seconds),
         "megabytes": megabytes,
     }
     if method == "spawn":

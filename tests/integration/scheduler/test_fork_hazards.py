@@ -1,4 +1,4 @@
-"""What a library does on import decides whether the node may fork. Each case has a stand-in."""
+"""What a library does on import decides whether the node may fork. The libraries are simulated."""
 
 import json
 import subprocess

@@ -314,11 +314,9 @@ def admin_address(context: Mapping[str, Any], name: str, *args: Any) -> str:
     return admin_url(name, *args, sites=context.get("admin_sites") or None)
 
 
-@register.simple_tag(takes_context=True)
-def alert_test_url(context: Mapping[str, Any], schedule_id: int | None) -> str:
-    """Return the page that sends a test alert, or "" if the user cannot open it."""
-    if not context["perms"]["distcron"]["change_schedule"]:
-        return ""
+@register.simple_tag
+def alert_test_url(schedule_id: int | None) -> str:
+    """Return the page that sends a test alert, or "" if the project does not route it."""
     try:
         url = page_url("test_alert")
     except NoReverseMatch:  # an admin site without the dashboard

@@ -98,6 +98,9 @@ class Permissions:
     view_node: bool
     view_lock: bool
     view_output: bool
+    add_schedule: bool
+    change_schedule: bool
+    delete_schedule: bool
     run_schedule: bool
     backfill_schedule: bool
     pause_schedule: bool

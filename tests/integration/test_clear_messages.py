@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 from datetime import timedelta
 from typing import Any
@@ -134,6 +135,20 @@ def test_run_now_says_that_it_does_not_alert_and_links_to_the_test(
     assert "sends no alert" in note
     (url,) = re.findall(r'href="(.*?)"', note)
     assert "ops@example.com" in root.get(url).text
+
+
+def test_dashboard_links_do_not_need_the_auth_context_processor(
+    root: Client, settings: Any
+) -> None:
+    (engine,) = copy.deepcopy(settings.TEMPLATES)
+    engine["OPTIONS"]["context_processors"].remove("django.contrib.auth.context_processors.auth")
+    settings.TEMPLATES = [engine]
+    pk = make_schedule().pk
+    test_alert = reverse("distcron:test_alert")
+    assert test_alert in confirmation(root, "dashboard", pk)
+    assert test_alert in root.get(reverse("distcron:notifications")).text
+    page = root.get(reverse("distcron:schedule", args=[pk])).text
+    assert reverse("distcron:delete_schedule", args=[pk]) in page
 
 
 @pytest.mark.parametrize("interface", ["dashboard", "admin"])

@@ -488,9 +488,11 @@ class TestNodes:
         ended(make_schedule())
         sweeper = Sweeper(config=get_config(), clock=Clock())
         sweeper.sweep(uuid.uuid4(), (), 1.0)
+        sweeper.notifier.wait(30)
         assert not NotificationLook.objects.exists()
         sweeper.sweep(uuid.uuid4(), (), 60.0)
-        wait_for(notified, what="the failure to be seen")
+        sweeper.notifier.wait(30)
+        assert notified() == [("failed", "ops")]
 
 
 class TestForm:

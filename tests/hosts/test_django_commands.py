@@ -241,18 +241,26 @@ def test_restored_backup_repeats_no_run(make_host, postgresql):
     dump = host.path / "distcron.dump"
     host.shell("""
         from datetime import timedelta
-        from distcron_app import schedules
+        from distcron_app import every, schedules
         schedules.run_once("shop.work", timedelta(days=1), key="once", notify="ops@example.com")
+        schedules.create_or_update(
+            "paused", "shop.work", every(1), on_resume="misfire", misfire="run_all"
+        )
+        schedules.pause("paused", reason="Test", until=timedelta(days=1))
     """)
     run_tool("pg_dump", "--format=custom", f"--file={dump}", host.database)
     (host.path / "go").touch()
-    host.wait_for_runs("tick", len(host.runs("tick")) + 2)
+    end_pause = "UPDATE distcron_schedule SET paused_until = now() WHERE key = 'paused'"
+    host.query(end_pause)
+    for key in ("tick", "paused"):
+        host.wait_for_runs(key, len(host.runs(key)) + 2)
     assert node.stop() == 0
     before = executions(host)
 
     switch_database(host, create_database(postgresql))
     run_tool("pg_restore", "--single-transaction", f"--dbname={host.database}", dump)
-    # Time passes: the retry and the one-off fall due, and the node's lease expires.
+    # Time passes: the pause ends, the retry and the one-off fall due, and the node's lease expires.
+    host.query(end_pause)
     host.query("UPDATE distcron_run SET due_at = now() WHERE state = 'queued'")
     host.query("UPDATE distcron_node SET expires_at = now()")
     host.query(
@@ -261,11 +269,13 @@ def test_restored_backup_repeats_no_run(make_host, postgresql):
     host.add_settings('EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"')
     for arguments in documented("docs/how-to/deployment.md", "pg_restore"):
         host.manage(*arguments)
+    host.manage("schedulerctl", "resume", "paused", "--missed", "skip")
     node = host.start_node()
     states = {key: host.wait_for_runs(key)[0]["state"] for key in ("retry", "running", "once")}
     alerts = "SELECT 1 FROM distcron_notification WHERE recipient = 'ops@example.com'"
     host.wait_for(lambda: host.query(alerts))
     host.wait_for(lambda: executions(host).keys() > before.keys())
+    host.wait_for_runs("paused", len(host.runs("paused")) + 2)
 
     assert states == {"retry": "cancelled", "running": "lost", "once": "skipped"}
     assert set(executions(host).values()) == {1}

@@ -67,6 +67,17 @@ def test_next_run_counts_from_the_end_of_the_previous_one_until_a_pause() -> Non
         assert run_until(timedelta(hours=1), only="poll") == []
 
 
+def test_a_pause_during_a_run_ends_the_sequence(monkeypatch: pytest.MonkeyPatch) -> None:
+    with frozen_clock(MONDAY):
+        run_job("billing.poll_vendor")
+        with monkeypatch.context() as patch:
+            # The example's only work is to print.
+            patch.setattr("builtins.print", lambda text: schedules.pause("poll", reason="done"))
+            runs = run_until(timedelta(hours=1), only="poll")
+    assert [run.state for run in runs] == ["succeeded"]
+    assert Schedule.objects.get(key="poll").state == "paused"
+
+
 def test_every_missed_hour_catches_up() -> None:
     with frozen_clock(MONDAY):
         runs = run_due(timedelta(hours=3), only="billing-total-hour")

@@ -30,10 +30,12 @@ EVERY_SECONDS = int(os.environ.get("DISTCRON_SCALE_EVERY", "6"))
 RUNS = 1_000_000 if IS_FULL else 20_000
 PAGE_ROUNDS = 3
 SCHEDULES, INSTANTS = (1_000, 10) if IS_FULL else (100, 5)
-TICKS, EXPRESSIONS, FAILURES = (100_000, 10_000, 10_000) if IS_FULL else (1_000, 1_000, 1_000)
+LOAD = {"ticks": 100_000, "expressions": 10_000, "failures": 10_000}
+# The timetable caches have stopped growing after this many distinct expressions.
+WARM_UP = {"ticks": 10_000, "expressions": 60_000, "failures": 1_000}
 LONGEST_PAGE_SECONDS = 1.0
 ROWS = ("node", "schedule")  # of the timeline
-MOST_GROWTH_MB = 20.0
+MOST_CACHED_MB, MOST_GROWTH_MB = 60.0, 5.0
 
 
 def test_pages_of_a_long_history_answer_quickly(make_cluster: MakeCluster) -> None:
@@ -95,13 +97,16 @@ def test_pages_of_a_long_history_answer_quickly(make_cluster: MakeCluster) -> No
 
 
 def test_memory_does_not_grow_with_ticks_rules_or_failures(cluster: Cluster) -> None:
-    """After a warm-up."""
-    call = f"from tests.system.app.loads import grow; grow({TICKS}, {EXPRESSIONS}, {FAILURES})"
-    found = json.loads(manage(cluster.env, "shell", "-v", "0", "-c", call, seconds=3600)[-1])
+    """The caches fill first, because a cache that is still filling looks like a leak."""
+    rounds = [WARM_UP, LOAD] if IS_FULL else [dict.fromkeys(LOAD, 500)] * 2
+    call = f"from tests.system.app.loads import grow; grow(*{rounds!r})"
+    lines = manage(cluster.env, "shell", "-v", "0", "-c", call, seconds=3600)
+    cached, grown = json.loads(lines[-1])
 
-    print(json.dumps({"memory": found}))
+    print(json.dumps({"memory": {"warm_up_mb": cached, "grown_mb": grown}}))
     if IS_FULL:
-        assert found["all_mb"] < MOST_GROWTH_MB
+        assert cached["expressions"] < MOST_CACHED_MB
+        assert sum(grown.values()) < MOST_GROWTH_MB
 
 
 def test_simultaneous_schedules_neither_block_nor_starve_each_other(

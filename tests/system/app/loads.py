@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-import resource
 import threading
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -20,26 +18,17 @@ from distcron_app.models import Schedule
 BATCH = 100
 
 
-def grow(ticks: int, expressions: int, failures: int) -> None:
-    """Tick, compute distinct rules and fail runs, each twice; print the growth in MB.
-
-    The first round is a warm-up at a tenth of the size; only the second is measured.
-    """
+def grow(*rounds: dict[str, int]) -> None:
+    """Tick, compute distinct rules and fail runs; print each round's growth in MB, by workload."""
     work = _Work()
-    for share in (10, 1):
-        parts: dict[str, Callable[[int], None]] = {
-            "ticks": work.tick,
-            "expressions": work.compute,
-            "failures": work.fail,
-        }
-        wanted = {"ticks": ticks, "expressions": expressions, "failures": failures}
-        grown: dict[str, float] = {}
-        for name, part in parts.items():
-            before = resident_mb()
-            part(wanted[name] // share)
-            grown[name] = round(resident_mb() - before, 1)
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1000
-    print(json.dumps({"grown_mb": grown, "all_mb": round(sum(grown.values()), 1), "peak": peak}))
+    parts = {"ticks": work.tick, "expressions": work.compute, "failures": work.fail}
+
+    def growth(name: str, count: int) -> float:
+        before = resident_mb()
+        parts[name](count)
+        return round(resident_mb() - before, 1)
+
+    print(json.dumps([{name: growth(name, each[name]) for name in parts} for each in rounds]))
 
 
 def prune_forever(pause_seconds: float) -> None:

@@ -1,9 +1,11 @@
 """Use the released code until every model has rows, then dump them. Run by ``record``."""
 
+import contextlib
 import hashlib
 import io
 import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -43,12 +45,11 @@ def record():
     user = User.objects.create(username="operator", is_staff=True, is_superuser=True)
     _, token = create_token(user, "deploy script", actor="operator", via="cli")
     create_schedules()
-    environment = os.environ | {"COMPATIBILITY_OLD_NODE": "1"}
-    with subprocess.Popen([sys.executable, "-c", NODE], env=environment) as node:
-        try:
-            create_history()
-        finally:
-            node.kill()
+    with running_node("production", ended_by=signal.SIGKILL):
+        create_history()
+        with running_node("staging", ended_by=signal.SIGTERM):
+            wait_until(models.ParallelIncident.objects.exclude(alerted_at=None).exists)
+            wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
     client = Client(headers={"Authorization": f"Bearer {token}"})
     assert client.post("/cron/api/schedules/monthly/run", **IDEMPOTENT_REQUEST).status_code == 200
     bulk = {"filter": {"key_prefix": "digest-"}, "reason": "Mail is down"}
@@ -69,6 +70,16 @@ def record():
         for path in sorted(package.glob("migrations/0*.py"))
     ]
     write("migrations.sha256", "".join(checksums))
+
+
+@contextlib.contextmanager
+def running_node(environment, ended_by):
+    variables = {"COMPATIBILITY_OLD_NODE": "1", "COMPATIBILITY_ENVIRONMENT": environment}
+    with subprocess.Popen([sys.executable, "-c", NODE], env=os.environ | variables) as node:
+        try:
+            yield
+        finally:
+            node.send_signal(ended_by)
 
 
 def create_schedules():
@@ -144,6 +155,7 @@ def create_history():
     failing.save()
     for key in ("nightly", "command", "staging", "deleted", "recoverable", "interrupted"):
         ctl("run", key)
+    ctl("run", "nightly", "--at", "2025-02-20 02:30")
     ctl("backfill", "nightly", "--from", "2025-03-01", "--to", "2025-03-03", "--yes")
     ctl("backfill", "staging", "--from", "2025-03-01", "--to", "2025-03-01", "--yes")
     wait_until(models.Notification.objects.exclude(sent_at=None).exists)

@@ -24,7 +24,7 @@ SILENCED_SYSTEM_CHECKS = [f"admin.E{number}" for number in (403, 406, 408, 409, 
 DATABASES = {"default": json.loads(os.environ["COMPATIBILITY_DATABASE"])}
 EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
 DISTCRON = {
-    "ENVIRONMENT": "production",
+    "ENVIRONMENT": os.environ.get("COMPATIBILITY_ENVIRONMENT", "production"),
     "LOCK_DIRECTORY": os.path.abspath("locks"),
     "METRICS_CLIENTS": ["127.0.0.1"],
     "MANAGEMENT_COMMANDS": ["check"],

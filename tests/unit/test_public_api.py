@@ -25,7 +25,8 @@ def test_released_names_and_signatures_still_exist():
 
 def test_records_of_the_releases_are_found():
     migrations = {release.commit: len(release.checksums) for release in RELEASES}
-    assert migrations.items() >= {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24}.items()
+    expected = {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24, "ff2a4ae1": 28}
+    assert migrations.items() >= expected.items()
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)

@@ -26,8 +26,7 @@ else
 VENV := .venv-py$(PYTHON_VERSION)-django$(DJANGO_VERSION)
 FIND_PYTHON = sh .ci/install-python $(PYTHON_VERSION)
 endif
-# constraints.txt pins Django 5.2, and each later series has its own file.
-CONSTRAINTS := constraints$(addprefix -django,$(filter-out 5.2,$(DJANGO_VERSION))).txt
+CONSTRAINTS := constraints/django$(or $(DJANGO_VERSION),5.2).txt
 
 PY := $(VENV)/bin/python
 PYTEST = $(PY) -m pytest -q $(PYTEST_ARGS)
@@ -143,7 +142,7 @@ integration: $(VENV)/.installed ## any combination; PYTHON_VERSION=3.13 DJANGO_V
 
 ##@ Dependencies
 .PHONY: constraints versions-newest versions-lowest venv-newest venv-lowest
-constraints: ## pin the newest allowed versions in constraints*.txt
+constraints: ## pin the newest allowed versions in constraints/
 	sh .ci/venv .venv-constraints $(ANY_PYTHON) '' --upgrade --group installers
 	sh .ci/update-constraints .venv-constraints/bin/uv
 
@@ -160,7 +159,7 @@ venv-newest:
 # The test tools keep their pins. The Redis transport of a current kombu refuses redis-py 5.
 venv-lowest:
 	rm -rf .venv-lowest
-	python=$$(sh .ci/install-python 3.11) && sh .ci/venv .venv-lowest "$$python" constraints.txt $(DEV)
+	python=$$(sh .ci/install-python 3.11) && sh .ci/venv .venv-lowest "$$python" constraints/django5.2.txt $(DEV)
 	.venv-lowest/bin/uv pip install --quiet --python .venv-lowest --upgrade --resolution lowest-direct \
 	    -r pyproject.toml --all-extras 'kombu>=5.3.4'
 	.venv-lowest/bin/uv pip check --python .venv-lowest
@@ -225,16 +224,16 @@ DEV := -r requirements.txt --group dev
 $(VENV)/.installed: requirements.txt pyproject.toml $(CONSTRAINTS)
 	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV)
 
-.venv-django6.1/.installed: requirements.txt pyproject.toml constraints-django6.1.txt
+.venv-django6.1/.installed: requirements.txt pyproject.toml constraints/django6.1.txt
 	python=$(or $(DJANGO6_PYTHON),$$(sh .ci/install-python 3.13)) && \
-	    sh .ci/venv .venv-django6.1 "$$python" constraints-django6.1.txt $(DEV)
+	    sh .ci/venv .venv-django6.1 "$$python" constraints/django6.1.txt $(DEV)
 
 $(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.%: $(VENV)/.installed
 	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV) --group $*
 	@touch $@
 
-.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: pyproject.toml constraints.txt
-	sh .ci/venv .venv-$* $(ANY_PYTHON) constraints.txt --group $*
+.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: pyproject.toml constraints/django5.2.txt
+	sh .ci/venv .venv-$* $(ANY_PYTHON) constraints/django5.2.txt --group $*
 
 help:
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile

@@ -27,7 +27,7 @@ from project.demo.processes import (
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = ROOT / "requirements.txt"
-CONSTRAINTS = ROOT / "constraints.txt"
+CONSTRAINTS = ROOT / "constraints" / "django5.2.txt"
 PYPROJECT = ROOT / "pyproject.toml"
 
 

@@ -20,7 +20,7 @@ class Environment:
 
     ``lowest`` installs the lowest allowed version of distcron's dependencies and of
     ``requirements``. ``newest_python`` uses Python 3.13 or 3.12, and so Django 6, if available.
-    ``pinned`` installs the versions in constraints.txt, which every test in the CI tier needs.
+    ``pinned`` installs the versions in constraints/, which every test in the CI tier needs.
     """
 
     name: str
@@ -69,7 +69,7 @@ class Installer:
         extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
         arguments = [f"distcron{extras} @ {self.wheel().as_uri()}", *environment.requirements]
         if environment.pinned:
-            arguments += ["-c", ROOT / "constraints.txt"]
+            arguments += ["-c", ROOT / "constraints/django5.2.txt"]
         if environment.lowest:
             # Naming pyproject.toml makes the wheel's dependencies direct ones.
             arguments += ["--resolution=lowest-direct", "-r", ROOT / "pyproject.toml"]

@@ -32,8 +32,7 @@ def declared(prefix):
 
 
 FILES = {
-    django: "constraints.txt" if django == "5.2" else f"constraints-django{django}.txt"
-    for django in declared("Framework :: Django :: ")
+    django: f"constraints/django{django}.txt" for django in declared("Framework :: Django :: ")
 }
 # Django 6 needs Python 3.12.
 PAIRS = [
@@ -83,8 +82,8 @@ def test_the_package_does_not_pin_its_dependencies():
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        ("test", {"constraints.txt"}),
-        ("test-ci", {"constraints.txt", "constraints-django6.1.txt"}),
+        ("test", {"constraints/django5.2.txt"}),
+        ("test-ci", {"constraints/django5.2.txt", "constraints/django6.1.txt"}),
         *((f"test PYTHON_VERSION=3.13 DJANGO_VERSION={key}", {FILES[key]}) for key in FILES),
         ("versions-newest", {""}),
     ],

@@ -1,5 +1,7 @@
 """A new database gets the schema of an upgraded one, and labels need no migration."""
 
+import functools
+
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import Group, Permission
@@ -16,16 +18,26 @@ SQUASHED, RELEASED_NAME = "000_schema_0020", "0000_squashed_0020"
 
 
 def recorded():
-    return set(MigrationRecorder(connection).applied_migrations())
+    applied = MigrationRecorder(connection).applied_migrations()
+    return {(app, name) for app, name in applied if app == "distcron"}
+
+
+@functools.cache
+def fresh_database():
+    """Return the schema and the recorded migrations of a new database.
+
+    The tables are rebuilt, because joining partitions in an earlier test renames constraints.
+    """
+    drop_tables()
+    assert migrate()[0] == SQUASHED
+    return describe_schema(), recorded()
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
-    drop_tables()
-    assert migrate()[0] == SQUASHED
-    fresh, fresh_records = describe_schema(), recorded()
+    fresh, fresh_records = fresh_database()
     assert {release.last_migration for release in RELEASES} < fresh_records
 
     # Each release, then an upgrade that was interrupted between them.
@@ -108,7 +120,7 @@ def test_history_with_a_projects_migration_is_consistent(name, last):
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
-    current = describe_schema()
+    current, _records = fresh_database()
     rebuild_tables(("distcron", "0023_last_success"))
     for app, name in (("distcron", RELEASED_NAME), ("shop", "0001_data")):
         MigrationRecorder(connection).record_applied(app, name)
@@ -126,7 +138,7 @@ def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("name", [RELEASED_NAME, "0023", "0025"])
 def test_partial_migrate_is_completed_by_the_next(name):
-    current = describe_schema()
+    current, _records = fresh_database()
     drop_tables()
     call_command("migrate", "distcron", name, verbosity=0)
     assert "distcron_schedule" in describe_schema()
@@ -138,7 +150,7 @@ def test_partial_migrate_is_completed_by_the_next(name):
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("tables", [RELEASED_NAME, "0023", None])
 def test_fake_initial_recognizes_the_tables(tables):
-    current, records = describe_schema(), recorded()
+    current, records = fresh_database()
     drop_tables()
     call_command("migrate", "distcron", *filter(None, [tables]), verbosity=0)
     MigrationRecorder(connection).migration_qs.filter(app="distcron").delete()

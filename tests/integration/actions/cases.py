@@ -24,6 +24,30 @@ JOB_QUERY = f"job=tests.call_api&failure={ERROR}"
 PERIOD = {"first_at": "2025-06-01", "last_at": "2025-06-02"}
 BACKFILL = PERIOD | {"overlap": "one_by_one", "repeat": "none"}
 
+# As in docs/reference/permissions.md. Reading them from the actions would let a wrong one pass.
+_ALLOWED_BY = {
+    "run_schedule": (actions.RUN_NOW, actions.RETRY_RUN),
+    "pause_schedule": (actions.PAUSE, actions.RESUME),
+    "backfill_schedule": (actions.BACKFILL,),
+    "cancel_run": (actions.CANCEL_RUN, actions.CANCEL_BACKFILL),
+    "silence_failure": (
+        *(actions.SILENCE, actions.END_SILENCE),
+        *(actions.SILENCE_JOB, actions.END_JOB_SILENCE),
+    ),
+    "drain_node": (actions.DRAIN_NODE,),
+    "add_schedule": (actions.DUPLICATE,),
+    "change_schedule": (
+        *(actions.MOVE_TO_ZONE, actions.REVERT, actions.REPLAN),
+        *(actions.ADD_JITTER, actions.SEND_TEST_ALERT),
+    ),
+    "delete_schedule": (actions.DELETE,),
+    "change_maintenance": (actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
+    "force_release_lock": (actions.RELEASE_LOCK,),
+    "delete_run": (actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
+}
+PERMISSIONS = {action: name for name, allowed in _ALLOWED_BY.items() for action in allowed}
+# A selection for these actions needs view_run. For the others, it needs view_schedule.
+ON_RUNS = {actions.RETRY_RUN, actions.CANCEL_RUN}
 # Actions that take a schedule or its runs, but only stop or quieten a job.
 WITHOUT_JOB_PERMISSION = {
     *(actions.PAUSE, actions.DELETE, actions.CANCEL_RUN, actions.CANCEL_BACKFILL),

@@ -17,7 +17,13 @@ from distcron_app import models
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import actions
 from tests.factories import make_past_run, make_schedule, make_user
-from tests.integration.actions.cases import CASES, EXEMPT, WITHOUT_JOB_PERMISSION
+from tests.integration.actions.cases import (
+    CASES,
+    EXEMPT,
+    ON_RUNS,
+    PERMISSIONS,
+    WITHOUT_JOB_PERMISSION,
+)
 from tests.integration.actions.interfaces import DENIED, DONE, INTERFACES, INVALID
 from tests.integration.schedulerctl import ctl
 
@@ -46,11 +52,12 @@ ROWS = {
 
 
 def user_in(role, action):
+    other_views = set(VIEWS) - {"view_run" if action in ON_RUNS else "view_schedule"}
     permissions = {
         "viewer": (*VIEWS, JOB_PERMISSION),
-        "blind": (action.permission, JOB_PERMISSION),
-        "operator": (*VIEWS, action.permission),
-        "owner": (*VIEWS, action.permission, JOB_PERMISSION),
+        "blind": (*other_views, PERMISSIONS[action], JOB_PERMISSION),
+        "operator": (*VIEWS, PERMISSIONS[action]),
+        "owner": (*VIEWS, PERMISSIONS[action], JOB_PERMISSION),
     }
     return make_user(*permissions[role], username="siti")
 
@@ -148,7 +155,7 @@ def test_an_action_checks_its_input_without_an_interface(name):
     action = ACTIONS[name]
     with pytest.raises(actions.MissingPermission) as denied:
         perform(action, user=make_user())
-    assert denied.value.permission == action.permission
+    assert denied.value.permission == f"distcron.{PERMISSIONS[action]}"
     with pytest.raises(TypeError, match="user=None"):
         perform(action)
     if action.requires_reason:
@@ -158,7 +165,7 @@ def test_an_action_checks_its_input_without_an_interface(name):
     if action not in WITHOUT_JOB_PERMISSION:
         # The restricted job is not the first.
         targets = [Schedule(job="project.demo.heartbeat"), Schedule(**RESTRICTED)]
-        user = make_user(action.permission, *VIEWS)
+        user = make_user(PERMISSIONS[action], *VIEWS)
         assert action.missing_permission(user, targets) == JOB_PERMISSION
 
 
@@ -205,7 +212,7 @@ def test_selecting_all_in_the_admin_is_a_filter(admin_client):
 def test_counting_a_group_of_failures_needs_the_view_permission(client, url):
     run = make_past_run(make_schedule(), "failed", fingerprint="OSError")
     url = f"/cron/{url.format(run.schedule_id)}?job={run.job}&failure=OSError"
-    client.force_login(make_user("run_schedule"))
+    client.force_login(user_in("blind", actions.RETRY_RUN))
     form = {"ids": run.pk, "idempotency_key": "12345678"}
     assert client.get(url).status_code == client.post(url, form).status_code == 403
 

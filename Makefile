@@ -77,7 +77,7 @@ TIERS := ci matrix system hosts browser storm scale
 test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the order
 	$(PYTEST) $(QUICK)
 
-CI_STAGES := ci-postgresql ci-mariadb ci-mysql ci-sqlite ci-system ci-browser
+CI_STAGES := ci-postgresql ci-mysql ci-sqlite ci-system ci-browser
 test-ci: lint lint-workflows docs dist $(CI_STAGES) ## what CI runs after `make test`
 
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql
@@ -103,17 +103,14 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) smoke-under-load integration
-ci-postgresql: .venv-django6.1/.installed ## the in-process tests on PostgreSQL and Django 6.1
-	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 $(QUICK_AND_CI) $(IN_PROCESS)
-
-ci-mariadb: $(VENV)/.installed ## the SQL tests on MariaDB
-	TEST_DATABASE=mariadb $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
+ci-postgresql: .venv-django6.1/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL and Django 6.1
+	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 --tier ci --repeat-sql $(IN_PROCESS)
 
 ci-mysql: $(VENV)/.installed mysql ## the SQL tests on MySQL 9
 	TEST_DATABASE=mysql $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
 
-ci-sqlite: $(VENV)/.installed ## the tests marked slow and the slower SQL tests, on SQLite
-	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci -m 'slow or every_database or databases' $(IN_PROCESS)
+ci-sqlite: $(VENV)/.installed ## the slower tests that name SQLite in databases()
+	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci -m databases $(IN_PROCESS)
 
 ci-system: $(VENV)/.installed mysql ## smoke tests of nodes and of a host project
 	$(PYTEST) -n 4 --dist loadfile --tier ci tests/system tests/hosts
@@ -128,8 +125,8 @@ INTEGRATION := --no-print-directory integration
 matrix-sqlite: ## Python 3.14, Django 6.1 and SQLite, with the unit tests
 	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=sqlite MORE_TESTS=tests/unit
 
-matrix-postgresql: ## the default Python, Django 5.2 and PostgreSQL
-	@$(MAKE) $(INTEGRATION) TEST_DATABASE=postgresql
+matrix-postgresql: ## the default Python, Django 5.2 and PostgreSQL, with the unit, model and contract tests
+	@$(MAKE) $(INTEGRATION) TEST_DATABASE=postgresql MORE_TESTS='tests/unit tests/model tests/contracts'
 
 matrix-mariadb: ## Python 3.12, Django 6.0 and MariaDB
 	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.12 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb

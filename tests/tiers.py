@@ -15,6 +15,8 @@ from django.db import connection
 TESTS = Path(__file__).parent
 QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
+# The packages of tests/integration whose results depend most on the database.
+SQL_PACKAGES = {"database", "lifecycle", "models", "notifications", "queries", "scheduler"}
 
 
 @dataclass(frozen=True)
@@ -30,7 +32,7 @@ _IN_PROCESS = ("unit", "model", "contracts", "integration")
 TIERS = {
     QUICK: Tier("every feature, on SQLite and Valkey", _IN_PROCESS),
     "ci": Tier(
-        "mypy, docs, PostgreSQL, MariaDB, MySQL, Redis, Django 6.1, slower tests and smoke tests",
+        "mypy, docs, PostgreSQL, MySQL, Redis, Django 6.1, slower tests and smoke tests",
         marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
     ),
     "matrix": Tier("the integration tests on other combinations of Python, Django and database"),
@@ -73,12 +75,22 @@ def selected_tiers(options):
     return set(options.tier or (TIERS if options.file_or_dir else [QUICK]))
 
 
+def uses_database(item):
+    fixtures = {"db", "transactional_db", "live_server"}.intersection(item.fixturenames)
+    return bool(fixtures or item.get_closest_marker("django_db"))
+
+
 def pytest_addoption(parser):
     parser.addoption(
         "--tier",
         action="append",
         choices=TIERS,
         help="Run the tests of this tier; may be repeated. Default: quick, unless paths are given.",
+    )
+    parser.addoption(
+        "--repeat-sql",
+        action="store_true",
+        help="Also run the quick tests whose result depends on the database.",
     )
 
 
@@ -98,7 +110,9 @@ def pytest_collection_modifyitems(config, items):
     selected, deselected = [], []
     for item in items:
         tier, vendors = _placement(item)
-        (selected if tier in tiers and connection.vendor in vendors else deselected).append(item)
+        is_repeated = config.option.repeat_sql and tier == QUICK and _depends_on_database(item)
+        is_wanted = tier in tiers or is_repeated
+        (selected if is_wanted and connection.vendor in vendors else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
 
@@ -129,6 +143,11 @@ def _placement(item):
         return tier_of(item.path, tier and ", ".join(tier.args), vendors, is_slow), vendors
     except LookupError as error:
         raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
+
+
+def _depends_on_database(item):
+    is_marked = any(map(item.get_closest_marker, ("every_database", "databases")))
+    return is_marked or (item.path.parent.name in SQL_PACKAGES and uses_database(item))
 
 
 def _directory_of(path):

@@ -98,6 +98,12 @@ def test_plain(tmp_path):
 @pytest.mark.slow
 def test_slow(): ...
 
+@pytest.mark.django_db
+def test_query(): ...
+
+@pytest.mark.every_database
+def test_claim(): ...
+
 @pytest.mark.slow
 @pytest.mark.parametrize("first", "ab")
 @pytest.mark.parametrize("second", "cd")
@@ -109,17 +115,18 @@ def test_cases(first, second): ...
 @pytest.mark.parametrize(
     ("tier", "expected"),
     [
-        (QUICK, {"plain", "cases[c-a]"}),
+        (QUICK, {"plain", "query", "claim", "cases[c-a]"}),
         ("ci", {"slow", "cases[c-b]", "cases[d-a]", "cases[d-b]"}),
+        ("ci --repeat-sql", {"query", "claim", "slow", "cases[c-b]", "cases[d-a]", "cases[d-b]"}),
     ],
 )
 def test_a_session_runs_its_share_of_slow_tests_and_leaves_no_files(tier, expected, tmp_path):
     project, temporary = tmp_path / "project", tmp_path / "tmp"
-    (project / "tests/unit").mkdir(parents=True)
+    (project / "tests/integration/lifecycle").mkdir(parents=True)
     temporary.mkdir()
     for name in ("__init__", "tiers", "temporary_files"):
         shutil.copy(TESTS / f"{name}.py", project / "tests")
-    (project / "tests/unit/test_sample.py").write_text(SAMPLE)
+    (project / "tests/integration/lifecycle/test_sample.py").write_text(SAMPLE)
     (project / "settings.py").write_text(
         "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3'}}"
     )
@@ -129,7 +136,7 @@ def test_a_session_runs_its_share_of_slow_tests_and_leaves_no_files(tier, expect
         "DJANGO_SETTINGS_MODULE": "settings",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
-    command = [sys.executable, "-m", "pytest", "-rp", "--tier", tier]
+    command = [sys.executable, "-m", "pytest", "-rp", "--tier", *tier.split()]
     command += ["-p", "tests.tiers", "-p", "tests.temporary_files"]
 
     output = subprocess.check_output(command, cwd=project, env=environment, text=True)

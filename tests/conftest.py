@@ -10,6 +10,9 @@ import pytest
 from django.db import connection, connections
 from hypothesis import HealthCheck, settings
 
+from tests.management.commands.flush import remember_initial_rows
+from tests.tiers import uses_database
+
 # An example's duration depends mostly on the machine's load.
 settings.register_profile(
     "tests", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
@@ -61,3 +64,12 @@ def django_db_modify_db_settings(request, django_db_keepdb):
         directory = request.config.cache.mkdir("databases")
         connection.settings_dict["TEST"]["NAME"] = str(directory / "test.sqlite3")
     request.getfixturevalue("django_db_modify_db_settings_parallel_suffix")
+
+
+@pytest.fixture(scope="session")
+def django_db_setup(request, django_db_setup, django_db_blocker):
+    """Remember the state to which each transactional test returns the database."""
+    # Without such a test, pytest-django creates no database.
+    if any(map(uses_database, request.session.items)):
+        with django_db_blocker.unblock():
+            remember_initial_rows()

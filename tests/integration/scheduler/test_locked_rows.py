@@ -136,6 +136,9 @@ def test_locked_schedules_delay_only_themselves(holder, frozen_clock, locked):
 
 @pytest.mark.databases("postgresql")
 def test_a_claim_finds_schedules_by_key_before_the_table_is_analyzed(holder):
+    with connection.cursor() as cursor:
+        # Unlike the flush between tests, this resets the planner's estimate of the table's size.
+        cursor.execute("TRUNCATE distcron_schedule CASCADE")
     multiply(due_schedule())
     hold(holder, Schedule, newest(Schedule))
     with CaptureQueriesContext(connection) as queries:

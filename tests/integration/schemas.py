@@ -72,8 +72,13 @@ def insert_released_rows(release):
             table = quote(released_apps(release).get_model(label)._meta.db_table)
             columns, values = ", ".join(map(quote, row)), ", ".join(["%s"] * len(row))
             cursor.execute(f"INSERT INTO {table} ({columns}) VALUES ({values})", list(row.values()))
-        loaded = {released_apps(release).get_model(label) for label in release.labels}
-        for statement in connection.ops.sequence_reset_sql(no_style(), loaded):
+        reset_sequences({released_apps(release).get_model(label) for label in release.labels})
+
+
+def reset_sequences(models):
+    """Make new ids follow the stored ones. On PostgreSQL, an explicit id advances no sequence."""
+    with connection.cursor() as cursor:
+        for statement in connection.ops.sequence_reset_sql(no_style(), models):
             cursor.execute(statement)
 
 

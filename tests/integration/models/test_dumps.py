@@ -26,7 +26,7 @@ from distcron_app.transfer.sync import SyncActor, sync
 from tests.code import Code
 from tests.compatibility import RELEASES
 from tests.factories import make_run, make_schedule
-from tests.integration.schemas import insert_released_rows, released_apps
+from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -51,6 +51,8 @@ def dump(tmp_path):
 
 
 def load(path):
+    # The tests choose the ids that a real database would have taken from its sequences.
+    reset_sequences(MODELS)
     call_command("loaddata", path, verbosity=0)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable
 from typing import Any
 
-from django.db import connections
+from django.db import connection, connections
 
 
 def at_once(actions: list[Callable[[], Any]]) -> None:
@@ -30,3 +31,23 @@ def at_once(actions: list[Callable[[], Any]]) -> None:
         thread.join(120)
     assert not any(thread.is_alive() for thread in threads)
     assert errors == []
+
+
+def count_running(pattern: str, *, min_seconds: int = 0) -> int:
+    """Count the statements in progress on this test database that contain a regular expression."""
+    with connection.cursor() as cursor:
+        if connection.vendor == "mysql":
+            # MySQL cannot read information_schema.processlist while any statement has an emoji.
+            cursor.execute("SHOW FULL PROCESSLIST")
+            rows = [(db, time, info) for _id, _user, _host, db, _, time, _, info, *_ in cursor]
+        else:
+            cursor.execute(
+                "SELECT datname, extract(epoch FROM clock_timestamp() - query_start), query"
+                " FROM pg_stat_activity WHERE state = 'active'"
+            )
+            rows = cursor.fetchall()
+    return sum(
+        seconds >= min_seconds
+        for database, seconds, sql in rows
+        if database == connection.settings_dict["NAME"] and sql and re.search(pattern, sql)
+    )

@@ -17,7 +17,7 @@ from distcron_app.models import AuditEntry, Calendar, Schedule
 from distcron_app.schedules import Changes, Entry
 from distcron_app.transfer import applying
 from distcron_app.transfer.sync import SyncActor, sync
-from tests.integration.concurrency import at_once
+from tests.integration.concurrency import at_once, count_running
 from tests.integration.set_based import receiving
 from tests.services import wait_for
 
@@ -26,14 +26,6 @@ servers = pytest.mark.databases("postgresql", "mysql")
 
 JOB = "project.demo.invoice_close"
 DAILY = cron("0 8 * * *")
-WAITING = {
-    "postgresql": "SELECT count(DISTINCT pid) FROM pg_locks WHERE NOT granted AND pid IN"
-    " (SELECT pid FROM pg_locks JOIN pg_database ON oid = database"
-    " WHERE datname = current_database())",
-    "mysql": "SELECT count(*) FROM information_schema.processlist WHERE db = database()"
-    " AND id <> connection_id() AND (info LIKE 'INSERT%' OR info LIKE '%FOR UPDATE')"
-    " AND time >= 1",
-}
 
 
 def entries(**priorities):
@@ -60,8 +52,14 @@ def closing(action):
 
 
 def waiting_sessions():
+    if connection.vendor == "mysql":
+        return count_running("^INSERT|FOR UPDATE$", min_seconds=1)
     with connection.cursor() as cursor:
-        cursor.execute(WAITING[connection.vendor])
+        cursor.execute(
+            "SELECT count(DISTINCT pid) FROM pg_locks WHERE NOT granted AND pid IN"
+            " (SELECT pid FROM pg_locks JOIN pg_database ON oid = database"
+            " WHERE datname = current_database())"
+        )
         return cursor.fetchone()[0]
 
 

@@ -39,6 +39,7 @@ from distcron_app.scheduler.workers import (
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
 from tests.cost import hang_guard
+from tests.integration.concurrency import count_running
 from tests.integration.scheduler.pools import (
     HOUR,
     assignment,
@@ -52,11 +53,6 @@ from tests.integration.scheduler.pools import (
 from tests.jobs import database_session
 from tests.messages import has_terms
 from tests.services import wait_for
-
-RUNNING_STATEMENTS = {
-    "postgresql": "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND query LIKE %s",
-    "mysql": "SELECT 1 FROM information_schema.processlist WHERE info LIKE %s",
-}
 
 
 @pytest.fixture
@@ -720,9 +716,7 @@ def test_a_worker_reuses_its_session_until_idle(make_pool, settings, monkeypatch
 @pytest.mark.parametrize("in_thread", [False, True])
 def test_stopping_a_job_cancels_its_statement(pool, in_thread):
     def is_running():
-        with connection.cursor() as cursor:
-            cursor.execute(RUNNING_STATEMENTS[connection.vendor], [f"%AS {alias}"])
-            return bool(cursor.fetchall())
+        return count_running(f"AS {alias}$") > 0
 
     alias = f"blocked_{uuid.uuid4().hex}"
     job = limited(1, "tests.slow_statement", alias=alias, in_thread=in_thread)

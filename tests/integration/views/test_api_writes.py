@@ -18,6 +18,7 @@ from distcron_app import operations
 from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 from tests.integration.api_client import client_for
+from tests.integration.concurrency import count_running
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
@@ -121,20 +122,6 @@ def test_one_concurrent_request_wins(api):
     assert Run.objects.count() == 1
 
 
-def sessions_inserting_a_key():
-    sessions = {
-        "postgresql": "pg_stat_activity WHERE datname = current_database() AND state = 'active'"
-        " AND query",
-        "mysql": "information_schema.processlist WHERE db = database() AND info",
-    }
-    with connection.cursor() as cursor:
-        cursor.execute(
-            f"SELECT count(*) FROM {sessions[connection.vendor]} LIKE %s",
-            ["INSERT INTO _distcron_idempotencykey%"],
-        )
-        return cursor.fetchone()[0]
-
-
 @pytest.mark.databases("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("schedule", "code", "runs"), [("close", "", 1), ("gone", "not_found", 0)])
@@ -165,7 +152,7 @@ def test_requests_that_wait_for_a_key_get_the_outcome_of_the_first(api, schedule
                 requests = [pool.submit(send, number)]
                 assert stored.wait(30)
                 requests += [pool.submit(send, number), pool.submit(send, number)]
-                wait_for(lambda: sessions_inserting_a_key() == 2)
+                wait_for(lambda: count_running("^INSERT INTO .distcron_idempotencykey") == 2)
                 both_are_waiting.set()
             assert [request.result().get("code", "") for request in requests] == [code] * 3
             assert Run.objects.count() == runs

@@ -6,11 +6,8 @@ unexport PYTHONDONTWRITEBYTECODE
 # Test stages that share the cores would disturb each other.
 .NOTPARALLEL:
 
-# The first of these that is Python 3.11 or later; PYTHON=… overrides it.
-PYTHON ?= $(shell sh .ci/find-python python3 python3.11 python3.12 python3.13 python3.14)
-# A Python for Django 6; if there is none, Python 3.13 is installed.
-DJANGO6_PYTHON ?= $(shell sh .ci/find-python --minor 13 || sh .ci/find-python --minor 12)
-
+# The first optimized Python 3.11 or later among these, or else any; PYTHON=… overrides it.
+PYTHON ?= $(shell sh .ci/find-python python3 python3.11 python3.12 python3.13 python3.14 /usr/bin/python3)
 ANY_PYTHON = $(or $(PYTHON),$(error Python 3.11 or later is needed))
 
 # `make test PYTHON_VERSION=3.14 DJANGO_VERSION=6.1` uses a virtualenv with these versions.
@@ -222,7 +219,7 @@ $(VENV)/.installed: requirements.txt pyproject.toml $(CONSTRAINTS)
 	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV)
 
 .venv-django6.1/.installed: requirements.txt pyproject.toml constraints/django6.1.txt
-	python=$(or $(DJANGO6_PYTHON),$$(sh .ci/install-python 3.13)) && \
+	python=$$(sh .ci/install-python 3.13) && \
 	    sh .ci/venv .venv-django6.1 "$$python" constraints/django6.1.txt $(DEV)
 
 $(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.%: $(VENV)/.installed

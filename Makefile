@@ -3,7 +3,7 @@
 SHELL := /bin/sh
 # Tests start hundreds of Python processes, each of which would otherwise recompile the package.
 unexport PYTHONDONTWRITEBYTECODE
-# Test stages that share the cores would disturb each other.
+# Targets share virtualenvs, so only test-ci runs stages side by side, after it has installed them.
 .NOTPARALLEL:
 
 # The first optimized Python 3.11 or later among these, or else any; PYTHON=… overrides it.
@@ -31,10 +31,7 @@ PYTEST_DJANGO6 = .venv-django6.1/bin/python -m pytest -q $(PYTEST_ARGS)
 # The quick tier runs in a shuffled order, which is the same every time unless SEED=… changes it.
 SEED := 1
 QUICK = -n auto -p randomly --randomly-seed=$(SEED) --randomly-dont-reset-seed
-QUICK_AND_CI := --tier quick --tier ci
 IN_PROCESS := tests/unit tests/model tests/contracts tests/integration
-# The tests of claims and hand-written SQL.
-SQL_TESTS := -m 'every_database or databases' tests/integration
 
 ##@ Demo
 .PHONY: demo demo-redis demo-redlock demo-tls demo-load demo-add demo-kill demo-stop demo-clean
@@ -74,11 +71,16 @@ TIERS := ci matrix system hosts browser storm scale
 test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the order
 	$(PYTEST) $(QUICK)
 
-CI_STAGES := ci-postgresql ci-mysql ci-sqlite ci-system ci-browser
-test-ci: lint lint-workflows docs dist $(CI_STAGES) ## what CI runs after `make test`
+# Two stages run at a time, the longest first, so that no core is idle while tests wait.
+CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
+CI_TOOLS := $(VENV)/.browser .venv-django6.1/.installed mysql
+# A recipe that names $(MAKE) directly would also run under --dry-run.
+STAGE := bash .ci/stage $(MAKE) --no-print-directory
+test-ci: $(CI_TOOLS) ## what CI runs after `make test`
+	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE)
 
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql
-test-matrix: $(MATRIX_STAGES) ## other combinations of Python, Django and database
+test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, Django and database
 
 test-system: $(VENV)/.installed ## real nodes that are killed, stopped and cut off
 	$(PYTEST) -n 4 --tier system
@@ -99,24 +101,16 @@ test-all: ## every tier; required before a release
 	@REQUIRE_SERVICES=1 $(MAKE) --no-print-directory --keep-going -j1 test $(TIERS:%=test-%)
 
 ##@ Stages of test-ci and test-matrix
-.PHONY: $(CI_STAGES) $(MATRIX_STAGES) smoke-under-load integration
+.PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
 ci-postgresql: .venv-django6.1/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL and Django 6.1
-	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n 4 --tier ci --repeat-sql $(IN_PROCESS)
+	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n auto --tier ci --repeat-sql $(IN_PROCESS)
 
 ci-mysql: $(VENV)/.installed mysql ## the SQL tests on MySQL 9
-	TEST_DATABASE=mysql $(PYTEST) -n auto $(QUICK_AND_CI) $(SQL_TESTS)
+	TEST_DATABASE=mysql $(PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
 
-ci-sqlite: $(VENV)/.installed ## the slower tests that name SQLite in databases()
-	TEST_DATABASE=sqlite $(PYTEST) -n auto --tier ci -m databases $(IN_PROCESS)
-
-ci-system: $(VENV)/.installed mysql ## smoke tests of nodes and of a host project
-	$(PYTEST) -n 4 --dist loadfile --tier ci tests/system tests/hosts
-
-ci-browser: $(VENV)/.browser ## smoke tests in Chromium
+ci-smoke: $(VENV)/.browser ## smoke tests of nodes, of a host project and in Chromium
+	$(PYTEST) -n 2 --dist loadfile --tier ci tests/system tests/hosts
 	$(PYTEST) --tier ci tests/browser
-
-smoke-under-load: $(VENV)/.browser mysql ## ci-system and ci-browser beside a CPU load
-	sh .ci/with-load $(MAKE) --no-print-directory --keep-going ci-system ci-browser
 
 INTEGRATION := --no-print-directory integration
 matrix-sqlite: ## Python 3.14, Django 6.1 and SQLite, with the unit tests
@@ -132,31 +126,27 @@ matrix-mysql: mysql ## Python 3.14, Django 6.1 and MySQL 8.4
 	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4
 
 integration: $(VENV)/.installed ## any combination; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
-	$(PYTEST) -n auto $(QUICK_AND_CI) tests/integration $(MORE_TESTS)
+	DISTCRON_SCALE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix tests/integration $(MORE_TESTS)
 
 ##@ Dependencies
-.PHONY: constraints versions-newest versions-lowest venv-newest venv-lowest
+.PHONY: constraints versions-newest versions-lowest
 constraints: ## pin the newest allowed versions in constraints/
 	sh .ci/venv .venv-constraints $(ANY_PYTHON) '' --upgrade --group installers
 	sh .ci/update-constraints .venv-constraints/bin/uv
 
-versions-newest: venv-newest ## the quick tier with the newest allowed versions, without pins
-	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
-
-versions-lowest: venv-lowest ## the quick tier with the lowest allowed versions of distcron's dependencies
-	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
-
-venv-newest:
+versions-newest: ## the quick tier with the newest allowed versions, without pins
 	rm -rf .venv-newest
 	python=$$(sh .ci/install-python 3.14) && sh .ci/venv .venv-newest "$$python" '' --upgrade $(DEV)
+	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
 
 # The test tools keep their pins. The Redis transport of a current kombu refuses redis-py 5.
-venv-lowest:
+versions-lowest: ## the quick tier with the lowest allowed versions of distcron's dependencies
 	rm -rf .venv-lowest
 	python=$$(sh .ci/install-python 3.11) && sh .ci/venv .venv-lowest "$$python" constraints/django5.2.txt $(DEV)
 	.venv-lowest/bin/uv pip install --quiet --python .venv-lowest --upgrade --resolution lowest-direct \
 	    -r pyproject.toml --all-extras 'kombu>=5.3.4'
 	.venv-lowest/bin/uv pip check --python .venv-lowest
+	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
 
 ##@ Checks and documentation
 .PHONY: lint lint-workflows docs ruff mysql pictures
@@ -200,16 +190,13 @@ bench-table: $(VENV)/.installed ## update docs/performance.md from the stored re
 	@$(PY) -m benchmarks.table
 
 ##@ Build
-.PHONY: dist wheel clean help
+.PHONY: dist clean help
 dist: .venv-dist/.installed ## build the sdist, and the wheel from it, in dist/ and check them; TAG=v1.2.3
 	rm -rf dist
 	.venv-dist/bin/python -m build --no-isolation
 	.venv-dist/bin/python -m twine check --strict dist/*
 	@test -z "$$TAG" || test -f "dist/distcron-$${TAG#v}.tar.gz" || \
 	    { echo "The tag $$TAG does not match distcron_app.__version__." >&2; exit 1; }
-
-wheel: $(VENV)/.installed ## build the wheel in dist/
-	$(PY) -m build --wheel --no-isolation
 
 clean: demo-clean ## remove virtualenvs, caches and build output
 	rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist

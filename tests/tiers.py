@@ -1,7 +1,6 @@
 """A pytest plugin that puts every test in one tier, and selects tests by tier.
 
 A test belongs to the tier of its directory, unless ``@pytest.mark.tier(name)`` moves it.
-``@pytest.mark.slow`` moves a quick test to CI, except the first case of a parametrized one.
 Without arguments, pytest runs the quick tier. With paths, it runs all of their tests.
 """
 
@@ -30,12 +29,14 @@ class Tier:
 
 _IN_PROCESS = ("unit", "model", "contracts", "integration")
 TIERS = {
-    QUICK: Tier("every feature, on SQLite and Valkey", _IN_PROCESS),
+    QUICK: Tier("the fast tests, on SQLite and Valkey", _IN_PROCESS),
     "ci": Tier(
         "mypy, docs, PostgreSQL, MySQL, Redis, Django 6.1, slower tests and smoke tests",
         marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
     ),
-    "matrix": Tier("the integration tests on other combinations of Python, Django and database"),
+    "matrix": Tier(
+        "full sizes, and other combinations of Python, Django and database", marked_in=_IN_PROCESS
+    ),
     "system": Tier("real nodes that are killed, stopped and cut off", ("system",)),
     "hosts": Tier("the wheel in other projects, and the files in deploy/", ("hosts", "deployment")),
     "browser": Tier("the dashboard and the admin in Chromium", ("browser",)),
@@ -51,7 +52,7 @@ def command_of(tier):
     return "make test" if tier == QUICK else f"make test-{tier}"
 
 
-def tier_of(path, marked=None, vendors=VENDORS, is_slow=False):
+def tier_of(path, marked=None, vendors=VENDORS):
     """Return the tier of a test in this file, given the arguments of its markers.
 
     Raise LookupError if no tier would run it.
@@ -63,10 +64,12 @@ def tier_of(path, marked=None, vendors=VENDORS, is_slow=False):
         allowed = [name for name, tier in TIERS.items() if directory in tier.marked_in]
         if marked not in allowed:
             raise LookupError(f"in this directory, tier() takes one of {allowed}, got {marked!r}")
+        if marked == "ci" and set(vendors) == {"sqlite"}:
+            raise LookupError("the ci tier has no stage on SQLite")
         return marked
     for name, tier in TIERS.items():
         if directory in tier.directories:
-            return "ci" if name == QUICK and (is_slow or "sqlite" not in vendors) else name
+            return "ci" if name == QUICK and "sqlite" not in vendors else name
     raise LookupError("its directory is not listed in tests/tiers.py")
 
 
@@ -137,10 +140,8 @@ def _placement(item):
     """Return a test's tier and the database vendors that it runs on."""
     tier, databases = item.get_closest_marker("tier"), item.get_closest_marker("databases")
     vendors = VENDORS if databases is None else databases.args
-    is_first_case = hasattr(item, "callspec") and not any(item.callspec.indices.values())
-    is_slow = item.get_closest_marker("slow") is not None and not is_first_case
     try:
-        return tier_of(item.path, tier and ", ".join(tier.args), vendors, is_slow), vendors
+        return tier_of(item.path, tier and ", ".join(tier.args), vendors), vendors
     except LookupError as error:
         raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
 

@@ -44,7 +44,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [ci-postgresql, ci-mysql, ci-sqlite, ci-system, ci-browser]
+        target: [ci-postgresql, ci-smoke, ci-mysql]
     uses: ./.github/workflows/make.yml
     with:
       arguments: ${{ matrix.target }}

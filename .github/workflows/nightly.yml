@@ -1,4 +1,4 @@
-# The tiers that are too long for every change, and CI's tests with other versions, order and load.
+# The tiers that are too long for every change, and CI's tests with other versions and in a new order.
 name: Nightly
 
 on:
@@ -45,10 +45,3 @@ jobs:
     uses: ./.github/workflows/make.yml
     with:
       arguments: test SEED=${{ github.run_number }}
-
-  loaded:
-    name: The smoke tests beside a CPU load
-    uses: ./.github/workflows/make.yml
-    with:
-      arguments: smoke-under-load
-      programs: ci

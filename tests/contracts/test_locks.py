@@ -285,7 +285,7 @@ class TestFileLocks(LockContract):
         backend.release(take(backend, "schedule:1").values())
         assert os.listdir(folder) == []
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_kill9_of_the_holder_frees_its_lock(self, holder, other):
         assert take(other, "schedule:1") == {}
         holder.send_signal(signal.SIGKILL)
@@ -293,7 +293,7 @@ class TestFileLocks(LockContract):
         assert other.held() == []
         assert set(take(other, "schedule:1")) == {"schedule:1"}
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_paused_holder_keeps_its_lock(self, holder, other):
         holder.send_signal(signal.SIGSTOP)
         assert take(other, "schedule:1") == {}
@@ -306,7 +306,7 @@ class TestFileLocks(LockContract):
         backend.inspect([])
         assert set(take(other, "schedule:1")) == {"schedule:1"}
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_forked_child_does_not_keep_the_lock(self, node_settings, other):
         node = spawn_node(settings=node_settings, hold="schedule:1", fork=True)
         assert node.stdout.readline() == "held\n"

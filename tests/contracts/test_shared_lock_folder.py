@@ -89,7 +89,7 @@ def test_two_users_lose_no_increment(folder, spawn):
     assert os.listdir(folder) == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_file_belongs_to_the_group_whatever_the_umask(folder, spawn):
     assert answer(spawn(USERS[0], hold="schedule:1")) == "held"
     found = (folder / "schedule:1.lock").stat()
@@ -119,7 +119,7 @@ def test_listing_deletes_files_left_by_dead_processes(folder):
     assert os.listdir(folder) == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_root_and_the_users_exclude_each_other(folder, spawn):
     # Without root, both processes run as the same user.
     backend = FileLockBackend(str(folder), note="node-a")
@@ -131,7 +131,7 @@ def test_root_and_the_users_exclude_each_other(folder, spawn):
     assert take(backend, "schedule:1") == {}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_process_outside_the_group_is_refused(folder, spawn):
     folder.chmod(0o2775)
     said = answer(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
@@ -166,7 +166,7 @@ def test_shared_folder_is_not_a_problem(folder, mode):
     assert directory_problem(str(folder)) is None
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_directory_owned_by_a_non_member_is_rejected(folder, spawn):
     if IS_ROOT:
         os.chown(folder, STRANGER[0], GROUP)

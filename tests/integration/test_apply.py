@@ -48,7 +48,7 @@ def mix(version, prefix="a"):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_result_equals_that_of_create_or_update(frozen_clock, observe):
     user = make_user(*EVERYTHING)
@@ -63,7 +63,7 @@ def test_result_equals_that_of_create_or_update(frozen_clock, observe):
     assert observe(lambda: schedules.apply(wanted, user=user)) == observe(one_by_one)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_statements_do_not_grow_with_the_entries(frozen_clock):
     user = make_user(*EVERYTHING)
     schedules.apply(mix(2, "warm"), user=user)  # caches the calendar and the content type

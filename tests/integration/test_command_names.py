@@ -225,7 +225,7 @@ def test_allowed_commands_are_listed_with_the_jobs(admin_user):
     assert listed["commands"] == ["manage.py send_report"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pages_show_the_masked_line(stored, client):
     client.force_login(make_user(*VIEWS, "run_schedule"))
     schedule, run = stored[1], stored[1].runs.get()
@@ -242,7 +242,7 @@ def test_pages_show_the_masked_line(stored, client):
         assert not leaks(page), url
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("text", "expected"),
@@ -268,7 +268,7 @@ def test_searches_find_a_command(stored, admin_client, text, expected):
         assert keys(page.context["cl"].result_list) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "of_schedules", "of_runs"),

@@ -170,7 +170,7 @@ def test_a_thousand_schedules_have_the_same_scheduled_times_and_marks_everywhere
     assert min(seen[code] for code in ("gap", "fold", "moved", "excluded")) > 20
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_rule_and_a_schedule_of_it_have_the_same_scheduled_times_and_marks() -> None:
     rules = (one for one in Rules(seed=2026).schedules(RULES) if one.cron and not one.calendar)
     compared = 0

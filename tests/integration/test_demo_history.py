@@ -32,7 +32,7 @@ def now() -> datetime:
     return moment
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_every_chart_is_full_and_adds_up_to_the_stored_and_pruned_runs(now: datetime) -> None:
     rows = Counter(Run.objects.values_list("state", flat=True))
     pruned = RunDay.objects.aggregate(**{f"{state}_sum": Sum(state) for state in STATES})

@@ -52,7 +52,7 @@ def run_commands(page: str) -> None:
         assert result.code == 0, (arguments, result)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("source", examples("# billing/jobs.py"))
 def test_job_example_registers_and_syncs(source: str) -> None:
     Calendar.objects.create(name="Holidays")

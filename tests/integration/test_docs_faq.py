@@ -117,7 +117,7 @@ def test_a_django_cron_class_runs_on_its_interval() -> None:
         assert results(run_until(timedelta(hours=4), only="billing-cleanup")) == ["done"] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_jobs_from_other_schedulers_keep_their_timing() -> None:
     with frozen_clock(MONDAY):
         reports = run_until(timedelta(days=7), only="billing-send-report")

@@ -104,7 +104,7 @@ def has_work():
     return DueReader(get_config(), Clock()).may_have_work(without=())
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "defaults", "expected"),
@@ -132,7 +132,7 @@ def test_python_and_sql_agree(enter, name, defaults, expected):
 
 
 class TestStarts:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.every_database
     def test_staging_leaves_everything_for_production(self, limited, enter, clock):
         limited()
@@ -178,7 +178,7 @@ class TestStarts:
         node_clock.seconds += RECHECK_SECONDS
         assert reader.may_have_work(without=())
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_manual_run_and_its_retries_stay_where_requested(self, limited, enter, clock):
         limited(job=failing_job(), max_attempts=2, retry_stops_at_next=True)
         enter("staging")
@@ -206,7 +206,7 @@ class TestStarts:
         assert run.state == "queued"
         assert "another environment" in explain_run(run, database_now()).warning
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.every_database
     def test_only_a_backfill_requested_here_continues(self, limited, enter, clock):
         schedule = limited()
@@ -278,7 +278,7 @@ class TestAlerts:
         notifications.deliver(get_config())
         assert len(mailoutbox) == 1
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):
         def check_twice():
             for _check in range(2):
@@ -311,7 +311,7 @@ class TestVerdicts:
         enter("staging")
         return schedule
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.every_database
     def test_nothing_needs_attention(self, troubled):
         now = database_now()
@@ -326,7 +326,7 @@ class TestVerdicts:
             assert not schedules_matching(state=state).exists()
         assert "VEVENT" not in feed(troubled, now)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_metrics_leave_it_out(self, troubled, enter, client):
         enter("staging", METRICS_CLIENTS=["127.0.0.1"])
         text = client.get(reverse("distcron:metrics")).text
@@ -334,7 +334,7 @@ class TestVerdicts:
         assert 'distcron_schedules{state="invalid"} 0\n' in text
         assert "distcron_schedule_silent_timestamp_seconds{" not in text
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_pages_and_commands_say_why(self, troubled, admin_client):
         note = troubled.environment_note()
         assert "production" in note

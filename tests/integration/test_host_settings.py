@@ -55,7 +55,7 @@ def test_actions_check_the_csrf_token_without_the_middleware(settings, admin_use
     assert client.post(url, data | {"csrfmiddlewaretoken": token}).status_code == 302
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_run_ids_and_paging_links_have_no_thousand_separator(admin_client, settings):
     settings.USE_THOUSAND_SEPARATOR = True
     for offset in range(PAGE_SIZE + 1):

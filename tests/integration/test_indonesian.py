@@ -46,7 +46,7 @@ def reader(client: Client) -> Client:
     return client
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_of_the_dashboard_is_indonesian(
     name: str, reader: Client, rows: dict[str, Any]
@@ -54,13 +54,13 @@ def test_page_of_the_dashboard_is_indonesian(
     assert english_on(reader.get(reverse(f"distcron:{name}"))) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_without_rows_is_indonesian(name: str, reader: Client) -> None:
     assert english_on(reader.get(reverse(f"distcron:{name}"))) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "name",
     ["failed", "lost", "recovered", "late", "running", "skipped", "coalesced", "queued"],
@@ -69,13 +69,13 @@ def test_page_of_a_run_is_indonesian(name: str, reader: Client, rows: dict[str, 
     assert english_on(reader.get(rows[name].get_absolute_url())) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_page_of_every_schedule_is_indonesian(reader: Client, rows: dict[str, Any]) -> None:
     pages = [reader.get(schedule.get_absolute_url()) for schedule in Schedule.objects.all()]
     assert [english_on(page) for page in pages] == [set()] * 7
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "path",
     [
@@ -94,7 +94,7 @@ def test_question_about_schedules_is_indonesian(
     assert english_on(reader.get(f"/cron/{path}")) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pages_write_every_time_with_a_colon(reader: Client, rows: dict[str, Any]) -> None:
     addresses = [reverse(f"distcron:{name}") for name in DASHBOARD]
     addresses += [rows[name].get_absolute_url() for name in ("schedule", "failed")]
@@ -120,7 +120,7 @@ def test_revert_is_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> 
     assert english_on(reader.get(address)) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("verb", "row"), [("run_now", "schedule"), ("pause", "schedule"), ("resume", "paused")]
 )
@@ -132,7 +132,7 @@ def test_confirmation_is_indonesian(
     assert english_on(reader.post(address, {"reason": "", "idempotency_key": "x"})) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_done_actions_are_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> None:
     address = reverse("distcron:pause", args=[rows["schedule"].pk])
     sent = {"reason": "Libur", "idempotency_key": "k" * 32}
@@ -160,7 +160,7 @@ def locked(rows: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield rows
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_held_locks_are_shown_in_indonesian(reader: Client, locked: dict[str, Any]) -> None:
     page = reader.get(reverse("distcron:locks"))
     assert "web-1" in page.text
@@ -190,7 +190,7 @@ def test_release_of_a_lock_is_asked_and_refused_in_indonesian(
     assert [english_on(page) for page in (asked, refused)] == [set(), set()]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_released_lock_is_shown_in_indonesian(reader: Client, locked: dict[str, Any]) -> None:
     lock = f"schedule:{locked['running'].schedule_id}"
     address = f"{reverse('distcron:release_lock')}?name={lock}&level=standard"
@@ -203,7 +203,7 @@ def test_released_lock_is_shown_in_indonesian(reader: Client, locked: dict[str, 
     assert english_on(lost) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("address", "status"),
     [
@@ -263,7 +263,7 @@ def _details(reader: Client, model: str) -> list[Any]:
     return [reader.get(reverse(f"admin:distcron_{model}_change", args=[key])) for key in keys]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_admin_form_is_indonesian_and_refuses_so(reader: Client, rows: dict[str, Any]) -> None:
     address = reverse("admin:distcron_schedule_add")
     assert english_on(reader.get(address)) == set()
@@ -273,7 +273,7 @@ def test_admin_form_is_indonesian_and_refuses_so(reader: Client, rows: dict[str,
     assert english_on(refused) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["index", "distcron_schedule_history", "distcron_schedule_delete"])
 def test_other_pages_of_the_admin_are_indonesian(
     name: str, reader: Client, rows: dict[str, Any]
@@ -283,7 +283,7 @@ def test_other_pages_of_the_admin_are_indonesian(
     assert english_on(reader.get(reverse(f"admin:{name}", args=row))) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("verb", "done"), [("run", "masuk antrean"), ("pause", "1 jadwal dijeda")])
 def test_admin_action_confirms_and_reports_in_indonesian(
     verb: str, done: str, reader: Client
@@ -297,7 +297,7 @@ def test_admin_action_confirms_and_reports_in_indonesian(
     assert english_on(page) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "words",
     [
@@ -318,7 +318,7 @@ def test_command_output_is_indonesian(words: list[str], rows: dict[str, Any]) ->
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "words",
     [
@@ -340,7 +340,7 @@ def test_command_of_the_locks_output_is_indonesian(
     assert english_words(f"{answer.out}\n{answer.error}") == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_doctor_output_is_indonesian(locked: dict[str, Any]) -> None:
     answer = ctl("doctor", "--lang", "id")
     assert "name:orphan" in answer.out
@@ -387,7 +387,7 @@ def test_node_logs_its_events_in_indonesian() -> None:
         assert expected in line
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_english_page_is_recognised_as_such(client: Client, rows: dict[str, Any]) -> None:
     client.force_login(User.objects.create_superuser("ratna"))
     found = english_on(client.get(reverse("distcron:overview")))

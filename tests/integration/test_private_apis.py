@@ -558,7 +558,7 @@ if sys.version_info < (3, 14):
         assert dedicated._forget_closed_event_loop() is None
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db
 @pytest.mark.parametrize("target", CONTRACTS)
 def test_target_works_as_assumed(target, monkeypatch, caplog):

@@ -171,7 +171,7 @@ def by_apply(user, schedule):
 INTERFACES = [by_admin, by_dashboard, by_api, by_cli, by_python]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 class TestSchedules:
     @pytest.mark.parametrize("on_delete", PROTECTING)
     def test_a_protected_one_stays_with_a_message(self, project, on_delete):
@@ -411,7 +411,7 @@ def prune_as_node():
     return node.prune_if_due()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 class TestPruning:
     @pytest.mark.parametrize("on_delete", PROTECTING)
     def test_a_protected_run_stays_and_is_reported(self, project, on_delete):
@@ -526,7 +526,7 @@ class TestPruning:
             lifecycle.join_partitions()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("on_delete", PROTECTING)
 def test_a_protected_token_or_calendar_gives_a_message(project, on_delete):
     user = make_user(is_superuser=True)
@@ -546,7 +546,7 @@ def test_a_protected_token_or_calendar_gives_a_message(project, on_delete):
     assert exists(token)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("on_delete", handlers("PROTECT", "CASCADE"))
 def test_replacing_days_keeps_those_that_the_project_needs(project, on_delete):
     calendar = Calendar.objects.create(name="Holidays")

@@ -89,14 +89,14 @@ def test_every_word_of_the_dashboard_is_from_a_catalogue(
     assert {address: words for address, words in found.items() if words} == {}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("pseudo")
 def test_every_word_of_the_admin_is_from_a_catalogue(reader: Client, rows: dict[str, Any]) -> None:
     for model in ("schedule", "run", "node", "auditentry"):
         assert plain_on(reader.get(reverse(f"admin:distcron_{model}_changelist"))) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("pseudo")
 @pytest.mark.parametrize(
     "words",
@@ -115,7 +115,7 @@ def test_every_word_of_the_command_is_from_a_catalogue(
     assert plain_words(f"{answer.out}\n{answer.error}") == set()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_page_in_plain_letters_is_recognised_as_such(
     reader: Client, rows: dict[str, Any]
 ) -> None:

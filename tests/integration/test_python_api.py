@@ -85,7 +85,7 @@ def test_timing_replaces_the_previous_one(when, expected):
     assert verbs() == ["add", "change"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("field", "code", "call"),
     [

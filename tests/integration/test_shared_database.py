@@ -97,7 +97,7 @@ def outcomes():
 
 
 class TestChains:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("middle", ["*", ""])
     @pytest.mark.parametrize(
         ("origin", "first"),
@@ -153,7 +153,7 @@ class TestChains:
 
 
 class TestAlerts:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("environments", ["*", "", "production staging"])
     def test_failure_reminder_and_recovery(self, enter, clock, heard, broken, environments):
         daily("a", environments)

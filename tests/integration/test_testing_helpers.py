@@ -90,7 +90,7 @@ def test_one_off_is_due_to_the_microsecond(empty):
     assert [run.error for run in run_due(at)] == ["OSError: down"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 def test_retry_resumes_from_the_checkpoint_and_starts_the_chain(clock):
     def flaky(ctx: JobContext):
@@ -106,7 +106,7 @@ def test_retry_resumes_from_the_checkpoint_and_starts_the_chain(clock):
     assert [(run.attempt, run.result) for run in run_due(SECOND)] == [(2, 7), (1, 8)]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_run_until_runs_each_time_but_run_due_coalesces(clock):
     add(spread_seconds=60)
     runs = run_until(2.5 * DAY)
@@ -118,14 +118,14 @@ def test_run_until_runs_each_time_but_run_due_coalesces(clock):
             move(NINE)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_automatic_pause_and_resume(clock):
     add(fail, max_attempts=2, auto_pause_after=1, auto_pause_minutes=36 * 60)
     runs = run_until(2.5 * DAY)
     assert [(run.scheduled_at, run.attempt) for run in runs] == [(NINE, 2), (NINE + 2 * DAY, 2)]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_backfill_waits_for_the_end_of_maintenance(clock):
     add()
     schedules.pause("daily", reason="test")
@@ -138,7 +138,7 @@ def test_backfill_waits_for_the_end_of_maintenance(clock):
     assert {(run.trigger, run.started_at) for run in runs} == {("backfill", end)}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_selection_priority_and_raising(empty):
     for key, priority in (("low", 0), ("high", 5), ("other", 9)):
         add(fail, key, priority=priority, concurrency_key="shared")
@@ -151,7 +151,7 @@ def test_selection_priority_and_raising(empty):
     assert Run.objects.get(job="other").state == "failed"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("delivery", Schedule.Delivery.values)
 @pytest.mark.parametrize("fails", [False, True])
 def test_writes_and_commit_callbacks(empty, delivery, fails, django_capture_on_commit_callbacks):

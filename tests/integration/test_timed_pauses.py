@@ -38,7 +38,7 @@ def paused(key="close", until=RESUME, **values):
     return Schedule.objects.get(key=key)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "hours"),
     [

@@ -31,7 +31,7 @@ def add(admin_client):
     return post
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("amount", ["2 ", " 2", "2.0", "+2", "120 menit"])
 def test_interval_keeps_its_unit(add, amount):
     add(**HOURS, interval_seconds=amount)
@@ -62,7 +62,7 @@ def test_form_reads_indonesian_spellings(add):
     assert schedule.backoff_delays == "30, 300"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_interval_counts_from_its_start(add, admin_client):
     form = admin_client.get(reverse("admin:distcron_schedule_add")).context["adminform"].form
     for anchor in ("", form.initial["interval_anchor"]):
@@ -71,7 +71,7 @@ def test_interval_counts_from_its_start(add, admin_client):
     assert [each.next_run_at for each in Schedule.objects.all()] == [EVENING] * 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "cron", ["0 0 9 * * MONDAY", "@daily 09:00", "0 9 * * mon to fri", "0 9 * * * UTC"]
 )

@@ -160,7 +160,7 @@ def test_released_code_can_insert_into_the_current_schema(release):
     assert_rows_are_intact(release)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
     insert_released_rows(release)
     response = client.get(reverse("distcron:api_runs"), headers=authorization(release))

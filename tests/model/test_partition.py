@@ -17,14 +17,14 @@ def run(model):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_job_never_overlaps_its_successor():
     found = run(Partition(COVERED))
     print(f"\npartitions: {found}")
     assert not found.broken, str(found)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("guard", "broken"),
     [
@@ -39,7 +39,7 @@ def test_each_guard_is_needed(guard, broken):
     assert run(Partition(COVERED, without=guard)).broken == broken
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("fault", ["A frozen", "B-Redis", "flapping", "flush"])
 def test_each_documented_limit_allows_an_overlap(fault):
     assert run(Partition(COVERED | {fault})).broken == OVERLAP

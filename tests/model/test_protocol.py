@@ -207,7 +207,7 @@ def test_protocol_satisfies_its_invariants(name: str) -> None:
     assert not found.broken, str(found)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("guard", "broken", "setting"), WITHOUT, ids=[row[0] for row in WITHOUT])
 def test_removing_a_guard_violates_an_invariant(
     guard: str, broken: str, setting: dict[str, Any]

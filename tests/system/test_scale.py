@@ -17,6 +17,7 @@ from benchmarks.figures import percentile
 from benchmarks.pages import fill
 from distcron_app.lifecycle import TRANSITIONS
 from tests.services import wait_for
+from tests.sizes import IS_FULL
 from tests.system.checker import violations
 from tests.system.cluster import Cluster, manage, next_second
 from tests.system.conftest import MakeCluster
@@ -24,7 +25,6 @@ from tests.system.conftest import MakeCluster
 pytestmark = pytest.mark.tier("scale")
 
 
-IS_FULL = os.environ.get("DISTCRON_SCALE") == "1"
 # The length of the simulated minute for the thousand schedules.
 EVERY_SECONDS = int(os.environ.get("DISTCRON_SCALE_EVERY", "6"))
 RUNS = 1_000_000 if IS_FULL else 20_000

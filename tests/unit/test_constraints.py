@@ -83,7 +83,7 @@ def test_the_package_does_not_pin_its_dependencies():
     ("arguments", "expected"),
     [
         ("test", {"constraints/django5.2.txt"}),
-        ("test-ci", {"constraints/django5.2.txt", "constraints/django6.1.txt"}),
+        ("test-ci docs dist", {"constraints/django5.2.txt", "constraints/django6.1.txt"}),
         *((f"test PYTHON_VERSION=3.13 DJANGO_VERSION={key}", {FILES[key]}) for key in FILES),
         ("versions-newest", {""}),
     ],

@@ -46,7 +46,7 @@ def python(project: Path, *arguments: str) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_quickstart_runs_its_job(project: Path) -> None:
     append(project / "shop/settings.py", QUICKSTART, "settings.py")
     append(project / "shop/settings.py", QUICKSTART, "settings.py, for SQLite")

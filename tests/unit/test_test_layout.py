@@ -34,7 +34,7 @@ def imported_test_modules(source: str) -> set[str]:
     return TEST_MODULES & set(re.findall(r"\w+", " ".join(imported_names(source))))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_nothing_imports_a_test_module() -> None:
     paths = [path for top in ("tests", "benchmarks") for path in (ROOT / top).rglob("*.py")]
     found = {

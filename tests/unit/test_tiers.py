@@ -26,8 +26,7 @@ def test_every_test_file_and_tier_marker_is_in_a_tier():
             found.add(tier_of(path))
         for argument in re.findall(r"[@=\[ ]pytest\.mark\.tier\((\".*?\")\)", path.read_text()):
             found.add(tier_of(path, ast.literal_eval(argument)))
-    # The matrix repeats the integration tests of other tiers.
-    assert found == TIERS.keys() - {"matrix"}
+    assert found == TIERS.keys()
 
 
 def test_no_test_file_is_outside_the_tests_directory():
@@ -44,7 +43,7 @@ def test_no_test_file_is_outside_the_tests_directory():
         ("unit/jobs/test_new.py", {"marked": "ci"}, "ci"),
         ("integration/test_new.py", {"vendors": ("sqlite", "mysql")}, "quick"),
         ("integration/test_new.py", {"vendors": ("postgresql",)}, "ci"),
-        ("integration/test_new.py", {"is_slow": True}, "ci"),
+        ("integration/test_new.py", {"marked": "matrix"}, "matrix"),
         ("deployment/test_new.py", {}, "hosts"),
         ("system/test_new.py", {"marked": "scale"}, "scale"),
     ],
@@ -63,6 +62,7 @@ def test_directory_and_markers_give_the_tier(path, markers, tier):
         ("unit/test_new.py", {"marked": ""}),
         ("integration/test_new.py", {"vendors": ("mariadb",)}),
         ("integration/test_new.py", {"vendors": ()}),
+        ("integration/test_new.py", {"vendors": ("sqlite",), "marked": "ci"}),
     ],
 )
 def test_a_test_that_no_tier_would_run_is_refused(path, markers):
@@ -75,7 +75,7 @@ def test_the_makefile_runs_every_tier():
     assert {f"make {name}" for name in targets} == {"make test-all", *map(command_of, TIERS)}
     (in_test_all,) = re.findall(r"^TIERS := (.*)", MAKEFILE, re.M)
     assert {QUICK, *in_test_all.split()} == TIERS.keys()
-    assert set(re.findall(r"--tier (\w+)", MAKEFILE)) == TIERS.keys() - {"matrix"}
+    assert set(re.findall(r"--tier (\w+)", MAKEFILE)) == TIERS.keys()
 
 
 def test_the_contributing_guide_lists_every_tier():
@@ -95,7 +95,7 @@ def test_plain(tmp_path):
     (tmp_path / "locked/inner").mkdir(parents=True)
     (tmp_path / "locked").chmod(0)
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_slow(): ...
 
 @pytest.mark.django_db
@@ -104,10 +104,9 @@ def test_query(): ...
 @pytest.mark.every_database
 def test_claim(): ...
 
-@pytest.mark.slow
-@pytest.mark.parametrize("first", "ab")
-@pytest.mark.parametrize("second", "cd")
-def test_cases(first, second): ...
+@pytest.mark.tier("matrix")
+@pytest.mark.every_database
+def test_nightly(): ...
 """
 
 
@@ -115,12 +114,12 @@ def test_cases(first, second): ...
 @pytest.mark.parametrize(
     ("tier", "expected"),
     [
-        (QUICK, {"plain", "query", "claim", "cases[c-a]"}),
-        ("ci", {"slow", "cases[c-b]", "cases[d-a]", "cases[d-b]"}),
-        ("ci --repeat-sql", {"query", "claim", "slow", "cases[c-b]", "cases[d-a]", "cases[d-b]"}),
+        (QUICK, {"plain", "query", "claim"}),
+        ("ci", {"slow"}),
+        ("ci --repeat-sql", {"query", "claim", "slow"}),
     ],
 )
-def test_a_session_runs_its_share_of_slow_tests_and_leaves_no_files(tier, expected, tmp_path):
+def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected, tmp_path):
     project, temporary = tmp_path / "project", tmp_path / "tmp"
     (project / "tests/integration/lifecycle").mkdir(parents=True)
     temporary.mkdir()

@@ -20,10 +20,9 @@ def matrix(workflow, name):
     return job(workflow, name)["strategy"]["matrix"]
 
 
-def prerequisites(target):
-    (line,) = re.findall(rf"^{target}: (.*?) ##", MAKEFILE, re.M)
-    variables = dict(re.findall(r"^(\w+) := (.*)", MAKEFILE, re.M))
-    return re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], line).split()
+def stages(tier):
+    (line,) = re.findall(rf"^{tier.upper()}_STAGES := (.*)", MAKEFILE, re.M)
+    return line.split()
 
 
 def declared(prefix):
@@ -33,18 +32,18 @@ def declared(prefix):
 
 def test_ci_has_a_job_for_each_stage_of_its_tier():
     jobs = matrix("ci.yml", "checks")["target"] + matrix("ci.yml", "stages")["target"]
-    assert jobs == prerequisites("test-ci")
+    assert sorted(jobs) == sorted(stages("ci"))
 
 
 def test_the_other_tiers_run_nightly():
     tiers = [f"test-{name}" for name in TIERS if name not in (QUICK, "ci", "matrix")]
-    assert matrix("nightly.yml", "tiers")["target"] == prerequisites("test-matrix") + tiers
+    assert matrix("nightly.yml", "tiers")["target"] == stages("matrix") + tiers
 
 
 def test_the_newest_and_the_lowest_versions_run_nightly():
     targets = matrix("nightly.yml", "versions")["target"]
     assert targets == ["versions-newest", "versions-lowest"]
-    assert [prerequisites(target) for target in targets] == [["venv-newest"], ["venv-lowest"]]
+    assert targets == re.findall(r"^(versions-\w+):", MAKEFILE, re.M)
 
 
 def test_the_job_that_installs_from_a_git_url_fetches_the_full_history():

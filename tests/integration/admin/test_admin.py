@@ -32,7 +32,7 @@ def admin() -> Client:
 # --- the form ---------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [
@@ -93,7 +93,7 @@ def test_a_stored_job_that_is_not_registered_is_shown_and_kept(admin: Client) ->
     assert "gone.job (not registered)" in admin.get(url(schedule)).text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) -> None:
     sent = new(kind="once", cron="", run_at="2030-07-01T09:00:00", timezone="America/New_York")
     assert admin.post(reverse(ADD), sent).status_code == 302
@@ -108,7 +108,7 @@ def test_the_next_runs_are_listed_once_with_zone_and_utc(admin: Client) -> None:
     assert page.count("02:30 WIB</time>") == page.count("19:30 UTC") == 10
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_secret_argument_is_masked_and_kept_when_it_is_left_alone(admin: Client) -> None:
     schedule = make_schedule(job="tests.call_api", arguments={"api_key": "s3cret", "batch": 1})
     page = admin.get(url(schedule)).text
@@ -130,7 +130,7 @@ def test_a_secret_argument_can_be_replaced(admin: Client) -> None:
     assert AuditEntry.objects.get().after == {"arguments": {"api_key": "••••"}}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_job_with_a_permission_is_neither_offered_nor_accepted_without_it() -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))
@@ -225,7 +225,7 @@ def queries_of(client: Client, address: str) -> list[str]:
     return [query["sql"] for query in captured.captured_queries]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_list_of_schedules_takes_as_many_queries_for_twenty_rows_as_for_two(
     admin: Client,
 ) -> None:
@@ -270,7 +270,7 @@ def test_a_filter_of_the_list_of_runs_is_searched_for_once(admin: Client) -> Non
     assert "1 run" in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_are_found_by_number_schedule_and_job(admin: Client) -> None:
     wanted = make_run(schedule=make_schedule(name="Wanted", key="wanted"))
     gone = make_run()
@@ -325,7 +325,7 @@ def test_the_list_can_be_filtered_and_searched(admin: Client, query: str) -> Non
     assert "Wanted" in page and ">Other" not in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("model", ["run", "node", "auditentry"])
 def test_history_is_read_only(admin: Client, model: str) -> None:
     make_run(node=make_node())
@@ -390,7 +390,7 @@ def test_a_viewer_sees_a_schedule_with_its_arguments_masked() -> None:
     assert client.post(url(schedule), change(schedule, name="x")).status_code == 403
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_hostile_text_is_inert_on_every_page(admin: Client) -> None:
     node = make_node(name=HOSTILE, host=HOSTILE, alert=HOSTILE)
     schedule = make_schedule(
@@ -435,7 +435,7 @@ def test_a_stale_refusal_shows_hostile_text_inert(admin: Client) -> None:
     assert "&lt;script&gt;" in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("language", ["en", "id"])
 def test_every_page_renders_in_both_languages(admin: Client, language: str) -> None:
     run = make_run(node=make_node())

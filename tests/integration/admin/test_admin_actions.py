@@ -57,7 +57,7 @@ def rows() -> list[Any]:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("verb", ["run", "pause", "resume"])
 @pytest.mark.parametrize("role", list(ROLES))
 def test_page_and_action_need_their_permission(role: str, verb: str) -> None:
@@ -72,7 +72,7 @@ def test_page_and_action_need_their_permission(role: str, verb: str) -> None:
     assert (AuditEntry.objects.count() == 1) is ((role, verb) in MAY)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("role", ["viewer", "editor", "runner", "pauser"])
 def test_buttons_and_list_actions_are_hidden_without_their_permission(role: str) -> None:
     schedule = make_schedule()
@@ -133,7 +133,7 @@ def test_confirmed_list_action_applies_to_all_selected_schedules(admin: Client) 
     }
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_double_click_creates_one_run_with_the_same_response(admin: Client) -> None:
     schedule = make_schedule()
     first = admin.post(act("run"), sent(schedule), follow=True).text
@@ -152,7 +152,7 @@ def test_each_page_carries_its_own_key(admin: Client) -> None:
     assert len(keys) == 2 and all(len(key) == 32 for key in keys)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_busy_schedule_names_the_run_that_blocks(admin: Client) -> None:
     schedule = make_schedule(name="Report")
     active = make_run(schedule=schedule, state="running")
@@ -210,7 +210,7 @@ def test_pause_and_resume_are_audited_and_logged(admin: Client) -> None:
     assert Schedule.objects.get().state == "active"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pausing_a_paused_schedule_is_reported(admin: Client) -> None:
     schedule = make_schedule(state="paused")
     page = admin.post(act("pause"), sent(schedule), follow=True).text
@@ -230,7 +230,7 @@ def test_a_hostile_reason_is_shown_inert(admin: Client) -> None:
         assert "<script>alert(" not in page and "&lt;script&gt;alert(" in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("ids", ["", "abc", "0", "9" * 40, "1;drop", "-1", "²"])
 def test_ids_of_nothing_bring_the_list_back(admin: Client, ids: str) -> None:
     page = admin.get(act("run"), {"ids": ids}, follow=True)

@@ -157,7 +157,7 @@ def test_arguments_that_the_job_does_not_take_are_refused_on_their_field(
     assert row().arguments == {}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("button", ["_save", "_continue", "_preview", "_saveasnew", "_addanother"])
 def test_a_posted_change_is_refused_and_says_why(code: Code, admin: Client, button: str) -> None:
     before = Schedule.objects.filter(key=KEY).values().get()
@@ -218,7 +218,7 @@ def test_it_is_not_deleted_and_the_page_says_why(code: Code, admin: Client) -> N
     assert deleted.startswith("1 ") and "defined in code" in kept
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_editing_a_schedule_removed_from_code_makes_it_user_managed(
     code: Code, admin: Client
 ) -> None:
@@ -247,7 +247,7 @@ def test_schedule_removed_from_code_can_be_deleted(code: Code, admin: Client) ->
     assert Schedule.objects.count() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("value", "keys"), [("yes", [KEY]), ("left", ["gone"]), ("no", ["mine"]), ("x", [])]
 )
@@ -264,7 +264,7 @@ def test_the_list_is_filtered_by_definition_source(
     assert shown == keys
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_schedule_page_says_where_it_is_defined(code: Code, admin: Client) -> None:
     page = admin.get(row().get_absolute_url()).text
     assert "<dt>Defined in code</dt><dd><code>shop.jobs:42</code></dd>" in page
@@ -274,7 +274,7 @@ def test_the_schedule_page_says_where_it_is_defined(code: Code, admin: Client) -
     assert "deploy and sync" in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_page_shows_when_the_schedule_was_removed_from_code(code: Code, admin: Client) -> None:
     code.drop()
     synced()

@@ -74,7 +74,7 @@ def test_a_cell_without_anything_can_be_left_out_of_a_card(admin: Client) -> Non
     assert empty == ["Next run"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_filter_is_offered_if_schedules_differ(admin: Client) -> None:
     make_schedule(key="first", timezone="Asia/Jakarta")
     assert "?timezone=" not in page(admin, "schedule", "changelist")
@@ -85,7 +85,7 @@ def test_a_filter_is_offered_if_schedules_differ(admin: Client) -> None:
     assert list(listed) == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("frozen_clock")
 def test_excluded_time_is_not_shown_as_the_next_run(admin: Client) -> None:
     calendar, today = (

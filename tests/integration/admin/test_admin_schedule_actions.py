@@ -70,7 +70,7 @@ def test_the_button_of_a_row_only_asks_and_its_key_makes_a_second_click_harmless
     assert Run.objects.count() == AuditEntry.objects.count() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_all_that_match_are_counted_and_changed_beyond_the_page(admin: Client) -> None:
     for number in range(53):
         make_schedule(name=f"Wanted {number}")
@@ -116,7 +116,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
     assert not Schedule.objects.filter(timezone="Europe/Riga").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("verb", list(ADMIN_ACTIONS))
 def test_a_page_that_asks_has_no_inline_style_or_script(admin: Client, verb: str) -> None:
     page = admin.get(act(verb), {"ids": make_schedule().pk}).text
@@ -191,7 +191,7 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
     assert AuditEntry.objects.filter(verb="backfill").count() == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("missed", "is_decided_later", "queued"),
     [("", False, 0), ("from_now", False, 0), ("misfire", True, 0), ("all", False, 30)],
@@ -230,7 +230,7 @@ def test_export_can_be_imported_and_masks_secrets(admin: Client) -> None:
 # --- the list ---------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
     now = database_now()
     failing, mended, late, paused = (
@@ -249,7 +249,7 @@ def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
     assert listed(admin, "?paused=long") == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: Client) -> None:
     assert "?owner=" not in admin.get(reverse(LIST)).text
     make_schedule(key="till", tags="shop money", owner="Ratna")
@@ -259,7 +259,7 @@ def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: C
     assert listed(admin, "?q=workshop") == ["bench"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_list_sorts_by_failures_last_and_next_with_nothing_last(admin: Client) -> None:
     now = database_now()
     for key, failures in (("none", 0), ("two", 2), ("one", 1)):

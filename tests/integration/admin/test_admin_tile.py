@@ -41,7 +41,7 @@ def tile(asked: HttpRequest) -> str:
     return " ".join(strip_tags(found[0].replace("<td", " <td")).split()) if found else ""
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_tile_shows_overall_health() -> None:
     asked = request(is_superuser=True)
     shown = tile(asked)

@@ -71,7 +71,7 @@ def every_field(calendar: Calendar) -> dict[str, str]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_every_field_is_stored_and_shown_again(admin: Client) -> None:
     sent = month_ends(**every_field(Calendar.objects.create(name="Holidays")))
     assert admin.post(reverse(ADD), sent).status_code == 302
@@ -117,7 +117,7 @@ def test_days_and_times_are_in_the_audit_entry(admin: Client) -> None:
     assert (after["calendar_date"], after["calendar_time"]) == ("2027-01-31", "09:30:00")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_several_rules_are_typed_in_several_lines(admin: Client) -> None:
     admin.post(reverse(ADD), new(cron=" 0 1 * * * \r\n\r\n0 2 * * mon\r\n"))
     schedule = Schedule.objects.get()
@@ -125,7 +125,7 @@ def test_several_rules_are_typed_in_several_lines(admin: Client) -> None:
     assert "0 1 * * *\n0 2 * * mon</textarea>" in admin.get(url(schedule)).text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "field"),
     [
@@ -152,7 +152,7 @@ def test_an_error_is_on_the_field_that_is_wrong(
     assert Schedule.objects.count() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "field"),
     [

@@ -165,7 +165,7 @@ def test_a_single_day_is_typed_once_and_can_be_moved(admin):
     assert stored() == [("2027-01-02", "2027-01-02", "")]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     calendar, today = make_calendar(), utc_now().date()
@@ -182,7 +182,7 @@ def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     assert set(calendar.entries.values_list("first", flat=True)) == {*days, today} - {days[500]}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("last", "warned"), [("2014-12-25", True), ("2199-12-25", False)])
 def test_warning_when_the_calendar_runs_out(admin, last, warned):
     calendar = make_calendar(last)
@@ -222,7 +222,7 @@ def test_import_is_previewed_keeps_typed_days_and_leaves_out_observances(admin):
     assert AuditEntry.objects.get(verb="change").after == {"entries": [f"2027-08-17 {HOSTILE}"]}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 def test_import_adds_once_and_replaces_on_request(admin):
     calendar = make_calendar("2047-08-17")
@@ -243,7 +243,7 @@ def test_import_of_a_country_in_a_popup(admin):
     assert CalendarEntry.objects.filter(first__month=8, summary="Independence Day").count() == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_import_with_more_names_than_form_fields(admin):
     lines = [f"{date(2010, 1, 1) + timedelta(days=n)} Day {n}" for n in range(1500)]
     preview = admin.post(reverse(ADD), sent(dates="\n".join(lines)))
@@ -263,7 +263,7 @@ def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, clie
     assert CalendarEntry.objects.get().calendar.name == "Own"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "text"),
     [

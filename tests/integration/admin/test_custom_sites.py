@@ -80,7 +80,7 @@ def test_register_keeps_the_projects_class_and_can_be_repeated():
     assert ops.check(None) == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("model", MODELS[::-1])
 def test_a_site_with_one_model_has_no_broken_link(mount, admin_client, schedule, model):
     mount(site("ops", [model]))

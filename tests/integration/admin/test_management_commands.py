@@ -58,7 +58,7 @@ def errors(response):
     return response.context["adminform"].form.errors
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_only_allowed_commands_are_offered_described_and_saved(admin_client):
     page = admin_client.get(reverse(ADD)).text
     assert '<option value="manage.py report">' in page
@@ -68,7 +68,7 @@ def test_only_allowed_commands_are_offered_described_and_saved(admin_client):
     assert "MANAGEMENT_COMMANDS" in errors(add(admin_client, "", "flush"))["arguments"][0]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("line", "args"),
     [
@@ -84,7 +84,7 @@ def test_a_command_line_is_stored_as_a_list(admin_client, line, args):
     assert schedule.arguments.get("args") == args
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("line", ["--nope", "--verbosity 9", "--title 'open", "--rate x", "export"])
 def test_an_invalid_command_line_is_rejected_and_redisplayed(admin_client, line):
     response = add(admin_client, line)
@@ -98,7 +98,7 @@ def test_json_that_contradicts_the_picker_is_rejected(admin_client):
     assert errors(response).as_data()["arguments"][0].code == "other_command"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("args", [[], ["--title", "it's\na b"], ["--title", ""], ["--verbosity 2"]])
 def test_an_unrelated_edit_keeps_the_stored_arguments(admin_client, args):
     schedule = stored_report(*args)
@@ -109,7 +109,7 @@ def test_an_unrelated_edit_keeps_the_stored_arguments(admin_client, args):
     assert (schedule.state, schedule.arguments["args"]) == ("active", args)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_secret_survives_an_edit_and_is_masked_in_errors(admin_client):
     schedule = stored_report("--password", "hunter-22")
     data = inputs(admin_client.get(url(schedule)).text)
@@ -145,7 +145,7 @@ def test_validation_opens_no_file_and_prints_nothing(tmp_path, capsys):
     assert capsys.readouterr() == ("", "")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("command", ["broken", "absent"])
 def test_a_command_that_only_nodes_can_load_is_saved_unchecked(admin_client, command):
     assert add(admin_client, "--anything", command).status_code == 302

@@ -23,14 +23,14 @@ def save(client, path, **values):
     return client.post(path, inputs(client.get(path).text) | values)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_saving_returns_to_next_even_after_save_and_continue(admin_client):
     target = reverse("distcron:schedules") + "?state=active&q=a"
     continued = save(admin_client, with_next(url(make_schedule()), target), _continue="1")
     assert save(admin_client, continued.url, name="Renamed").url == target
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "target",
     ["", "https://other.invalid/", "//other.invalid/", "javascript:x", "relative", "/" + "é" * 400],
@@ -62,7 +62,7 @@ def test_lists_link_to_the_dashboard(admin_client, model, route):
     assert f'href="{reverse(f"distcron:{route}")}"' in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("permission", ["view_schedule", "change_schedule"])
 def test_a_schedule_links_to_its_dashboard_page_only_with_the_view_permission(client, permission):
     schedule = make_schedule()

@@ -277,7 +277,7 @@ HOSTILE_RULES = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
 def test_a_hostile_text_takes_little_work(rule: str) -> None:
     place = "America/St_Johns"
@@ -289,7 +289,7 @@ def test_a_hostile_text_takes_little_work(rule: str) -> None:
         build_preview(data, None)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
 def test_a_hostile_rule_gets_an_inert_response(admin: Client, rule: str) -> None:
     answer = admin.post(reverse(PREVIEW), typed(cron=rule))

@@ -103,7 +103,7 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
     assert next_run(schedule) == "2026-12-02 14:00:00"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_list_page_and_form_show_the_scheduled_time_of_the_runner(editor: Client) -> None:
     with frozen_clock(datetime(2096, 12, 2, 7, 0, tzinfo=UTC)):
         schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
@@ -150,7 +150,7 @@ def by_command(client: Client, schedule: Schedule) -> None:
     assert ctl("resume", schedule.key).code == 0
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "resume", [by_form, by_list_action, by_queryset_update, by_save, by_command]
 )
@@ -214,7 +214,7 @@ def test_the_same_claim_wins_without_an_edit() -> None:
     assert len(lifecycle.claim([decision(schedule)], make_node().pk).runs) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @override_settings(TIME_ZONE="Asia/Shanghai")
 def test_a_new_schedule_has_the_project_s_zone(editor: Client) -> None:
     page = editor.get(reverse("admin:distcron_schedule_add")).text
@@ -262,7 +262,7 @@ def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     assert (schedule.name, schedule.cron) == ("Theirs", "30 2 * * *")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")
@@ -292,7 +292,7 @@ def test_a_refused_page_previews_the_entered_schedule(editor: Client) -> None:
     assert "At 04:30 on the 1st of January" in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_consent_to_one_change_does_not_cover_a_later_one(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")
@@ -317,7 +317,7 @@ def test_after_a_reload_the_save_works(editor: Client) -> None:
     assert schedule.name == "Mine"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
     user = make_user(is_superuser=True)
@@ -351,7 +351,7 @@ def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     assert schedule.name == "Report"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_bad_rows_are_shown_as_invalid_and_good_ones_continue(editor: Client) -> None:
     """In the admin."""
     bad = {
@@ -392,7 +392,7 @@ def test_fixing_an_invalid_row_in_the_form_makes_it_active(editor: Client) -> No
 NAMES = ["🚀" * 200, "𝓔" * 100 + "é" * 100]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", NAMES)
 def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name: str) -> None:
     sent = typed(

@@ -56,7 +56,7 @@ def notes(found: Preview) -> dict[str, Note]:
 # --- without cron text ----------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
     admin: Client,
 ) -> None:
@@ -121,7 +121,7 @@ def test_minutes_and_hours_are_typed_as_such(admin: Client) -> None:
 # --- notes and their buttons ------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_button_fills_in_the_form_and_stores_nothing(admin: Client) -> None:
     sent = new(kind="cron", cron="0 0 13 * fri", notes="mine", _preview="1")
     page = admin.post(reverse(ADD), sent).text
@@ -227,7 +227,7 @@ def test_a_key_is_made_from_the_name_and_is_free(admin: Client) -> None:
     assert list(keys) == ["morning-report", "morning-report-2", "heartbeat"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_double_click_saves_and_runs_once(admin: Client) -> None:
     sent = inputs(admin.get(reverse(ADD)).text) | new(_runonce="1")
     answers = [admin.post(reverse(ADD), sent, follow=True) for _ in range(2)]
@@ -238,7 +238,7 @@ def test_a_double_click_saves_and_runs_once(admin: Client) -> None:
     assert "already saved" in answers[1].text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_schedule_that_is_saved_paused_runs_when_a_user_resumes_it(admin: Client) -> None:
     assert 'name="_paused"' in admin.get(reverse(ADD)).text
     admin.post(reverse(ADD), new(_paused="1"))
@@ -249,7 +249,7 @@ def test_a_schedule_that_is_saved_paused_runs_when_a_user_resumes_it(admin: Clie
     assert Schedule.objects.get().next_run_at is not None
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_enter_after_a_refused_copy_tries_the_copy_again(admin: Client) -> None:
     first = make_schedule()
     sent = inputs(admin.get(url(first)).text) | {"_saveasnew": "1", "timezone": "Mars"}
@@ -259,7 +259,7 @@ def test_enter_after_a_refused_copy_tries_the_copy_again(admin: Client) -> None:
     assert button is not None and button[1] == "_saveasnew"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_resubmitting_different_data_is_not_treated_as_a_double_click(
     admin: Client,
 ) -> None:
@@ -278,7 +278,7 @@ def test_save_and_run_requires_the_run_permission() -> None:
     assert Schedule.objects.count() == 1 and Run.objects.count() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_copy_has_its_own_key_and_the_secrets_of_the_first(admin: Client) -> None:
     first = make_schedule(name="Report", job="tests.call_api", arguments={"api_key": "s3cret"})
     page = admin.get(url(first)).text

@@ -82,7 +82,7 @@ def counting(counts: list[int]) -> Iterator[None]:
         counts.append(len(queries))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("overlap", ["skip", "replace"])
 def test_statement_count_does_not_depend_on_the_batch_size(node: Node, overlap: str) -> None:
     def count_statements(size: int) -> list[int]:
@@ -181,7 +181,7 @@ def few_variables() -> Iterator[None]:
         yield
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.databases("mysql", "sqlite")
 @pytest.mark.usefixtures("few_variables")
 def test_each_row_of_a_large_batch_gets_its_own_values(node: Node) -> None:

@@ -374,7 +374,7 @@ CELLS = [
 class TestTheFollower:
     """The effect of the follower's state."""
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(("policy", "most", "beside", "state", "reason"), CELLS)
     def test_each_cell_of_the_overlap_table(
         self, policy: str, most: int | None, beside: list[str], state: str, reason: str
@@ -572,7 +572,7 @@ class TestCycles:
         assert sorted(outcomes) == ["refused", "saved"]
         assert ChainLink.objects.count() == 1
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_cycle_written_bypassing_the_model_ends(self) -> None:
         node, first = make_node(), due_schedule(overlap="allow")
         second = follower(overlap="allow")
@@ -590,7 +590,7 @@ class TestCycles:
         assert not Run.objects.open().exists()
         assert Run.objects.filter(state="skipped", reason="chain_depth").count() == 1
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self) -> None:
         node, first, second = make_node(), due_schedule(), follower()
         ChainLink.objects.bulk_create(

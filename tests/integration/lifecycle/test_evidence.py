@@ -99,7 +99,7 @@ class TestStorage:
             "OSError",
         )
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         "data",
         [
@@ -141,7 +141,7 @@ def test_text_of_earlier_attempts_needs_view_output(rerun, client, allowed):
         assert ("second-output" in get(name, rerun.pk, attempt=2).text) is allowed
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("number", ["0", "3", "first", "9" * 30])
 def test_unknown_attempt_is_refused(rerun, client, number):
     get = sign_in(client, *VIEWER, "distcron.view_output")
@@ -158,7 +158,7 @@ def test_cli_shows_each_attempt(rerun):
     assert "first-trace" in ctl("show", str(rerun.pk), "--json").data["attempts"][0]["traceback"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_secrets_are_masked_in_every_interface(client):
     schedule = make_schedule(job="tests.charge", arguments=ARGUMENTS)
     assert ctl("run", schedule.key).code == 0

@@ -51,7 +51,7 @@ def occupy(schedule: Schedule, active: int, waiting: int) -> list[Run]:
     return runs
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("policy", "most", "places", "active", "waiting", "state"), CELLS)
 def test_each_cell_of_the_table(
     policy: str, most: int | None, places: int, active: int, waiting: int, state: str

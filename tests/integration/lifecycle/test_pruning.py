@@ -97,7 +97,7 @@ def test_the_form_names_the_limit_that_is_too_large(field: str, value: int, text
     assert text in caught.value.messages[0]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_two_pruners_at_once_delete_each_run_once() -> None:
     schedules = [make_schedule() for _ in range(20)]
@@ -126,7 +126,7 @@ def test_two_pruners_at_once_delete_each_run_once() -> None:
     assert sum(day.succeeded for day in RunDay.objects.all()) == 3000
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)  # in one transaction MariaDB can purge nothing
 def test_more_runs_than_a_batch_of_each_schedule_are_pruned_and_summed_up() -> None:
     schedules = [make_schedule() for _ in range(3)]

@@ -38,7 +38,7 @@ def doctor_findings():
     return [finding for finding in findings if finding.code == "nodes.versions"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("a", "b", "listed", "level"),
     [

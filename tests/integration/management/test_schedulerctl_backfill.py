@@ -105,7 +105,7 @@ def test_nothing_left_to_run_is_not_an_error() -> None:
     assert Backfill.objects.count() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

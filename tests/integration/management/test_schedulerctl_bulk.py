@@ -72,7 +72,7 @@ def test_an_interrupted_retry_continues_without_repeating_a_run(monkeypatch) -> 
     assert ctl("retry", *MAIL, "--yes", "--ended-by", ended_by, "--json").data["changed"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("verb", ["retry", "cancel", "pause", "resume"])
 @pytest.mark.parametrize(
     "words",

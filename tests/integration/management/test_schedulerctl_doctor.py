@@ -143,7 +143,7 @@ def test_unusable_settings_are_findings_and_nothing_else_is_asked() -> None:
     assert answer.data["problems"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_system_checks_are_findings(healthy: None, good_redis: RedisServer) -> None:
     caches = cache_settings(good_redis.url)
     caches["distcron"]["OPTIONS"]["SOCKET_TIMEOUT"] = 5
@@ -175,7 +175,7 @@ def test_a_good_redis(healthy: None) -> None:
     assert found(answer, "redis.latency")[0][1] == "distcron"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("options", "code", "expected"),
     [
@@ -203,7 +203,7 @@ def test_a_setting_of_redis(options: tuple[str, ...], code: str, expected: str) 
     assert answer.data["problems"] == (expected == "problem")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_redis_whose_memory_is_nearly_full() -> None:
     make_node("web-1")
     with redis_server() as server, locks_on(server.url):
@@ -215,7 +215,7 @@ def test_a_redis_whose_memory_is_nearly_full() -> None:
     assert level(answer, "redis.memory") == "warning"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
     make_node("web-1")
     with redis_server() as server:
@@ -233,7 +233,7 @@ def test_a_password_is_used_and_seen(good_redis: RedisServer) -> None:
     assert "s3cret" not in answer.out + refused.out
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_replica_takes_no_locks(good_redis: RedisServer) -> None:
     make_node("web-1")
     with redis_server("--replicaof", "127.0.0.1", str(good_redis.port)) as replica:
@@ -359,7 +359,7 @@ def test_an_acl_without_the_scripts_is_a_problem() -> None:
     assert (answer.code, level(answer, "redis.lock")) == (1, "problem")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_lock_that_never_ends(healthy: None) -> None:
     client = get_redis_connection("distcron")
     key = "{distcron:lock}:schedule:7"
@@ -400,7 +400,7 @@ def instances() -> Iterator[list[RedisServer]]:
         yield [a, b, c]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_quorum_that_has_just_started(
     good_redis: RedisServer, instances: list[RedisServer]
 ) -> None:
@@ -437,7 +437,7 @@ def test_a_quorum_that_misses_instances(
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_two_instances_on_one_server(good_redis: RedisServer, instances: list[RedisServer]) -> None:
     make_node("web-1")
     a, b, _c = instances
@@ -479,7 +479,7 @@ def test_each_fix_is_listed_once(healthy: None) -> None:
     assert "free slots" in hint
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.databases("postgresql", "sqlite")  # MySQL cannot roll back DROP INDEX
 def test_a_missing_index_is_named(healthy: None) -> None:
     assert level(doctor(), "database.indexes") == "ok"
@@ -528,7 +528,7 @@ def only_connection(healthy: None, tmp_path: Path) -> Iterator[None]:
     connection.settings_dict["NAME"] = name
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("only_connection")
 @pytest.mark.parametrize(("statement", "code", "expected"), SPOILED[connection.vendor])
@@ -544,7 +544,7 @@ def test_a_spoiled_session(healthy: None, statement: str, code: str, expected: s
     assert level(doctor(), code) in (None, "ok")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_a_table_without_transactions(healthy: None) -> None:
     engine = "ENGINE=MyISAM" if connection.vendor == "mysql" else ""
@@ -745,7 +745,7 @@ def test_node_warnings(healthy: None) -> None:
     assert level(answer, "nodes.alive") == "ok"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_nodes_that_may_need_more_connections_than_there_are(healthy: None) -> None:
     has_limit = connection.vendor != "sqlite"
 
@@ -801,7 +801,7 @@ def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
     assert (answer.code, level(answer, "distcron.E018")) == (1, "problem")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("seconds", "code", "expected"), [("45", 0, "ok"), ("20", 1, "problem"), (None, 1, "problem")]
 )
@@ -835,7 +835,7 @@ def test_a_supervisor_file_that_is_missing_is_wrong_usage(healthy: None, tmp_pat
     assert "No such file" in answer.error
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_deploy_adds_djangos_deployment_checks() -> None:
     def codes(*flags: str) -> set[str]:
         findings = ctl("doctor", "--json", *flags).data["findings"]
@@ -862,7 +862,7 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
     assert "1 (endless)" in findings["schedules.retention"]["text"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("is_celery", [False, True])
 def test_file_locks_on_several_hosts_are_a_warning(healthy, tmp_path, is_celery):
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):

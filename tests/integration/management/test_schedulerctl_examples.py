@@ -114,7 +114,7 @@ def test_each_call_that_a_document_shows_is_understood() -> None:
         _parser().parse_args(shlex.split(call, comments=True))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_the_examples_in_the_reference_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -753,7 +753,7 @@ class TestThePage:
 class TestDispatcherRows:
     """With rows written by the real dispatcher, every scheduled time is explained."""
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_after_an_outage_each_time_is_explained_by_its_row(self) -> None:
         schedule = due_schedule(ago=1200, catchup_window_seconds=610)
         first = schedule.next_run_at

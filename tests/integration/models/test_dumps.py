@@ -88,7 +88,7 @@ def ids():
     return dict(Schedule.objects.values_list("key", "pk"))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("format", ["xml", "json", "jsonl", "yaml"])
 @pytest.mark.parametrize("flags", [(PRIMARY, FOREIGN), (PRIMARY,), (FOREIGN,), ()], ids=" ".join)
 def test_full_dump_restores_every_row(format, flags, dump, code):
@@ -109,7 +109,7 @@ def test_full_dump_restores_every_row(format, flags, dump, code):
     assert contents() == before
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_dump_of_an_earlier_release_loads(release, tmp_path, code):
     insert_released_rows(release)

@@ -130,7 +130,7 @@ def test_a_one_off_from_a_fixture_runs():
     assert run_node() == [(at, "succeeded")]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("seconds", "outcome"), [(5, "succeeded"), (-5, "succeeded"), (-3600, "misfire")]
 )
@@ -143,7 +143,7 @@ def test_a_finished_one_off_can_be_rescheduled(edit, frozen_clock, seconds, outc
     assert run_node() == [(at, "succeeded"), (at + seconds * SECOND, outcome)]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_fixing_an_invalid_schedule_reactivates_it(edit):
     at = database_now()
     build(kind="once", run_at=at, job="typo").save()
@@ -169,7 +169,7 @@ def test_a_new_expression_moves_the_next_run_and_outdates_open_forms(edit):
         stale.save()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_due_occurrence_that_edits_do_not_affect_runs(edit, overdue):
     edit(ends_at=overdue + 1000 * HOUR)
     edit(interval_seconds=7200)
@@ -193,7 +193,7 @@ def test_an_edit_that_stops_the_schedule_leaves_a_row(overdue, values):
     assert run_node() == [(overdue, "edited")]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("policy", "outcome"), [("from_now", "paused"), ("misfire", "succeeded")])
 def test_a_pause_accounts_for_the_due_occurrence(edit, overdue, policy, outcome):
     edit(state="paused", on_resume=policy)

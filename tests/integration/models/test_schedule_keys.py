@@ -34,7 +34,7 @@ def test_the_schedule_page_and_its_links_work(admin_client, key):
     assert "\nlines" not in admin_client.get(by_page["feed"]).text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_api_finds_every_key(client, admin_user):
     _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
     for key in KEYS:
@@ -49,7 +49,7 @@ def test_a_key_that_cannot_be_stored_is_not_found(client, segment):
     assert client.get(f"/cron/badge/{segment}.svg").status_code == 404
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admin_client):
     schedule = make_schedule(key="digest:42")
     assert admin_client.post(url(schedule), typed(schedule, name="New")).status_code == 302
@@ -57,7 +57,7 @@ def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admi
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("arguments", ['{"password": "hunter22"}', [{"password": "hunter22"}], 5])
 def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments):
     schedule = make_schedule(arguments=arguments)

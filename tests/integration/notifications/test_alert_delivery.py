@@ -90,7 +90,7 @@ def test_message_ids_differ_between_installations_and_after_a_restore(serve, set
     assert len(ids) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("status", "state"), [(200, "sent"), (500, "put_off")])
 @pytest.mark.parametrize(
     "body",
@@ -108,7 +108,7 @@ def test_any_response_body_is_recorded(serve, body, status, state):
     assert (row.answer or row.error).isprintable()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("header", "body", "seconds"),
     [
@@ -163,7 +163,7 @@ def test_discord_confirms_delivery_and_disables_mentions(serve):
     assert server.posts[0]["allowed_mentions"] == {"parse": []}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("service", [Discord, Telegram, Teams])
 def test_a_digest_fits_the_size_limit_and_counts_the_rest(serve, service):
     server = serve(service)
@@ -188,7 +188,7 @@ class TestPagerDuty:
         deliver()
         assert [each["custom_details"]["key"] for each in server.open_alerts.values()] == ["other"]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_stall_resolves_separately_from_a_failure(self, serve):
         server = serve(PagerDuty)
         schedule = make_schedule(notify_on="failed")
@@ -222,7 +222,7 @@ class TestPagerDuty:
         deliver()
         assert (server.open_alerts, notifications.prune_notifications()) == ({}, 1)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_rate_limited_backlog_is_delivered_in_full(self, serve):
         server = serve(PagerDuty)
         for _ in range(14):

@@ -97,7 +97,7 @@ class TestEventDetection:
         scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_flapping_schedule_does_not_flood(self) -> None:
         schedule = make_schedule()
         for step in range(20, 0, -1):
@@ -421,7 +421,7 @@ def test_without_recipients_there_is_one_query_per_minute(notify: Any) -> None:
     assert len(asked) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_recent_failures_are_found_by_index() -> None:
     old = ended(make_schedule(), ago=1000 * HOUR, scheduled_at=None)
     copies = [copy.copy(old) for _ in range(2000)]
@@ -440,7 +440,7 @@ class TestNodes:
     def notifier(self) -> notifications.Notifier:
         return notifications.Notifier(config=get_config(), clock=Clock())
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_many_that_sweep_at_once_send_one_message(self, smtp: MailServer) -> None:
         for _ in range(3):
             ended(make_schedule())
@@ -455,7 +455,7 @@ class TestNodes:
         assert Notification.objects.filter(sent_at__isnull=False).count() == 3
         assert len(smtp.messages) == 1
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_hung_mail_server_does_not_block_scans(self, smtp: MailServer) -> None:
         smtp.greets.clear()
         ended(make_schedule())
@@ -507,7 +507,7 @@ class TestForm:
         links = {"links-TOTAL_FORMS": 0, "links-INITIAL_FORMS": 0}
         return admin_client.post(path, {**data, **links, **typed}).text
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_recipients_and_events_are_stored(self, admin_client: Client) -> None:
         schedule = make_schedule()
         self.post(admin_client, schedule, notify="ops, a@example.com", notify_on=["lost", "late"])
@@ -517,7 +517,7 @@ class TestForm:
         assert "ops, a@example.com" in html
         assert f"{Notification.Event.LOST.label}, {Notification.Event.LATE.label}" in html
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_an_unknown_name_is_refused_with_a_suggestion(self, admin_client: Client) -> None:
         html = self.post(admin_client, make_schedule(), notify="opps")
         assert "Did you mean &#x27;ops&#x27;?" in html
@@ -593,7 +593,7 @@ class TestCommand:
             "notifications.recipient"
         ]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_the_overview_shows_an_unreachable_recipient_until_a_delivery_succeeds(
         self, hook: WebhookServer, admin_client: Client
     ) -> None:

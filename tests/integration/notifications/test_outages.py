@@ -93,7 +93,7 @@ def test_other_errors_and_commands_are_not_merged(after, settings):
     }
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_later_failures_follow_after_ten_minutes_and_then_hourly(after):
     fail(1, name="First")
     assert after(1) == ["First failed"]
@@ -151,7 +151,7 @@ def test_an_undelivered_alert_holds_nothing_back(after):
     assert after() == ["Second failed"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_recoveries_are_one_message_when_the_last_schedule_recovers(after):
     schedules = fail(4)
     after(2)
@@ -170,7 +170,7 @@ def test_a_schedule_that_keeps_failing_delays_recoveries_by_ten_minutes(after):
     assert after(1) == ["First recovered"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_stalls_and_their_ends_are_summarized(frozen_clock):
     schedules = [make_schedule() for _ in range(8)]
     for schedule in schedules[:4]:

@@ -285,7 +285,7 @@ def _rules() -> Iterator[tuple[dict[str, Any], datetime]]:
         yield rule, start + timedelta(minutes=draw.randrange(1440))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("rule", "start"), list(_rules()))
 def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start: datetime) -> None:
     schedule = make_schedule(**rule)
@@ -398,7 +398,7 @@ def test_one_by_one_waits_for_the_active_run_of_the_schedule(claimer: Claimer) -
     assert len(claimer.claim()) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_concurrency_is_limited_by_the_backfill_and_the_schedule(
     claimer: Claimer,
 ) -> None:
@@ -436,7 +436,7 @@ def test_backfill_run_receives_its_scheduled_time(claimer: Claimer) -> None:
     assert claimed.runs[0].scheduled_at == instants(backfill)[0]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_long_backfill_leaves_room_for_other_queued_runs(claimer: Claimer) -> None:
     begin(hourly(), last_at=at("2026-06-20"))
     begin(hourly(), last_at=at("2026-06-20"))
@@ -446,7 +446,7 @@ def test_a_long_backfill_leaves_room_for_other_queued_runs(claimer: Claimer) -> 
     assert len(claimed) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("policy", ["skip", "queue_one", "queue_all", "replace", "allow"])
 def test_an_occurrence_waits_behind_a_backfill_and_then_goes_first(
     claimer: Claimer, policy: str
@@ -589,7 +589,7 @@ def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
     assert lifecycle.prune_backfills() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
     django_assert_max_num_queries,
 ) -> None:

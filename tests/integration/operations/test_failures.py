@@ -118,7 +118,7 @@ def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
     assert len(Run.objects.queued_due().startable()) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client) -> None:
     own = make_schedule("close")
     make_past_run(own, "failed", fingerprint=BOOM, error="OSError: no route")
@@ -133,7 +133,7 @@ def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client
     assert len(overview(read_membership()).failures) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     admin_client: Client,
 ) -> None:

@@ -79,7 +79,7 @@ def test_commands_programs_and_tasks_are_jobs_of_their_own():
     assert all(failures.job_failures(each.error, since).count() == each.count for each in groups())
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_large_group_hides_no_other_and_costs_no_more_queries(monkeypatch):
     monkeypatch.setattr(failures, "MAX_RUNS", 5)
     monkeypatch.setattr(failures, "MAX_GROUPS", 5)
@@ -106,7 +106,7 @@ def test_a_group_needs_attention_until_its_last_schedule_recovers():
     assert (data.failing, [each.schedule_count for each in data.recovered]) == ([], [3])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_overview_retries_failures_older_than_a_day(admin_client):
     fail(2, finished_at=database_now() - timedelta(days=3))
     fail()
@@ -129,7 +129,7 @@ def test_a_row_leads_to_its_runs_and_through_all_its_schedules(admin_client, mon
     assert f"/schedules/{runs[0].schedule_id}/failures/silence/" in second.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_group_is_retried_in_batches_that_can_be_repeated(admin_client, monkeypatch):
     monkeypatch.setattr(batches, "_REQUEST_SECONDS", 0)
     monkeypatch.setattr(batches, "_BATCH_SIZE", 1)
@@ -150,7 +150,7 @@ def test_a_group_is_retried_in_batches_that_can_be_repeated(admin_client, monkey
     assert AuditEntry.objects.filter(verb="run_again").count() == 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_silence_covers_later_schedules_of_its_command_until_it_is_ended(admin_client):
     (other,) = fail(job=COMMAND, arguments={"command": "Report"})
     fail(job=COMMAND, arguments={"command": "report"})
@@ -187,7 +187,7 @@ def test_the_silence_of_one_schedule_does_not_cover_its_group():
     assert rows() == [(ERROR.job, 1, 1)]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("path", "permission"),
     [("retry", "run_schedule"), ("silence", "silence_failure"), ("end-silence", "silence_failure")],

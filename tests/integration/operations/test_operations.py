@@ -213,7 +213,7 @@ def test_no_log_entry_without_a_user() -> None:
     assert LogEntry.objects.count() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_ten_simultaneous_clicks_of_one_form_make_one_run() -> None:
     schedule = make_schedule()

@@ -448,7 +448,7 @@ class TestShown:
         assert answer.context["form"].has_error("until")
         assert Schedule.objects.get().state == "active"
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_the_admin_takes_an_end_in_the_zone_of_the_schedule(self, admin_client: Client) -> None:
         schedule = make_schedule()
         form = {

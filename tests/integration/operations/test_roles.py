@@ -64,7 +64,7 @@ def test_a_group_that_was_changed_or_deleted_stays_so_at_the_next_migrate() -> N
     assert operator.permissions.count() == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("verb", list(ADMIN_ACTIONS))
 @pytest.mark.parametrize("role", list(MAY))
 def test_a_hidden_button_is_refused_when_it_is_posted_all_the_same(role: str, verb: str) -> None:
@@ -111,7 +111,7 @@ def test_doctor_lists_other_groups_with_default_permissions():
     assert finding.text.endswith(": view_output")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("role", list(MAY))
 def test_doctor_warns_when_a_fixture_overwrites_a_default_group(role, tmp_path, settings):
     pk = Group.objects.get(name=role).pk

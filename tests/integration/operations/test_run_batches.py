@@ -92,7 +92,7 @@ def test_five_runs_take_as_many_statements_as_a_hundred(each, state):
     assert AuditEntry.objects.count() == 106
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_more_runs_than_one_batch_holds():
     run = make_run(state="queued")
     values = {name: getattr(run, name) for name in ("schedule", "job", "due_at", "state")}

@@ -63,7 +63,7 @@ def make_mix(clock, change, copies=1):
     return rows
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @every_change
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_batch_equals_single_changes(frozen_clock, change, observe):
@@ -76,7 +76,7 @@ def test_batch_equals_single_changes(frozen_clock, change, observe):
     assert together != observe(lambda: None)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @every_change
 def test_statements_do_not_grow_with_the_batch(frozen_clock, change):
     options = {"user": make_user(), "idempotency_key": "click"}

@@ -94,7 +94,7 @@ def due_times(schedule: Schedule, end: datetime) -> list[datetime]:
     return sorted(at for at in found if at < end)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("seed", range(4))
 def test_counts_and_lists_agree_with_a_walk_for_combined_options(seed: int) -> None:
     pick, end = random.Random(seed), START + timedelta(hours=24)
@@ -139,7 +139,7 @@ def test_missed_runs_are_counted_at_the_end_of_the_pause() -> None:
     assert {minute: count for minute, count in enumerate(counts) if count} == {30: 3, 33: 1}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_frequent_schedules_are_counted_and_listed_without_walking_their_runs() -> None:
     holidays = Calendar.objects.create(name="x", weekdays="1", timezone="UTC")
     options = [{}, {"spread_seconds": 4}, {"calendar": holidays}, {"max_runs": 15_000}]
@@ -224,7 +224,7 @@ def test_the_busiest_minutes_come_first_and_the_earlier_of_equal_ones() -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_thousand_schedules_are_counted_by_one_query_with_little_work(
     django_assert_num_queries: Any,
 ) -> None:

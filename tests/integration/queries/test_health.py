@@ -189,7 +189,7 @@ def test_every_interface_reports_the_same(schedule, admin_client, admin_user, ca
     assert ("No problems found" in html) is (problem in (None, "no_nodes"))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
     make_schedule(name="Unaffected")
     hung(schedule)
@@ -270,7 +270,7 @@ class TestHealthyCases:
         assert problems() == {}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_maintenance_neither_raises_nor_resolves_overdue_alerts(schedule):
     overdue(schedule)
     check()
@@ -296,7 +296,7 @@ def test_a_schedule_that_chose_its_events_still_alerts(schedule):
     assert check() == ["invalid"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     invalid(schedule)
     check()
@@ -304,7 +304,7 @@ def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     assert check() == ["invalid", "invalid"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     for _ in range(4):
         overdue(schedule)
@@ -316,7 +316,7 @@ def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     assert check() == [*kinds, "recovered"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_deleting_the_schedule_closes_its_alert(schedule):
     invalid(schedule)
     check()
@@ -326,7 +326,7 @@ def test_deleting_the_schedule_closes_its_alert(schedule):
     assert not Incident.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_incident_rows_are_compatible_with_the_first_release(schedule):
     invalid(schedule)
     check()
@@ -370,7 +370,7 @@ def test_the_checks_are_not_jit_compiled():
         assert cursor.fetchone() == ("off",)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
     invalid(schedule)
     check()
@@ -381,7 +381,7 @@ def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
     assert problems() == {}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_checks_raise_one_alert(schedule):
     invalid(schedule)

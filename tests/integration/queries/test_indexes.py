@@ -47,7 +47,7 @@ def fill_history() -> Schedule:
     return schedules[25]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_overlap_check_reads_open_runs_only() -> None:
     schedule = fill_history()
     plan = plan_of(Run.objects.filter(state__in=Run.OPEN_STATES, schedule__in=[schedule.pk]))
@@ -55,7 +55,7 @@ def test_the_overlap_check_reads_open_runs_only() -> None:
     assert indexes_used(plan, ["distcron_run_open", *SQLITE_INDEXES])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_queued_runs_are_found_by_index() -> None:
     fill_history()
     names = ["distcron_run_open", "distcron_run_open_due"]
@@ -83,7 +83,7 @@ def flood(priority: int) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("floods", [(0,), (-20, -10), (-20, -10, 0)])
 def test_higher_priority_rows_are_found_behind_floods(floods: tuple[int, ...]) -> None:
     for priority in floods:
@@ -118,7 +118,7 @@ def test_a_claimed_run_has_an_entry_in_three_indexes() -> None:
     assert found == wanted
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_ended_runs_are_found_by_schedule_state_and_age() -> None:
     schedule = fill_history()
     Run.objects.update(finished_at=schedule.created_at)
@@ -184,7 +184,7 @@ def test_sweep_queries_use_small_indexes() -> None:
     assert indexes_used(plan, ["distcron_schedule_pause_end", *by_state])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_history_of_a_schedule_is_read_in_order_by_index() -> None:
     schedule = fill_history()
     plan = plan_of(Run.objects.filter(schedule=schedule.pk).order_by("-id")[:50])

@@ -64,7 +64,7 @@ def prune_all():
         after = lifecycle.prune(after, batch=1).after
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("delivery", ["at_most_once", "transactional"])
 def test_it_is_the_previous_success_and_skips_failures(clock, delivery):
     seen = []
@@ -79,7 +79,7 @@ def test_it_is_the_previous_success_and_skips_failures(clock, delivery):
     assert seen == [None, NINE, NINE, NINE + 2 * DAY]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_manual_run_reads_it_but_does_not_advance_it(clock):
     seen = []
     add(lambda ctx: seen.append(ctx.last_success_at))
@@ -90,7 +90,7 @@ def test_a_manual_run_reads_it_but_does_not_advance_it(clock):
     assert seen == [None, NINE, NINE]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_follower_gets_the_time_that_its_previous_run_inherited(clock):
     seen = []
     follower = add(lambda ctx: seen.append(ctx.last_success_at), "follower", None)

@@ -227,7 +227,7 @@ class TestResume:
         run_due(DAY)
         return list(Schedule.objects.values_list("pk", flat=True))
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("missed", ["", "from_now", "misfire", "latest"])
     @pytest.mark.parametrize(
         "options",

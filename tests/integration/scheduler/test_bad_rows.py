@@ -139,7 +139,7 @@ def test_an_odd_row_is_planned_as_it_says() -> None:
     assert [states[f"bad-{number}"] for number in range(len(ODD))] == [state for _, state in ODD]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_rows_that_went_bad_after_they_were_planned_stop_no_tick() -> None:
     """Neither the claim, nor the start, nor the end of their runs and of the others."""
     settings = {"max_attempts": 3, "overlap": "queue_all"}

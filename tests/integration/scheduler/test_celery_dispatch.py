@@ -296,7 +296,7 @@ def test_a_user_stops_a_job(consumer: Consumer) -> None:
     assert "by siti: wrong data" in run.error
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_limit_stops_a_job(consumer: Consumer) -> None:
     run = dispatched(job="tests.heed", run_timeout_seconds=1)
     assert execute(consumer, run) == "failed"
@@ -454,7 +454,7 @@ def test_a_run_that_is_not_started_in_time_is_resent_with_its_token(
     assert lifecycle.messages_to_resend(timedelta(minutes=15)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_failed_resend_is_repeated_once_the_broker_is_back(
     publisher: CeleryPublisher, app: Celery
 ) -> None:
@@ -490,7 +490,7 @@ def test_the_run_page_says_that_celery_has_it(admin_client: Client) -> None:
     assert "missing, although" not in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_doctor_names_queues_in_which_runs_wait() -> None:
     run = dispatched()
     assert "schedules.celery" not in codes()

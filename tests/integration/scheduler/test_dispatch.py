@@ -77,7 +77,7 @@ class TestOneTick:
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=soon)
         assert Member(backend).tick().wait_seconds == pytest.approx(0.6, abs=0.002)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_a_hundred_due_schedules_cost_one_lock_call(self, backend: Counting) -> None:
         for _ in range(100):
             due_schedule(ago=1)
@@ -127,7 +127,7 @@ class TestOneTick:
         tick = member.dispatcher.tick(member.row.pk, 1, shard=Shard(number, 2))
         assert [run.schedule_id for run in tick.claimed.runs] == [urgent.pk]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_an_upcoming_burst_is_read_before_it_is_due(
         self, backend: Counting, django_assert_num_queries: Any
     ) -> None:
@@ -695,7 +695,7 @@ class TestLevels:
         assert member.dispatcher.gate.unavailable == {"quorum": "switched off by the test"}
         assert Schedule.objects.get(pk=waiting.pk).next_run_at == waiting.next_run_at
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_schedules_waiting_for_a_strict_level_do_not_starve_others(
         self, member: Members, strict: Counting
     ) -> None:

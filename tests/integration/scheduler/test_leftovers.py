@@ -100,7 +100,7 @@ def leave(pool, tmp_path):
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("lane", LANES)
 @pytest.mark.parametrize(
     "way", [name if name == "popen" else pytest.param(name, marks=CI) for name in DETACHED]
@@ -115,7 +115,7 @@ def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, l
     assert is_running(daemon)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("lane", LANES)
 def test_attached_process_is_killed_with_a_note(leave, lane):
     outcome, child = leave(lane, "exec sleep 600", {})
@@ -130,7 +130,7 @@ def test_crash_names_the_killed_processes(leave):
     assert "its processes were killed (s" in died.cause
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("lane", ["reused", "own"])
 def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_path, lane):
     gate, done = tmp_path / "gate", tmp_path / "done"
@@ -143,7 +143,7 @@ def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_
     wait_for(done.exists)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_daemon_that_detaches_again_later_is_spared(pool, leave, tmp_path):
     gate, pid_file = tmp_path / "gate", tmp_path / "second"
     os.mkfifo(gate)
@@ -176,7 +176,7 @@ def test_attached_process_of_a_shell_command_is_killed_with_a_note(leave):
     wait_for(lambda: not is_running(child))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_helpers_of_multiprocessing_get_no_note(pool):
     pool.submit([limited(1, "leftovers.semaphore", own_process=True)])
     outcome = outcome_of(pool, 1)

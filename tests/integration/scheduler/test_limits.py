@@ -140,7 +140,7 @@ def test_a_limit_that_cannot_be_used_names_its_field(
     assert problem in str(refused.value.message_dict[field])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_form_takes_every_limit() -> None:
     client = Client()
     client.force_login(make_user(username="siti", is_superuser=True))
@@ -183,7 +183,7 @@ def shown(client: Client, run: Run) -> str:
     return client.get(run.get_absolute_url()).text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_run_over_its_limit_is_shown_with_the_consequence(
     admin_client: Client, holder: Node
 ) -> None:

@@ -85,7 +85,7 @@ def test_an_invalid_reason_is_refused(values: dict[str, str], problem: str) -> N
     assert not seen()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_every_page_shows_its_actor_reason_and_end(admin_client: Client) -> None:
     assert "Maintenance" not in admin_client.get("/cron/").text
     until = database_now() + timedelta(hours=1)

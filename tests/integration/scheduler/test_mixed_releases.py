@@ -32,7 +32,7 @@ def write(schedule, **values):
     models.QuerySet(Schedule).filter(pk=schedule.pk).update(**values)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_overdue_schedules_of_other_nodes_stay_active_and_do_not_fill_the_batch(member):
     make_node(jobs=[NEW_JOB])
     for _ in range(MIN_READ_ROWS + 1):
@@ -64,7 +64,7 @@ def test_unknown_job_stays_due_until_its_grace_period_has_passed(member, frozen_
     assert member.tick().invalid == (schedule.key,)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_queued_runs_of_unknown_jobs_do_not_fill_the_batch(member):
     schedule = due_schedule(ago=-600)
     for _ in range(MIN_READ_ROWS):

@@ -65,7 +65,7 @@ def failing(count, prefix):
     return lambda: not Schedule.objects.filter(state="active").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("arrange", [unplanned, repaired, expired_pauses, old_zone_data])
 def test_statements_do_not_grow_with_the_batch(arrange):
     counts = []
@@ -85,7 +85,7 @@ def test_each_invalid_schedule_gets_its_own_reason():
         assert schedule.job in schedule.state_reason
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("arrange", [unplanned, repaired, expired_pauses, old_zone_data, failing])
 def test_sweeps_stop_when_their_time_is_up_and_continue_later(arrange, monkeypatch):
     monkeypatch.setattr(time_slice, "SLICE_SECONDS", 0)

@@ -204,7 +204,7 @@ def _is_read(query: dict[str, str]) -> bool:
 
 
 class TestRecoveries:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("delivery", ["at_least_once", "transactional"])
     @pytest.mark.parametrize("limit", [0, 1, 3])
     def test_a_run_is_recovered_as_often_as_its_schedule_allows(

@@ -109,7 +109,7 @@ def test_a_stopped_pruner_deletes_nothing() -> None:
     assert Run.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_nodes_prune_their_shards_concurrently() -> None:
     history(6, 30, keep_succeeded=2)

@@ -352,7 +352,7 @@ class TestDisplay:
         answer = ctl("nodes", "--json")
         assert [node["queues"] for node in answer.data["nodes"]] == [["reports"]]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_the_pages_show_the_queues_and_warn(
         self, unserved: Schedule, admin_client: Client
     ) -> None:
@@ -381,7 +381,7 @@ class TestDisplay:
         text = admin_client.get("/cron/").content.decode()
         assert "no node serves" not in text
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_the_command_line_warns(self, unserved: Schedule) -> None:
         (warning,) = ctl("status", "--json").data["warnings"]
         assert has_terms(warning, ("no node", "queue reports", " 1 active schedule"))

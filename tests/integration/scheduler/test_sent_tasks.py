@@ -248,7 +248,7 @@ def test_receipts_keep_the_released_keys():
     assert SentTask.from_result(full.report()) == full
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "invalid",
     [

@@ -75,7 +75,7 @@ def test_a_sync_job_cannot_opt_in() -> None:
         job(name="tests.sync", shared_loop=True)(lambda: None)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("middleware", ["", "tenant"])
 def test_concurrent_runs_have_their_own_output_and_context(
     start: Start, settings: Any, middleware: str
@@ -87,7 +87,7 @@ def test_concurrent_runs_have_their_own_output_and_context(
         assert outcome.output == f"{pk}\nWARNING shop: {pk}\n{suffix}"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("middleware", "in_task"), [("", False), ("", True), ("tenant", True)])
 def test_any_exception_ends_only_its_run(start: Start, middleware: str, in_task: bool) -> None:
     kinds = ["error", "exit", "exit_zero", "interrupt", "cancelled"]
@@ -109,7 +109,7 @@ def test_leftover_tasks_end_before_the_outcome(start: Start) -> None:
     assert (outcome.state, outcome.output) == ("succeeded", "cleaned up\n")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("how", "middleware"), [("obey", ""), ("swallow", ""), ("block", ""), ("block", "tenant")]
 )
@@ -137,7 +137,7 @@ def test_a_failed_run_does_not_time_out_while_it_is_logged(
     assert (outcome.reason, outcome.is_logged) == ("error", True)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_stuck_job_is_killed_after_the_other_runs(start: Start, tmp_path: Path) -> None:
     pool = start()
     begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))

@@ -245,7 +245,7 @@ def test_cancelled_job_writes_nothing() -> None:
     assert (outcome.state, outcome.reason, has_effect()) == ("cancelled", "shutdown", False)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "moved",
     [

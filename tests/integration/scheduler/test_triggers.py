@@ -104,7 +104,7 @@ class TestNodeRows:
 
 
 class TestHealth:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("state", ["left", "dead", "draining", "active"])
     def test_nothing_is_wrong_between_triggers(self, state):
         stopped(state=state)
@@ -112,7 +112,7 @@ class TestHealth:
         make_run(state="queued", due_at=database_now() - timedelta(seconds=1700))
         assert failed_checks() == set()
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_commands_pass_between_triggers(self):
         stopped()
         schedule = due(1700)
@@ -126,7 +126,7 @@ class TestHealth:
         answer = ctl("run", schedule.key)
         assert "next trigger" in answer.out + answer.error
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_missed_trigger_is_reported(self):
         stopped(seconds_ago=4000)
         due(3900)

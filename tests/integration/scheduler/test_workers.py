@@ -78,7 +78,7 @@ def test_outcomes_come_back_with_result_and_output(pool: ProcessPool) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> None:
     pool.submit(assignment(number, text=str(number)) for number in range(500))
     events = collect(pool, lambda seen: len(seen) >= 500)
@@ -95,7 +95,7 @@ def test_a_job_that_raises_is_a_failed_outcome(pool: ProcessPool) -> None:
     assert "tests/jobs.py" in outcome.traceback
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("own_process", [False, True])
 def test_the_job_receives_the_runs_trigger(pool: ProcessPool, own_process: bool) -> None:
     parent = ParentRun(
@@ -186,7 +186,7 @@ def test_wake_ends_a_poll_from_another_thread(pool: ProcessPool) -> None:
     timer.join()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
     pool.submit([assignment(1, "tests.own_pid"), assignment(2, "tests.own_pid")])
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
@@ -246,7 +246,7 @@ def wait_for_exit(pid: int) -> None:
     wait_for(is_gone, what=f"process {pid} to end")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
     script = textwrap.dedent(
         """
@@ -335,7 +335,7 @@ def test_user_can_cancel_an_async_job(pool: ProcessPool) -> None:
     assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool: ProcessPool,
 ) -> None:
@@ -364,7 +364,7 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     assert {each.outcome.result for each in others.values()} == {"through"}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_dedicated_worker_is_reused_until_a_job_is_stopped(pool):
     def pid(run_id):
         pool.submit([limited(run_id, "tests.own_pid", timeout_seconds=60)])
@@ -406,7 +406,7 @@ def own(run_id: int, job: str, **fields: Any) -> Assignment:
     return limited(run_id, job, own_process=True, **fields)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
@@ -423,7 +423,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     assert pool.room(0) == 4
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
     pool.submit([own(1, "tests.leave_child")])
     for pid in outcome_of(pool, 1).result:
@@ -462,7 +462,7 @@ def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     assert "too long" in outcome.error and "(SIGKILL) after 1 s" in outcome.error
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_killed_separate_process_leaves_nothing_in_other_groups(pool: ProcessPool) -> None:
     pool.submit([own(1, "tests.group_child")])
     pids = reported_pids(pool)
@@ -472,7 +472,7 @@ def test_a_killed_separate_process_leaves_nothing_in_other_groups(pool: ProcessP
         wait_for_exit(pid)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @override_settings(DISTCRON={"SHELL_COMMANDS": ("/bin/sleep",)})
 def test_a_program_dies_with_the_process_of_its_run(
     make_pool: Callable[..., ProcessPool],
@@ -498,7 +498,7 @@ def processes_with(word: str) -> list[int]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     pool: ProcessPool,
 ) -> None:
@@ -509,7 +509,7 @@ def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_lost_lease_cancels_a_separate_process_without_killing_it(
     pool: ProcessPool, tmp_path: Path
 ) -> None:
@@ -522,7 +522,7 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
     assert outcome_of(pool, 1).result == "through"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     pool.submit([own(1, "tests.deaf", gate=str(gate)), assignment(2, "tests.deaf", gate=str(gate))])
@@ -546,7 +546,7 @@ def test_a_separate_process_reports_an_external_stop(pool: ProcessPool) -> None:
     assert "its process received SIGTERM" in outcome.error
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_memory_beyond_the_limit_is_an_error_that_names_it(pool: ProcessPool) -> None:
     # The process is a fork of the one that runs the tests, whose memory counts as well.
     pool.submit([own(1, "tests.allocate", megabytes=3000, memory_limit_mb=2000)])
@@ -602,7 +602,7 @@ def test_a_thread_that_wakes_a_killed_pool_writes_into_no_connection() -> None:
 # --- recycling --------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_worker_is_replaced_after_its_runs_and_none_is_lost(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
@@ -729,7 +729,7 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
     wait_for(lambda: not is_running())
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
@@ -747,7 +747,7 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
 # --- more runs than slots ------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_isolated_runs_beyond_the_slots_wait_for_one(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
@@ -781,7 +781,7 @@ def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     assert pool.run_ids == [1]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolation):
     pool.submit(limited(number, "tests.echo", text="a", **isolation) for number in range(12))

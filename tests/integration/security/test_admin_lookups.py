@@ -41,7 +41,7 @@ def test_a_viewer_cannot_guess_a_masked_argument(client):
         assert response.status_code == 400
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("model", "lookup"),
     [

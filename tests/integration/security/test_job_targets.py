@@ -52,7 +52,7 @@ def _celery_app(monkeypatch):
     monkeypatch.setattr(celery_tasks, "project_app", lambda: app)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", WAYS)
 def test_an_operator_cannot_choose_another_command(how):
     stored, _same, other = CASES[COMMAND]
@@ -61,7 +61,7 @@ def test_an_operator_cannot_choose_another_command(how):
     assert not Run.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("job", CASES)
 @pytest.mark.parametrize("how", ["run_by_api", "backfill_by_api"])
 def test_only_the_target_needs_the_permission_to_edit(job, how):

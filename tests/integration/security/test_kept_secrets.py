@@ -64,7 +64,7 @@ def stored(schedule):
     return Schedule.objects.values_list("job", "arguments").get(pk=schedule.pk)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", [*EDITS, *RUNS, *BACKFILLS])
 def test_a_mask_that_is_no_longer_recognized_asks_for_the_value(owner, how):
     schedule = make_schedule(job=OPEN, arguments={"url": URL})
@@ -75,7 +75,7 @@ def test_a_mask_that_is_no_longer_recognized_asks_for_the_value(owner, how):
     assert not Run.objects.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", [*RUNS, *BACKFILLS])
 def test_a_run_keeps_a_secret_that_stays_masked(owner, how):
     schedule = make_schedule(job=OPEN, arguments={"url": URL})
@@ -83,7 +83,7 @@ def test_a_run_keeps_a_secret_that_stays_masked(owner, how):
     assert Run.objects.get().arguments == {"url": f"postgres://app:{SECRET}@db2/app"}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", EDITS)
 @pytest.mark.parametrize("new_job", [OPEN, TO_NUMBERS])
 def test_another_job_does_not_get_a_declared_secret(owner, how, new_job):
@@ -94,7 +94,7 @@ def test_another_job_does_not_get_a_declared_secret(owner, how, new_job):
     assert list(Schedule.objects.values_list("job", flat=True)) == [CHARGE]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", ["edit_by_api", "edit_in_admin"])
 def test_the_job_changes_once_the_value_is_entered_again(owner, how):
     schedule = make_schedule(job=CHARGE, arguments={"card": SECRET, "url": URL})
@@ -103,7 +103,7 @@ def test_the_job_changes_once_the_value_is_entered_again(owner, how):
     assert stored(schedule) == (OPEN, {"card": SECRET, "url": URL})
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("how", ["edit_by_api", "edit_in_admin", "save_as_new", "edit_in_python"])
 def test_changing_the_job_needs_the_permission_of_the_old_one(how):
     schedule = make_schedule(job=CHARGE, arguments={"batch": 1})
@@ -118,7 +118,7 @@ def test_the_cli_needs_no_job_permission():
     assert stored(schedule) == (OPEN, {"batch": 1})
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_revert_to_another_job_needs_the_permission_and_keeps_the_secret(owner):
     schedule = make_schedule(job=OPEN, arguments={})
     owner.edit_by_api(schedule, job=CHARGE)

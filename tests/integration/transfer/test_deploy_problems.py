@@ -86,7 +86,7 @@ def test_banner_and_pages_report_a_renamed_job(renamed, admin_client):
     assert not any(ADVICE in text for text in (banner(), *pages(admin_client, renamed)))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("node", "migrate_warns", "doctor_warns"),
     [
@@ -129,7 +129,7 @@ def test_missing_calendar_is_reported(code, migrate):
     assert "'Holidays' does not exist" in banner()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_code_that_differs_is_a_warning_until_it_is_synced(code, migrate, settings):
     code.define(cron("0 2 * * *", key="changed"), cron("0 2 * * *", key="removed"))
     migrate()

@@ -63,7 +63,7 @@ def test_a_removed_entry_is_reported_and_left_active(entries):
     assert (answer.code, states()["cleanup"]) == (0, "active")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_removed_entry_is_paused_once_after_confirmation(entries):
     run_import(IMPORT)
     cleanup = entries.pop("cleanup")

@@ -43,7 +43,7 @@ def load(tmp_path, allow):
 
 
 class TestManagementCommands:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("command", "note"),
         [
@@ -76,7 +76,7 @@ class TestManagementCommands:
         assert Schedule.objects.get().arguments == {"command": "clearsessions"}
         assert note in report(answer)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         "command",
         [
@@ -147,7 +147,7 @@ class TestManagementCommands:
 
 
 class TestOtherCommands:
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("text", "output"),
         [
@@ -217,7 +217,7 @@ class TestOtherCommands:
     def test_the_key_names_the_script(self, load, command):
         assert outcomes(load(f"@daily {command}", "--shell"))[0][1] == "report-py"
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("line", "hint"),
         [
@@ -330,7 +330,7 @@ class TestRepeatedImports:
         assert outcomes(load(f"A=b c\n@daily {command}")) == [("changed", "old")]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("save", SAVED_FORMS.values(), ids=SAVED_FORMS)
 def test_saved_forms_are_read_alike_and_written_back_unchanged(load, tmp_path, save):
     text = "CRON_TZ=utc\n# José\x0c\n0 */24 * * *\t/bin/echo café\n"
@@ -374,7 +374,7 @@ PIECES = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @hypothesis_settings(derandomize=True, max_examples=60)
 @given(
     st.lists(st.lists(st.sampled_from(PIECES), max_size=10).map("".join), max_size=20),

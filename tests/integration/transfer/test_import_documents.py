@@ -39,7 +39,7 @@ def load(tmp_path):
     return lambda content, *flags: import_file("import", tmp_path / "file", content, *flags)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -150,7 +150,7 @@ def test_times_are_in_the_schedules_zone(load):
     assert [row.next_run_at for row in Schedule.objects.all()] == [NEW_YORK_MORNING] * 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("rest", "message"),
     [
@@ -263,7 +263,7 @@ def test_an_unused_timing_field_is_reported(load):
     assert "interval_seconds has no effect" in report(load(VALID + "  interval_seconds: 60"))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("save", SAVED_FORMS.values(), ids=SAVED_FORMS)
 def test_saved_forms_are_read_alike(load, save):
     row = {"key": "a", "job": "tests.imported", "cron": "0 3 * * *", "name": "Café"}

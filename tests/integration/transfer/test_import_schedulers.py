@@ -56,7 +56,7 @@ def test_beat_fields_are_carried_over_or_reported(add_task):
     assert Schedule.objects.get(key="done").state == "paused"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_statements_do_not_grow_with_the_rows(add_row):
     def count(size):
         for number in range(size):

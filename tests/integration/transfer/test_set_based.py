@@ -56,7 +56,7 @@ def test_planned_import_equals_single_imports(frozen_clock):
     assert together == outcome_of(lambda: [import_schedules([each], author) for each in entries])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_statements_of_an_import_do_not_grow(frozen_clock):
     import_planned(mix(1, "warm"))
 

@@ -458,7 +458,7 @@ def test_the_requesting_user_is_audited(code: Code) -> None:
 # --- several at once --------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_ten_syncs_at_once_do_everything_once(code: Code) -> None:
     code.define(DAILY, every(5, "minutes", key="leaves"))

@@ -84,7 +84,7 @@ def cli_json(*arguments: str) -> Any:
 # --- reading ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_schedules_and_runs_match_the_cli() -> None:
     own = make_schedule("close", arguments={})
     failed = make_past_run(own, "failed", error="Boom", reason="error")
@@ -126,7 +126,7 @@ def test_locks_are_listed_without_their_owner_tokens() -> None:
     assert lock["owner_token"] == f"{token[:8]}…"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_health_matches_the_doctor() -> None:
     found = Program("view_dashboard").get("health")
     codes = {finding["code"] for finding in found["findings"]}
@@ -367,7 +367,7 @@ def test_an_idempotency_key_that_is_too_short_is_refused() -> None:
 # --- permissions --------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("path", "permission"),
     [

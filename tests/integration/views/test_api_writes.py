@@ -58,7 +58,7 @@ def concurrently(send):
         return list(pool.map(call, range(3)))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_create_update_and_delete_act_once_per_key(api):
     for _attempt in range(2):
         assert api("POST schedules", NEW, 201, KEY)["schedule"]["next_run_at"]
@@ -73,7 +73,7 @@ def test_create_update_and_delete_act_once_per_key(api):
     assert list(verbs) == ["delete", "change", "add"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "fields",
     [
@@ -106,7 +106,7 @@ def test_an_etag_does_not_match_a_recreated_schedule(api):
     api("DELETE schedules/new?reason=old", status=412, headers=headers)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 def test_one_concurrent_request_wins(api):
@@ -166,7 +166,7 @@ def test_a_schedule_in_code_is_protected(api):
     assert api("DELETE schedules/close?reason=old", status=409)["code"] == "defined_in_code"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("line", "body", "expected"),
     [

@@ -27,7 +27,7 @@ def record(target, verb="change", **values):
     return audit.record(actor=ACTOR, via="cli", verb=verb, target=target, **values)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_admin_history_and_its_link(client, allowed):
     for row in (make_schedule(), make_run(), make_node(), Calendar.objects.create(name="Holidays")):
         record(row)

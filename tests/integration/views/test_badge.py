@@ -41,7 +41,7 @@ def words(client: Client, address: str) -> list[str]:
     return [text.text or "" for text in root.iter("{http://www.w3.org/2000/svg}text")]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "states", "said"),
     [
@@ -73,7 +73,7 @@ def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
     assert words(client, url_of(own)) == ["Close", "overdue"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_uses_only_the_requested_language(client: Client) -> None:
     address = url_of(make_schedule("close", state="paused"))
     assert words(client, f"{address}&lang=id") == ["Close", "dijeda"]

@@ -68,7 +68,7 @@ def pause_for_two_reasons(customers: list[Schedule]) -> None:
     operations.pause(customers, reason="outage & <more>", actor="ops", via="cli")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("name", "value", "count"),
     [
@@ -101,7 +101,7 @@ def test_every_interface_matches_the_same(
     assert counts == [count] * len(counts)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_only_the_counted_runs_are_retried_and_each_once(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -121,7 +121,7 @@ def test_only_the_counted_runs_are_retried_and_each_once(
     assert AuditEntry.objects.filter(verb="run_again", via="dashboard").count() == 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_matching_runs_are_cancelled_with_a_reason(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -135,7 +135,7 @@ def test_matching_runs_are_cancelled_with_a_reason(
     assert Run.objects.get(cancel_requested_at__isnull=False) == running
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "query", ["tga=mail", "tag=", "tag=%20", "tag=%00", "state=x", "tag=a&tag=mail", "before=2"]
 )
@@ -158,7 +158,7 @@ def test_a_bad_filter_of_the_admin_matches_nothing(admin_client: Client, query: 
     assert not admin_client.get(f"{ADMIN}?{query}").context["cl"].result_list
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_one_pause_reason_is_resumed_from_the_confirmation(
     admin_client: Client, customers: list[Schedule]
 ) -> None:
@@ -184,7 +184,7 @@ def test_the_admin_links_to_each_pause_reason(
     assert set(admin_client.get(link).context["cl"].result_list) == set(customers[1:])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_confirmed_preview_lasts_for_all_requests(admin_client: Client) -> None:
     url = f"{ADMIN}act/backfill/"
     period = {"first_at": "2025-06-01", "last_at": "2025-06-02"}
@@ -221,7 +221,7 @@ def test_the_api_resumes_by_reason(api: Any, customers: list[Schedule]) -> None:
     assert Schedule.objects.get(state="paused") == customers[0]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "body",
     [

@@ -78,7 +78,7 @@ def links() -> list[tuple[str, str, str]]:
 class TestTheForm:
     """Links are inline rows in the form of the triggering schedule."""
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_adding_changing_and_removing_is_audited(self) -> None:
         client, a, _b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
         new = {"event": "succeeded", "follower": "b"}
@@ -96,7 +96,7 @@ class TestTheForm:
             ("siti", "change", {"links": ["failed → c"]}, {"links": []}),
         ]
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_the_page_shows_both_directions(self) -> None:
         client, a, b = signed_in(*EDITS), manual(key="a"), manual(key="b")
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
@@ -134,7 +134,7 @@ class TestTheForm:
         assert post(client, a, row | {"DELETE": "on"}).status_code == 302
         assert links() == []
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("rows", "problem"),
         [

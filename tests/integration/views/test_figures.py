@@ -17,7 +17,7 @@ def text_of(response):
     return " ".join(re.sub("<[^>]+>", " ", response.text).split())
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_that_wait_in_a_worker_do_not_count_as_busy_slots(admin_client):
     make_schedule()
     make_node("full", slots=16, running=47)

@@ -165,7 +165,7 @@ def end(of: Schedule, state: str = "succeeded") -> Run:
     return make_past_run(of, state, finished_at=now)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) -> None:
     own = make_schedule("close")
     make_past_run(own)
@@ -180,7 +180,7 @@ def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) 
         assert [found[ended("(rest)", each)] for each in OUTCOMES] == [1, 0, 0, 0, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("before", ["running", "lost", None])
 def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: str | None) -> None:
     own = make_schedule("close")
@@ -194,7 +194,7 @@ def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: 
         assert read_later(client)[ended("close", "succeeded")] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_counting_continues_after_the_clock_was_set_back(client: Client) -> None:
     own = make_schedule("close")
     read(client)
@@ -204,7 +204,7 @@ def test_counting_continues_after_the_clock_was_set_back(client: Client) -> None
     assert read_later(client)[ended("close", "succeeded")] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client) -> None:
     own = make_schedule("close")
     read(client)
@@ -215,7 +215,7 @@ def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client)
     assert read_later(client)[ended("close", "failed")] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings: Any) -> None:
     settings.DISTCRON = settings.DISTCRON | {"METRICS_SCHEDULES": 1}
     first, second = make_schedule("a"), make_schedule("b", priority=-1)
@@ -239,7 +239,7 @@ def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings:
     assert found[ended("(rest)", "succeeded")] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> None:
     own = make_schedule("close")
     read(client)
@@ -251,7 +251,7 @@ def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> Non
     assert read_later(client)[name] == pytest.approx(took)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_how_long_runs_took_is_counted_up_to_each_bound(client: Client) -> None:
     own = make_schedule("close")
     read(client)
@@ -274,7 +274,7 @@ def test_lost_leases_are_reported_by_node(client: Client) -> None:
     assert found == {'distcron_lease_lost_total{node="web-1"}': 2}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_schedule_that_is_paused_keeps_its_series(client: Client) -> None:
     own = make_schedule("close")
     read(client)

@@ -59,7 +59,7 @@ def test_the_reference_has_every_error_code():
     assert documented == STATUS_BY_CODE
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_every_operation_succeeds_with_its_example(client, token):
     """Generated requests rarely reach the successful responses."""
     make_node("web-1")

@@ -84,7 +84,7 @@ def assert_strict_headers(response: Any) -> None:
     assert response["Referrer-Policy"] == "same-origin"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
 def test_page_needs_a_login_and_exactly_its_own_permission(
     client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
@@ -106,7 +106,7 @@ def test_page_needs_a_login_and_exactly_its_own_permission(
     assert client.get(path).status_code == 200
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
 def test_page_changes_no_row_and_keeps_to_the_strict_policy(
     admin_client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
@@ -242,7 +242,7 @@ def test_language_can_be_switched(admin_client: Client) -> None:
     assert '<html lang="id">' in admin_client.get("/cron/nodes/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_only_translated_languages_are_offered(admin_client: Client, settings: Any) -> None:
     """Without the LANGUAGES setting, Django offers about a hundred languages."""
     settings.LANGUAGES = [*global_settings.LANGUAGES]
@@ -344,7 +344,7 @@ def test_the_environment_is_named_on_each_page(admin_client: Client, settings: A
     assert 'class="dc-environment dc-environment--red">PROD &lt;1&gt;<' in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", ["/cron/", "/cron/queue/"])
 def test_no_link_leads_to_a_page_that_the_user_may_not_open(client: Client, path: str) -> None:
     own = make_schedule("close", next_run_at=database_now() - timedelta(hours=1), queue="reports")

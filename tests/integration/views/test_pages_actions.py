@@ -144,7 +144,7 @@ def paused_for_three_days() -> Schedule:
     return own
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("missed", "count"), [("", 0), ("from_now", 0), ("latest", 1), ("all", 3)])
 def test_a_resume_runs_missed_times_once_on_request(
     admin_client: Client, missed: str, count: int

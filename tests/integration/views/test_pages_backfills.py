@@ -83,7 +83,7 @@ def test_change_returns_to_the_form_with_its_input(admin_client: Client) -> None
     assert 'name="per_minute" value="6"' in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("given", "text"),
     [
@@ -116,7 +116,7 @@ def test_empty_backfill_offers_no_button(admin_client: Client) -> None:
     assert 'name="expected"' not in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["backfill_schedule", "cancel_backfill"])
 def test_post_without_the_permission_changes_nothing(client: Client, name: str) -> None:
     of = own()

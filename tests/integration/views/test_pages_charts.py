@@ -44,7 +44,7 @@ NOON = TimeRange(
 # --- the list of runs by when they were due --------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> None:
     own = make_schedule("close")
     wanted = [
@@ -313,7 +313,7 @@ def attention_actions(client: Client) -> set[str]:
     return set(re.findall(r'<a class="dc-row-action[^"]*" href="([^"]+)"', html))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Client) -> None:
     make_node("web-1")
     failing, mended, paused = (
@@ -337,7 +337,7 @@ def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Cl
         assert attention_actions(client) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_overview_shows_upcoming_runs_and_start_delay(admin_client: Client) -> None:
     now = database_now()
     soon, later = make_schedule("soon"), make_schedule("later")

@@ -32,7 +32,7 @@ def shown(client: Client, target: Run | Schedule) -> str:
     return str(answer.text)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ALL_PAGES)
 def test_banner_on_every_page_while_no_scheduler_runs(admin_client: Client, name: str) -> None:
     html = admin_client.get(reverse(f"distcron:{name}")).text
@@ -51,7 +51,7 @@ def test_no_banner_while_one_of_two_nodes_is_alive(admin_client: Client) -> None
     assert NO_SCHEDULER not in admin_client.get("/cron/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ALL_PAGES)
 def test_alert_of_an_alive_node_is_on_every_page(admin_client: Client, name: str) -> None:
     make_node("web-7", alert="locks unavailable, the database decides alone")
@@ -71,7 +71,7 @@ def test_nodes_that_report_the_same_share_a_banner(admin_client: Client) -> None
     assert html.count("locks unavailable") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_overview_lists_problems_that_need_attention(admin_client: Client) -> None:
     def displayed() -> list[str]:
         html = admin_client.get("/cron/").text
@@ -115,7 +115,7 @@ def test_empty_project_shows_the_next_steps(admin_client: Client) -> None:
     assert "python manage.py runscheduler" in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("state", Run.State.values)
 def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: str) -> None:
     holder = make_node("web-1")
@@ -128,7 +128,7 @@ def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: st
     assert f"dc-state--{state}" in admin_client.get("/cron/runs/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("reason", [reason for reason in Run.Reason.values if reason])
 def test_every_reason_has_an_explanation(admin_client: Client, reason: str) -> None:
     own = make_past_run(
@@ -321,7 +321,7 @@ def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: 
     assert instants.count("02:30:00 E") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_schedule_with_a_broken_rule_still_has_a_page(admin_client: Client) -> None:
     own = make_schedule("close")
     Schedule.objects.filter(pk=own.pk).update(
@@ -425,7 +425,7 @@ def test_node_without_a_lease_is_called_silent(admin_client: Client) -> None:
     assert "Another node will recover" in admin_client.get("/cron/nodes/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
     holder = make_node(HOSTILE[:60], alert=HOSTILE, host=HOSTILE)
     own = make_schedule("close", name=HOSTILE, notes=HOSTILE, arguments={HOSTILE: HOSTILE})
@@ -473,7 +473,7 @@ def test_locks_page_shows_holder_and_time_left(admin_client: Client, settings: A
     assert token not in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_locks_are_unknown_while_redis_is_down(admin_client: Client, settings: Any) -> None:
     settings.CACHES = settings.CACHES | {
         "distcron": settings.CACHES["distcron"] | {"LOCATION": "redis://127.0.0.1:1/0"}

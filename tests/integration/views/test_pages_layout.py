@@ -30,7 +30,7 @@ def links(html: str) -> list[str]:
     return [unescape(url) for url in re.findall(r'href="([^"]*)"', html)]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_five_sections_link_to_all_their_tabs(admin_client):
     landing_pages = links(element(admin_client.get("/cron/").text, 'class="dc-nav"'))
     assert len(landing_pages) == 5
@@ -46,7 +46,7 @@ def test_section_opens_the_first_permitted_tab(client):
     assert "dc-search" not in html
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("states", "health"),
     [
@@ -92,7 +92,7 @@ def test_last_error_requires_permission_to_view_runs(client):
     assert "OSError" not in client.get(schedule.get_absolute_url()).text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_next_run_omits_a_holiday(admin_client):
     calendar = Calendar.objects.create(name="Holidays", timezone="UTC")
     schedule = make_schedule("close", timezone="UTC", calendar=calendar)

@@ -44,7 +44,7 @@ def link(html: str, rel: str) -> str | None:
     return found[1].replace("&amp;", "&") if found else None
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pages_of_runs_show_each_run_once_in_both_directions(admin_client: Client) -> None:
     ids = many_runs(make_schedule("close"), 120)
     path: str | None = ""
@@ -78,7 +78,7 @@ def test_filters_autocomplete_existing_values(admin_client: Client, client: Clie
     assert '<option value="invoices"' not in client.get("/cron/runs/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_new_runs_do_not_move_the_pages(admin_client: Client) -> None:
     own = make_schedule("close")
     many_runs(own, 60)
@@ -118,7 +118,7 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
     assert sorted(found) == [[], [], [rare.pk]]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
@@ -153,7 +153,7 @@ def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -
         assert ids_of(admin_client.get(f"/cron/runs/?{query}").text) == [wanted.pk]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("query", "code", "terms"),
     [
@@ -187,7 +187,7 @@ def test_invalid_schedule_filter_reports_the_allowed_values(admin_client: Client
     assert "active, paused, exhausted, invalid, failing, unacknowledged, overdue," in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_filter_without_matches_can_be_cleared(admin_client: Client) -> None:
     make_past_run(make_schedule("close"))
     for path, heading, command in (
@@ -205,7 +205,7 @@ def test_filter_without_matches_can_be_cleared(admin_client: Client) -> None:
         assert f"python manage.py schedulerctl {command}</code>" in empty, path
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "page",
     [
@@ -222,7 +222,7 @@ def test_an_empty_page_has_a_sentence_a_button_and_a_command(
     assert [empty.count(part) for part in parts] == [1, 1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_schedules_are_found_by_name_and_paged(admin_client: Client) -> None:
     Schedule.objects.bulk_create(
         Schedule(key=f"row-{number:03}", name=f"Row {number:03}", job="x", cron="0 2 * * *")
@@ -237,7 +237,7 @@ def test_schedules_are_found_by_name_and_paged(admin_client: Client) -> None:
     assert "Row 079" in admin_client.get("/cron/schedules/?q=row 079").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_from_the_oldest_on_are_the_same_pages_from_the_other_end(
     admin_client: Client,
 ) -> None:
@@ -356,7 +356,7 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
     assert min(queries() for _ in range(3)) <= BUDGETS[path]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_runs_are_never_counted(admin_client: Client) -> None:
     from django.db import connection
 
@@ -380,7 +380,7 @@ def fragment(path: str) -> str:
     return f"{path}{'&' if '?' in path else '?'}fragment=live"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", [*POLLED, *COUNTING], ids=stable_id)
 def test_region_alone_is_part_of_the_page(
     admin_client: Client, path: str, frozen_clock, monkeypatch
@@ -400,7 +400,7 @@ def test_region_alone_is_part_of_the_page(
         assert f'data-dc-etag="{region["ETag"].replace(chr(34), "&quot;")}"' in page
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", [*PATHS, *COUNTING], ids=stable_id)
 def test_region_has_no_form_control(admin_client: Client, path: str) -> None:
     region = admin_client.get(fragment(path)).text

@@ -52,7 +52,7 @@ def test_the_log_is_followed_by_its_lines(admin_client: Client) -> None:
     assert admin_client.get(following)["X-Distcron-Poll"] == "0"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_log_is_read_by_level_text_and_number(admin_client: Client) -> None:
     own = make_past_run(make_schedule("close"))
     text = "".join(f"INFO shop: line {number}\n" for number in range(1, 5001))
@@ -132,7 +132,7 @@ def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
     assert "Checkpoint" not in page(admin_client, make_past_run(make_schedule("close"), "failed"))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("state", "values", "terms"),
     [
@@ -178,7 +178,7 @@ def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "sentence"),
     [

@@ -103,7 +103,7 @@ def test_refused_settings_are_named(admin_client: Client) -> None:
     assert "LOCK_BACKEND" in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", ["nodes/", "runs/", "runs/{}/", "failures/", "audit/"])
 def test_history_stays_readable_with_invalid_settings(admin_client, path):
     run = make_run(state="failed")
@@ -239,7 +239,7 @@ def test_a_double_click_releases_once(admin_client: Client, running: Run, namesp
     assert Schedule.objects.get().fencing_token == 4713
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("text", [ODD, "<script>alert(1)</script>", "a b", "\u202egnp", "x" * 500])
 def test_a_public_lock_of_any_text_is_released(
     admin_client: Client, namespace: str, text: str
@@ -258,7 +258,7 @@ def test_a_public_lock_of_any_text_is_released(
     assert AuditEntry.objects.get().object_type == "lock"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["", "name:gone", "schedule:1", "schedule:9" * 30, "a\x00b"])
 def test_a_lock_that_is_not_held_has_no_page(
     admin_client: Client, namespace: str, name: str
@@ -307,7 +307,7 @@ def test_the_schedule_page_hides_the_holder_without_permission(
     assert "held by" not in shown
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
     own = make_schedule("close")

@@ -71,7 +71,7 @@ def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client)
     assert put_off.endswith("retrying next attempt in 5 min 3 attempts · HTTP 503: busy")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("query", "recipients"),
     [
@@ -101,7 +101,7 @@ def test_an_unknown_schedule_is_named(reader: Client) -> None:
     assert "key “nope”" in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_pages_continue_from_the_last_row(reader: Client) -> None:
     own = make_schedule("close")
     for number in range(120):

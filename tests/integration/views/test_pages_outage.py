@@ -113,7 +113,7 @@ def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_hundred(
         assert "Stale data" not in admin_client.get("/cron/?number=last").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_numbers_that_many_users_wait_for_say_how_old_they_are(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

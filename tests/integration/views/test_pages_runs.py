@@ -122,7 +122,7 @@ def test_run_again_of_a_run_that_succeeded_says_so(admin_client: Client) -> None
     assert f"Run {own.pk}: its state is succeeded" in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("state", "buttons"),
     [
@@ -209,7 +209,7 @@ def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> No
     assert "its schedule was deleted" in answer.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "terms"),
     [

@@ -28,7 +28,7 @@ def listed(client: Client, query: str) -> list[str]:
     return re.findall(r'<th scope="row"><a href="[^"]+"><bdi>([^<]+)</bdi>', html)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("query", "names"),
     [
@@ -85,7 +85,7 @@ def shown_form(html: str) -> dict[str, str]:
     return dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', html))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_all_that_match_are_paused_as_they_were_listed(admin_client: Client) -> None:
     wanted = [make_schedule(f"mail-{number}") for number in range(60)]
     other = make_schedule("report")
@@ -101,7 +101,7 @@ def test_all_that_match_are_paused_as_they_were_listed(admin_client: Client) -> 
     assert AuditEntry.objects.filter(verb="pause", reason="vendor outage").count() == 60
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_selected_schedules_run_once_each_and_a_busy_one_says_why_not(admin_client: Client) -> None:
     free, busy, other = make_schedule("free"), make_schedule("busy"), make_schedule("other")
     active = make_past_run(busy, "running", node=make_node("web-1"))
@@ -115,7 +115,7 @@ def test_selected_schedules_run_once_each_and_a_busy_one_says_why_not(admin_clie
     assert not Run.objects.filter(schedule=other.pk).exists()
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_any_number_of_schedules_is_paused_a_part_in_each_request(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,7 +146,7 @@ def bulk_action_links(html: str) -> list[str]:
     return re.findall(r'<button class="dc-button" formaction="([^"]+)"', html)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("choice", ["id={0}&id={1}", "all=yes&q=mail"])
 def test_the_list_links_to_the_admin_for_admin_only_actions(
     admin_client: Client, choice: str
@@ -166,7 +166,7 @@ def test_the_list_links_to_the_admin_for_admin_only_actions(
     assert "report" not in exported.text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("is_staff", "permissions", "offered"),
     [
@@ -199,7 +199,7 @@ def test_the_export_of_selected_schedules_asks_for_permission(client: Client) ->
     assert client.get(f"{path}?id={make_schedule('close').pk}").status_code == 403
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> None:
     own = make_schedule("close")
     due = database_now() - timedelta(hours=1)

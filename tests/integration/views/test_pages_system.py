@@ -53,7 +53,7 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
     assert "Drain…" not in rows["web-4"] + rows["web-5"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_maintenance_is_started_and_ended_once_and_requires_permission(client: Client) -> None:
     make_node("web-1")
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
@@ -93,7 +93,7 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
     assert AuditEntry.objects.get().reason == "new kernel"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_health_matches_the_doctor(admin_client: Client) -> None:
     make_schedule("export", job="shop.export")
     shown = words(admin_client, "/cron/health/")
@@ -110,7 +110,7 @@ def test_health_matches_the_doctor(admin_client: Client) -> None:
         assert finding.level in shown
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_health_prints_commands_as_code_and_breaks_no_name_at_its_hyphen(
     admin_client: Client,
 ) -> None:
@@ -156,7 +156,7 @@ def test_a_user_sees_their_own_change_on_cached_pages(
     assert link not in admin_client.get("/cron/queue/").text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -> None:
     """Simulates a command or another web server, whose change this process cannot observe."""
     make_node("web-1")
@@ -219,7 +219,7 @@ def entries(client: Client, query: str) -> list[str]:
     return re.findall(r'<span class="dc-sub">(?:<a [^>]*>)?<bdi>([^<]+)</bdi>', html)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_the_audit_is_filtered_and_paged_without_a_gap(admin_client: Client) -> None:
     for number in range(60):
         audit.record(actor="siti", via="cli", verb="pause", target=f"lock {number}")

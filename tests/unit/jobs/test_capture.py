@@ -79,7 +79,7 @@ def test_nul_and_lone_surrogates_are_replaced():
     assert buffer.text() == "a\ufffdb\ufffdc"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @given(st.lists(st.text(st.characters()), max_size=20), st.integers(0, 60))
 def test_text_is_always_storable_and_bounded(parts, limit):
     buffer = OutputBuffer(limit)
@@ -164,7 +164,7 @@ def test_logged_exception_keeps_its_traceback(capsys):
     assert buffer.text().endswith("LookupError: gone\n")
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @routed
 def test_output_of_two_threads_is_never_mixed(capsys):
     together = threading.Barrier(2)
@@ -307,7 +307,7 @@ def test_write_needs_no_installed_routers(capsys):
     assert capsys.readouterr().out == "outside\n"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_warnings_without_any_logging_setup_still_reach_stderr():
     code = (
         "import logging; from distcron_app.jobs import capture; capture.install(); "

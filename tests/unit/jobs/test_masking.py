@@ -168,7 +168,7 @@ PIECES = ["--pwd", "=", " ", "://", ":", "@", "a", "b", '"', "-u", "&", MASK]
 TEXTS = st.lists(st.sampled_from(PIECES), max_size=8).map("".join)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @settings(derandomize=True)
 @given(TEXTS | st.lists(TEXTS, max_size=4))
 def test_submitting_masked_arguments_unchanged_changes_nothing(value):
@@ -179,7 +179,7 @@ def test_submitting_masked_arguments_unchanged_changes_nothing(value):
 REPEATED = ["a", "A", "a-", "://a:", "pwd=", 'pwd="', "-u ", "@"]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("piece", REPEATED)
 def test_long_repetitive_text_is_scanned_quickly(piece):
     with at_most_calls(300_000):

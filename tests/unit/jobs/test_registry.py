@@ -571,7 +571,7 @@ json_values = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @given(json_values)
 def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
     described = registry.Job(
@@ -590,7 +590,7 @@ def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
         assert json.loads(json.dumps(checked, allow_nan=False).encode()) == {"x": value}
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @given(json_values)
 def test_no_json_crashes_a_typed_parameter(value):
     for annotation in (
@@ -750,7 +750,7 @@ def test_short_values_and_flags_are_not_searched_for():
     assert mask("abc True None", arguments) == "abc True None"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_discovery_needs_no_database_and_no_models():
     code = textwrap.dedent("""
         import sys

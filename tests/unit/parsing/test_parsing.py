@@ -64,7 +64,7 @@ SPELLINGS = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("parse", "value", "expected"),
     [(parse, value, expected) for parse, expected, values in SPELLINGS for value in values],
@@ -144,7 +144,7 @@ def test_files_are_decoded(encoding):
 FRAGMENTS = "0 1 12 24 30 600 2027 9999-12-31 0001-01-01 : . , - + / T Z P e h jam pm Mei WIB ² İ"
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @seeded
 @given(st.text() | st.lists(st.sampled_from([*FRAGMENTS.split(), " "]), max_size=8).map("".join))
 def test_any_text_gives_a_value_or_a_full_sentence(text):
@@ -157,7 +157,7 @@ def test_any_text_gives_a_value_or_a_full_sentence(text):
         assert isinstance(outcome, type(expected)) or str(outcome).endswith((".", "?"))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @seeded
 @given(st.datetimes(timezones=st.just(UTC)), st.integers(0, 10**8))
 def test_formatted_values_round_trip(instant, seconds):

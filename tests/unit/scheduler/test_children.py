@@ -26,7 +26,7 @@ print(tracker.has_leftovers(), tracker.has_leftovers())
 """
 
 
-@pytest.mark.parametrize("kind", ["child", pytest.param("orphan", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["child", pytest.param("orphan", marks=pytest.mark.tier("ci"))])
 def test_leftover_is_found_after_clean_runs(kind):
     output = subprocess.check_output([sys.executable, "-c", SCRIPT, kind], text=True, timeout=60)
     assert output.split() == ["False", "False", "True", "True"]

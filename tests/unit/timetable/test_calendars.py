@@ -185,7 +185,7 @@ class TestExcluding:
         with pytest.raises(ValueError, match="has no time zone"):
             Excluding(timetable=self.DAILY, exclusions=WEEKEND).next_after(naive)
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_excluding_all_days_gives_no_occurrences(self) -> None:
         never = Exclusions(weekdays=frozenset(range(1, 8)))
         for action in ("skip", "next", "previous"):

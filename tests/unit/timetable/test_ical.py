@@ -267,14 +267,14 @@ REFUSED_FILES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("problem", REFUSED_FILES)
 def test_malformed_or_oversized_file_is_refused(problem):
     with pytest.raises(TimetableError, match=problem):
         read_ical(REFUSED_FILES[problem])
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_any_event_gives_days_or_an_error_with_a_line():
     pick = random.Random("ical")
     starts = [NEW_YEAR, "DTSTART;TZID=Asia/Jakarta:20270101T000000", "DTSTART:20270101T090000Z"]

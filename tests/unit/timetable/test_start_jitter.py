@@ -34,7 +34,7 @@ def test_random_offset_does_not_depend_on_the_zone() -> None:
     assert offset_seconds("random", 300, "7", local) == offset_seconds("random", 300, "7", AT)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("kind", ["random", "hashed"])
 def test_offset_is_the_same_in_another_process(kind: str) -> None:
     code = (

@@ -222,7 +222,7 @@ class TestCron:
         rule = cron("0 12 29 2 *", "Asia/Jakarta")
         assert rule.next_after(utc("2096-03-01T00:00")) == utc("2104-02-29T05:00")
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_far_past_and_far_future_are_handled(self) -> None:
         rule = cron("0 0 * * *", "Europe/Berlin")
         assert rule.next_after(datetime.max.replace(tzinfo=UTC)) is None

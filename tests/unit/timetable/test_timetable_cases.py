@@ -38,14 +38,14 @@ def instants(expected: list[str] | str) -> list[datetime] | str:
     return [datetime.fromisoformat(text) for text in expected]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case(case: dict[str, Any]) -> None:
     accepted = [instants(expected) for expected in [case["expect"], *case.get("also_ok", [])]]
     assert any(answer(case, len(expected)) == expected for expected in accepted)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case_is_computed_quickly(case: dict[str, Any]) -> None:
     answer(case, 1)  # fills the caches of zone data

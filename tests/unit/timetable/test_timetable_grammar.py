@@ -155,7 +155,7 @@ def test_hostile_text_is_handled_with_little_work(text: str) -> None:
             assert len(str(error)) < 400
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_any_text_is_accepted_or_raises_timetable_error() -> None:
     pick = random.Random("fuzz")
     alphabet = string.printable + "\u00e9\u0660*,-/#L0123456789     "

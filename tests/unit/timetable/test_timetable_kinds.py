@@ -118,7 +118,7 @@ class TestCalendarInterval:
         assert rule.next_after(utc("1980-01-01")) == utc("2026-11-29T10:00")
         assert rule.count(utc("1980-01-01"), utc("2026-12-06T10:00")) == 2
 
-    @pytest.mark.slow
+    @pytest.mark.tier("ci")
     def test_ends_with_the_calendar(self) -> None:
         for unit in timetable.UNITS:
             rule = every(1, unit, "2026-11-29T10:00", "Asia/Jakarta")

@@ -71,7 +71,7 @@ def test_next_previous_and_match_agree_with_a_minute_scan_around_clock_changes(z
         compare(rule, [at(first + index) for index in indexes], first, pick)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("zone", ZONES)
 def test_calendar_interval_agrees_with_a_minute_scan_around_clock_changes(zone: str) -> None:
     pick = random.Random(f"calendar {zone}")
@@ -119,7 +119,7 @@ def compare(
         assert rule.matches(start) == (start in runs), (rule, start)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("zone", ZONES)
 def test_count_between_and_latest_agree_with_a_minute_scan(zone: str) -> None:
     pick = random.Random(f"counts {zone}")

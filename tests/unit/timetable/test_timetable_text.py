@@ -461,7 +461,7 @@ def test_descriptions_of_300_rules_match_a_year_of_runs() -> None:
         ), text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_sentence_is_short_and_complete_for_any_rule() -> None:
     pick = random.Random("sentences")
     for _ in range(1000):

@@ -35,7 +35,7 @@ def random_fields(rng):
     return [",".join(term(field) for _ in range(rng.choice([1, 1, 2]))) for field in FIELDS]
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_celery_crontabs_select_the_same_times():
     rng = random.Random(1)
     known = ["0 9 1-7 * 1", "0 22-2 * * sunday", "*/60 */24 * January fri-mon", "5/15 9-9 * * *"]
@@ -54,7 +54,7 @@ def test_celery_crontabs_select_the_same_times():
         assert not ours.day_or, parts
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_django_q_expressions_fire_when_croniter_does():
     rng = random.Random(2)
     known = ["0 3 */2 * 1", "0 3 1 * */2", "0 3 1,L * mon", "0 3 * * 5#3", "0 3 * * L5", "@weekly"]
@@ -78,7 +78,7 @@ def test_untranslatable_django_q_expressions_are_refused(text):
         from_croniter(text)
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @seeded
 @given(st.lists(st.text("a '\"\\$`;&|#*~(){}é"), min_size=1))
 def test_quoted_words_survive_tokenizing(words):
@@ -101,7 +101,7 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @seeded
 @given(VALUES)
 @example({"\x85": "a\u2028 b"})
@@ -127,7 +127,7 @@ def test_any_text_gives_json_values_or_a_value_error(pieces):
 ALIAS_BOMB = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" for n in range(9))
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("text", "message"),
     [

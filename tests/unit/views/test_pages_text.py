@@ -208,7 +208,7 @@ def test_traceback_of_libraries_alone_is_kept_whole() -> None:
     assert app_frames(text) == text
 
 
-@pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_every_copyable_command_is_valid() -> None:
     folder = Path(distcron_app.__file__).parent / "templates"
     texts = (path.read_text() for path in folder.rglob("*.html"))

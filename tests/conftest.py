@@ -18,6 +18,8 @@ settings.register_profile(
     "tests", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("tests")
+# Collecting and running the tests creates millions of objects that stay alive.
+gc.set_threshold(50_000)
 
 
 def pytest_configure() -> None:
@@ -32,7 +34,6 @@ def pytest_collection_finish():
     """Keep the garbage collector from walking the modules and the thousands of collected tests."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(50_000)
 
 
 def pytest_xdist_auto_num_workers():

@@ -697,7 +697,7 @@ def _is_in_sync(replica: RedisServer) -> bool:
 
 
 class PostgresCluster(_Server):
-    """A private PostgreSQL cluster with the database ``distcron`` and fsync enabled.
+    """A private PostgreSQL cluster with the database ``distcron``, by default without fsync.
 
     ``settings`` are lines of postgresql.conf. As root it runs as the user postgres.
     """
@@ -793,7 +793,7 @@ class PostgresCluster(_Server):
             cwd=self.folder,
         )
         with open(self._data / "postgresql.conf", "a") as file:
-            file.write("\n".join(["shared_buffers = 32MB", *self._settings, ""]))
+            file.write("\n".join(["shared_buffers = 32MB", "fsync = off", *self._settings, ""]))
 
 
 def postgres_cluster(*settings: str) -> PostgresCluster:
@@ -861,6 +861,7 @@ class MariaServer(_Server):
     def __init__(self) -> None:
         super().__init__("mariadb")
         self._data = self.folder / "data"
+        self._no_sync = ["--debug-no-sync", "--innodb-flush-method=nosync"]
         self._user = ["--user=root"] if os.geteuid() == 0 else []
 
     @property
@@ -894,7 +895,7 @@ class MariaServer(_Server):
         # As Debian's own configuration; without it names outside latin1 are refused.
         where += ["--character-set-server=utf8mb4", "--collation-server=utf8mb4_general_ci"]
         program = [_program("mariadbd"), "--no-defaults", f"--datadir={self._data}", *self._user]
-        return [*program, *where]
+        return [*program, *where, *self._no_sync]
 
     def answers(self) -> bool:
         """Return whether a connection is accepted."""
@@ -907,7 +908,7 @@ class MariaServer(_Server):
     def _initialise(self) -> None:
         options = ["--skip-test-db", "--auth-root-authentication-method=normal", *self._user]
         program = [_program("mariadb-install-db"), "--no-defaults", f"--datadir={self._data}"]
-        subprocess.run([*program, *options], check=True, capture_output=True)
+        subprocess.run([*program, *options, *self._no_sync], check=True, capture_output=True)
 
 
 def maria_server() -> MariaServer:

@@ -20,6 +20,7 @@ from distcron_app.clock import Clock
 from distcron_app.locks import LockBackend, new_owner_token
 from tests.contracts.counting import count
 from tests.services import wait_for
+from tests.sizes import size
 
 ROOT = Path(__file__).resolve().parents[2]
 LONG = 60_000
@@ -60,7 +61,7 @@ def spawn_node(**given: Any) -> subprocess.Popen[str]:
 class LockContract:
     batch_size = 1201
     # Lock acquisitions by each of eight threads or three processes.
-    rounds = int(os.environ.get("DISTCRON_LOCK_ROUNDS", "30"))
+    rounds = int(os.environ.get("DISTCRON_LOCK_ROUNDS", size(5, full=30)))
     # The lock level in ``node_settings`` that subprocesses use.
     level = "standard"
     # The clock drift allowance that is subtracted from a 60 s lease.
@@ -316,7 +317,7 @@ class LockContract:
             thread.join()
         assert int(counter.read_text()) == 8 * self.rounds
 
-    @pytest.mark.tier("ci")
+    @pytest.mark.tier("matrix")
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
         if node_settings is None:
             # This backend serves a single process. Its threads are tested above.

@@ -29,6 +29,7 @@ from tests.cost import hang_guard
 from tests.messages import assert_mentions
 from tests.quorum import patient
 from tests.services import tcp_proxy, wait_for
+from tests.sizes import size
 
 THREAD = "distcron-locks"
 KEY = "{distcron:lock}:name:export"
@@ -315,15 +316,15 @@ class SharedContract(NamedLockContract):
         node.communicate()
 
     @pytest.mark.tier("ci")
-    def test_ten_processes_of_five_threads_lose_no_increment(self, locks, node_settings, tmp_path):
+    def test_processes_of_five_threads_lose_no_increment(self, locks, node_settings, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
         given = {"do": "count", "counter": str(counter), "times": 3, "threads": 5}
-        nodes = [spawn(settings=node_settings, **given) for _ in range(10)]
+        nodes = [spawn(settings=node_settings, **given) for _ in range(size(3, full=10))]
         for node in nodes:
             node.communicate(timeout=120)
-        assert [node.returncode for node in nodes] == [0] * 10
-        assert counter.read_text() == "150"
+        assert [node.returncode for node in nodes] == [0] * len(nodes)
+        assert counter.read_text() == str(15 * len(nodes))
 
     @pytest.mark.tier("ci")
     def test_killed_process_frees_its_lock_by_the_ttl(self, locks, holder, expire):

@@ -21,7 +21,7 @@ def installer(request, tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def postgresql():
-    with postgres_cluster("max_connections = 200", "fsync = off") as server:
+    with postgres_cluster("max_connections = 200") as server:
         yield server
 
 

@@ -46,7 +46,7 @@ POOL_SIZE = 4
 
 @pytest.fixture(scope="module")
 def primary():
-    with postgres_cluster("fsync = off") as server:
+    with postgres_cluster() as server:
         yield server
 
 

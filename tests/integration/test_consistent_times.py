@@ -22,10 +22,11 @@ from distcron_app.management.cli.console import Console, OutputOptions, Stream
 from distcron_app.management.cli.subcommands.next import handle as show_occurrences
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 from distcron_app.queries import run_explanations
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
-RULES = 1000
+RULES = size(150, full=1000)
 INSTANTS = 8
 # A night before each DST change of 2026 and 2027; Jakarta has none.
 NIGHTS = {
@@ -155,7 +156,7 @@ def text(at: datetime) -> str:
 
 
 @pytest.mark.tier("ci")
-def test_a_thousand_schedules_have_the_same_scheduled_times_and_marks_everywhere() -> None:
+def test_random_schedules_have_the_same_scheduled_times_and_marks_everywhere() -> None:
     Schedule.objects.bulk_create(Rules(seed=2027).schedules(RULES), batch_size=100)
     seen: Counter[str] = Counter()
     for schedule in Schedule.objects.select_related("calendar").order_by("pk"):
@@ -167,7 +168,7 @@ def test_a_thousand_schedules_have_the_same_scheduled_times_and_marks_everywhere
             assert in_the_form(schedule) == expected, schedule.key
         seen.update(code for _at, found in shown for code in found)
     # The comparison is only meaningful if it covers every kind of warning.
-    assert min(seen[code] for code in ("gap", "fold", "moved", "excluded")) > 20
+    assert min(seen[code] for code in ("gap", "fold", "moved", "excluded")) > RULES / 50
 
 
 @pytest.mark.tier("ci")

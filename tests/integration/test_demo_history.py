@@ -24,16 +24,19 @@ pytestmark = pytest.mark.django_db
 STATES = ("succeeded", "failed", "skipped")
 
 
-@pytest.fixture
-def now() -> datetime:
-    seed("standard")
-    moment = database_now()
-    assert create_sample_history(moment)
-    return moment
-
-
 @pytest.mark.tier("ci")
-def test_every_chart_is_full_and_adds_up_to_the_stored_and_pruned_runs(now: datetime) -> None:
+def test_sample_history() -> None:
+    """The checks share one history, which takes seconds to generate."""
+    seed("standard")
+    now = database_now()
+    assert create_sample_history(now)
+    check_charts_are_full_and_add_up(now)
+    check_the_demo_counts_none_of_it(now)
+    check_the_first_real_node_ends_its_releases(now)
+    check_a_real_failure_joins_its_group(now)
+
+
+def check_charts_are_full_and_add_up(now: datetime) -> None:
     rows = Counter(Run.objects.values_list("state", flat=True))
     pruned = RunDay.objects.aggregate(**{f"{state}_sum": Sum(state) for state in STATES})
     days = totals.sum_totals(totals.per_day(now, DAYS + 2))
@@ -45,8 +48,7 @@ def test_every_chart_is_full_and_adds_up_to_the_stored_and_pruned_runs(now: date
     assert all(10 < minute.ran < 40 and minute.lag_p99_ms for minute in minutes)
 
 
-@pytest.mark.tier("ci")
-def test_nothing_of_it_is_taken_for_a_run_that_the_demo_counts(now: datetime) -> None:
+def check_the_demo_counts_none_of_it(now: datetime) -> None:
     heartbeat = Schedule.objects.get(key=HEARTBEAT)
     tally = Tally(heartbeat, now)
     assert tally.check(now + timedelta(seconds=4)) == []
@@ -55,15 +57,13 @@ def test_nothing_of_it_is_taken_for_a_run_that_the_demo_counts(now: datetime) ->
     assert RunOutput.objects.filter(output=OUTPUT).count() == Run.objects.count()
 
 
-@pytest.mark.tier("ci")
-def test_releases_are_generated_as_well_and_the_first_real_node_ends_them(now: datetime) -> None:
+def check_the_first_real_node_ends_its_releases(now: datetime) -> None:
     nodes.register(get_config())
     found = deployments_since(read_membership(), now - timedelta(days=DAYS))
     assert [each.release[:6] for each in found] == ["sample"] * 3 + ["distcr"]
 
 
-@pytest.mark.tier("ci")
-def test_a_real_failure_joins_the_group_of_those_that_are_generated(now: datetime) -> None:
+def check_a_real_failure_joins_its_group(now: datetime) -> None:
     failed = Run.objects.filter(schedule__key="flaky-mail", state="failed")
     (group,) = failed.order_by().values_list("fingerprint", flat=True).distinct()
     given = Assignment(

@@ -13,6 +13,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from tests.compatibility import RELEASES
 from tests.integration.schemas import describe_schema, drop_tables, migrate, rebuild_tables
+from tests.sizes import sample
 
 SQUASHED, RELEASED_NAME = "000_schema_0020", "0000_squashed_0020"
 
@@ -117,7 +118,7 @@ def test_history_with_a_projects_migration_is_consistent(name, last):
     assert loader.detect_conflicts() == {}
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.django_db(transaction=True)
 def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
     current, _records = fresh_database()
@@ -136,7 +137,7 @@ def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("name", [RELEASED_NAME, "0023", "0025"])
+@pytest.mark.parametrize("name", sample(1, [RELEASED_NAME, "0023", "0025"]))
 def test_partial_migrate_is_completed_by_the_next(name):
     current, _records = fresh_database()
     drop_tables()
@@ -148,7 +149,7 @@ def test_partial_migrate_is_completed_by_the_next(name):
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("tables", [RELEASED_NAME, "0023", None])
+@pytest.mark.parametrize("tables", sample(1, [None, RELEASED_NAME, "0023"]))
 def test_fake_initial_recognizes_the_tables(tables):
     current, records = fresh_database()
     drop_tables()

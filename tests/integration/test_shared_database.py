@@ -18,6 +18,7 @@ from tests.code import Code
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.integration.notifications.scans import ended
 from tests.receivers import webhook_server
+from tests.sizes import sample
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -154,7 +155,7 @@ class TestChains:
 
 class TestAlerts:
     @pytest.mark.tier("ci")
-    @pytest.mark.parametrize("environments", ["*", "", "production staging"])
+    @pytest.mark.parametrize("environments", sample(1, ["*", "", "production staging"]))
     def test_failure_reminder_and_recovery(self, enter, clock, heard, broken, environments):
         daily("a", environments)
         assert heard() == {}

@@ -20,6 +20,7 @@ from distcron_app.models import IdempotencyKey, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
+from tests.sizes import sample
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -107,11 +108,17 @@ def test_recorded_rows_cover_every_released_model(release):
     assert {model._meta.label for model in released if not model._meta.proxy} <= release.labels
 
 
+def upgrade_cases():
+    """CI upgrades each release on PostgreSQL. Elsewhere, the oldest passes every migration."""
+    few = sample(1, sorted(RELEASES, key=lambda each: each.last_migration))
+    if connection.vendor != "postgresql":
+        return [(each, "plain") for each in few]
+    return [(each, "plain") for each in RELEASES] + [(each, "partitioned") for each in few]
+
+
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(
-    "layout", ["plain", pytest.param("partitioned", marks=pytest.mark.databases("postgresql"))]
-)
+@pytest.mark.parametrize(("release", "layout"), upgrade_cases(), ids=str)
 def test_released_database_migrates_and_a_node_runs_it(release, released_schema, layout, tmp_path):
     insert_released_rows(release)
     if layout == "partitioned":

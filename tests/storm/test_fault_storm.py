@@ -23,7 +23,10 @@ FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SECONDS_BETWEEN_FAULTS = 2
 INTERVAL = 2
-DATABASES = {"postgresql": lambda: postgres_cluster("max_connections = 300"), "mysql": MySQLServer}
+DATABASES = {
+    "postgresql": lambda: postgres_cluster("max_connections = 300", "fsync = on"),
+    "mysql": MySQLServer,
+}
 WORK = [
     *[{"job": "shop.work"}] * 6,
     {"job": "shop.work", "overlap": "queue_one", "arguments": {"seconds": 0.5}},

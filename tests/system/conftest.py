@@ -22,7 +22,7 @@ MakeCluster = Callable[..., Cluster]
 @pytest.fixture(scope="session")
 def postgres() -> Iterator[PostgresCluster]:
     """A private PostgreSQL with a migrated ``distcron`` database that records state changes."""
-    with postgres_cluster("max_connections = 200") as server:
+    with postgres_cluster("max_connections = 200", "fsync = on") as server:
         manage(environment(server.url), "migrate", "--verbosity", "0")
         database = Database(server.url)
         database.watch()

@@ -16,7 +16,7 @@ def set_offset(clock_file, seconds):
 
 class SteppedPostgres(PostgresCluster):
     def __init__(self):
-        super().__init__("fsync = off")
+        super().__init__()
         self.clock_file = self.folder / "clock"
         set_offset(self.clock_file, 0)
 

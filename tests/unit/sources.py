@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-import functools
+import re
+from collections.abc import Iterator
 from pathlib import Path
 
 __all__ = ["PACKAGE", "Source", "dotted", "sources"]
@@ -21,15 +22,15 @@ class Source:
     tree: ast.Module
 
 
-@functools.cache
-def sources() -> tuple[Source, ...]:
-    """Return every module of distcron_app."""
-    found = []
+def sources(pattern: str) -> Iterator[Source]:
+    """Yield the modules of distcron_app whose text contains the pattern.
+
+    The trees are not cached, because they would slow every later garbage collection.
+    """
     for path in sorted(PACKAGE.rglob("*.py")):
         parts = path.relative_to(PACKAGE).with_suffix("").parts
-        tree = ast.parse(path.read_text(encoding="utf-8"))
-        found.append(Source(".".join(parts), parts[0], tree))
-    return tuple(found)
+        if re.search(pattern, text := path.read_text(encoding="utf-8")):
+            yield Source(".".join(parts), parts[0], ast.parse(text))
 
 
 def dotted(node: ast.expr) -> str:

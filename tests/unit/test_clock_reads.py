@@ -37,7 +37,7 @@ def clock_reads(tree: ast.AST, function: str = "") -> Iterator[tuple[str, str]]:
 def test_only_the_clock_module_reads_a_clock() -> None:
     found = {
         (source.name, function, call)
-        for source in sources()
+        for source in sources("|".join(CLOCK_READS))
         for function, call in clock_reads(source.tree)
         if source.name != "clock" and (source.name, function) not in ALLOWED_READS
     }

@@ -31,6 +31,8 @@ def imported_names(source: str) -> Iterator[str]:
 
 
 def imported_test_modules(source: str) -> set[str]:
+    if TEST_MODULES.isdisjoint(re.findall(r"test_\w+", source)):
+        return set()  # without the cost of parsing
     return TEST_MODULES & set(re.findall(r"\w+", " ".join(imported_names(source))))
 
 

@@ -59,6 +59,7 @@ def links(page: Any) -> set[str]:
     return {link for link in found if "/static/" not in link}
 
 
+@pytest.mark.tier("ci")
 def test_links_stay_within_a_custom_admin_site(schedule: Schedule) -> None:
     client = Client()
     client.force_login(make_user(is_superuser=True))

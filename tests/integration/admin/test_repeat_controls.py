@@ -250,6 +250,7 @@ def cycle(every, unit, first):
     return {"kind": "calendar", "cron": "", **values}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("stored", "shown"),
     [

@@ -17,7 +17,7 @@ from django.db.backends.signals import connection_created
 from distcron_app import notifications
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.bulk import MAX_PARAMETERS, MAX_ROWS
+from distcron_app.database.bulk import MAX_PARAMETERS
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import prepare_session
 from distcron_app.lifecycle.one_offs import expired_one_offs
@@ -26,11 +26,19 @@ from distcron_app.notifications.scanner import scan_until_now
 from distcron_app.operations.jitter import spreadable
 from tests.factories import make_node, make_run, make_schedule
 from tests.receivers import webhook_server
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
-MANY = 2 * MAX_ROWS + 100
+MAX_ROWS = 50
+MANY = 2 * MAX_ROWS + 10
 JOB = "project.demo.heartbeat"
+
+
+@pytest.fixture
+def small_batches(monkeypatch):
+    for module in ("database.bulk", "database.long_lists", "notifications.outbox"):
+        monkeypatch.setattr(f"distcron_app.{module}.MAX_ROWS", MAX_ROWS)
 
 
 @contextlib.contextmanager
@@ -71,7 +79,7 @@ def test_every_field_has_the_lookup():
     assert apps.get_model("auth.User")._meta.pk.get_lookup("in").__name__ == "In"
 
 
-def test_a_long_list_finds_what_a_short_one_does():
+def test_a_long_list_finds_what_a_short_one_does(small_batches):
     schedule, node, now = (
         make_schedule(name="Café \"50%\" {a}, 'b' \\"),
         make_node(),
@@ -100,15 +108,16 @@ def test_a_long_list_finds_what_a_short_one_does():
 @pytest.mark.tier("ci")
 def test_one_offs_with_many_different_retentions_are_pruned(settings):
     settings.DISTCRON = settings.DISTCRON | {"KEEP_ONE_OFF_DAYS": 1}
-    old = database_now() - timedelta(days=1100)
+    days = size(210, full=1100)  # SQLite limits an expression to a depth of 1,000
+    old = database_now() - timedelta(days=days)
     values = {"kind": "once", "state": "exhausted", "run_at": old, "updated_at": old}
     models.QuerySet(Schedule).bulk_create(
-        Schedule(key=f"s{n}", job=JOB, keep_days=n, **values) for n in range(1, 1200)
+        Schedule(key=f"s{n}", job=JOB, keep_days=n, **values) for n in range(1, days + 100)
     )
     deleted = 0
     while ids := list(expired_one_offs().values_list("pk", flat=True)):
         deleted += Schedule.objects.filter(pk__in=ids).delete()[0]
-    assert deleted == 1100
+    assert deleted == days
 
 
 def check_outage(count, settings, notify):
@@ -139,13 +148,13 @@ def notify_here():
 
 
 @pytest.mark.tier("ci")
-def test_the_statements_of_an_outage_do_not_grow_with_it(settings):
+def test_the_statements_of_an_outage_do_not_grow_with_it(settings, small_batches):
     with bounded_parameters():
         check_outage(MANY, settings, notify_here)
 
 
 @pytest.mark.tier("ci")
-def test_pagerduty_gets_a_backlog_in_parts(settings):
+def test_pagerduty_gets_a_backlog_in_parts(settings, small_batches):
     with webhook_server() as server:
         channel = {"webhook": server.url, "format": "pagerduty", "routing_key": "0" * 32}
         settings.DISTCRON = settings.DISTCRON | {

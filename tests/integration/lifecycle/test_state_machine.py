@@ -43,8 +43,9 @@ from distcron_app.scheduler.leases import LeaseRegistry
 from distcron_app.scheduler.sweeper import Sweeper
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
+from tests.sizes import size
 
-EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", "12"))
+EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", size(5, full=12)))
 STEPS = int(os.environ.get("DISTCRON_MACHINE_STEPS", "25"))
 IS_DEEP = {"DISTCRON_MACHINE_EXAMPLES", "DISTCRON_MACHINE_STEPS"} & os.environ.keys()
 CONFIG = Config(lock_backend="memory", lock_ttl_seconds=15, node_lease_seconds=15)

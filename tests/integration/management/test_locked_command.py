@@ -17,6 +17,7 @@ import pytest
 from tests.messages import has_terms
 from tests.processes import is_running
 from tests.services import free_port, wait_for
+from tests.sizes import sample
 
 ROOT = Path(__file__).resolve().parents[3]
 SETTINGS = """
@@ -294,16 +295,23 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "code", "error"),
-    [
-        (["nightly"], 2, "required: COMMAND"),
-        (["nightly", "--ttl", "0", "--", "true"], 2, ("'nightly'", "ttl", "1 and 3600")),
-        (["nightly", "--hold-at-least", "-1", "--", "true"], 2, "hold_at_least must be between"),
-        (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
-        (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
-        (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
-        (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
-        (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
-    ],
+    sample(
+        2,
+        [
+            (["nightly"], 2, "required: COMMAND"),
+            (["nightly", "--ttl", "0", "--", "true"], 2, ("'nightly'", "ttl", "1 and 3600")),
+            (
+                ["nightly", "--hold-at-least", "-1", "--", "true"],
+                2,
+                "hold_at_least must be between",
+            ),
+            (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
+            (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
+            (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
+            (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
+            (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
+        ],
+    ),
 )
 def test_wrong_use_is_refused(run, words, code, error):
     got, out, err = run(*words)

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
 from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
+from tests.sizes import sample
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCTOR_PAGE = (ROOT / "docs/reference/doctor.md").read_text()
@@ -77,6 +79,13 @@ def good_redis() -> Iterator[RedisServer]:
 def healthy(good_redis: RedisServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     # A slow reply would look like a clock offset.
     monkeypatch.setattr("distcron_app.checks.doctor.redis_rules.CLOCK_LIMIT_SECONDS", 60.0)
+    # The session's PostgreSQL runs without fsync.
+    rules, check = database_rules._DURABILITY, database_rules._postgres_durability
+    monkeypatch.setitem(
+        rules,
+        "postgresql",
+        lambda info: check(replace(info, settings={**info.settings, "fsync": "on"})),
+    )
     make_node("web-1")
     with locks_on(good_redis.url):
         yield
@@ -685,7 +694,7 @@ def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("columns", [60, 80, 160])
+@pytest.mark.parametrize("columns", sample(1, [60, 80, 160]))
 @pytest.mark.usefixtures("migrated")
 def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: int) -> None:
     shown = on_terminal(environment, columns=columns)

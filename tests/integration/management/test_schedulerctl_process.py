@@ -14,6 +14,7 @@ import pytest
 
 from distcron_app import __version__
 from tests.messages import Terms, has_terms
+from tests.sizes import sample
 
 pytestmark = pytest.mark.tier("ci")
 
@@ -90,21 +91,24 @@ def _read(terminal: int) -> bytes:
 
 @pytest.mark.parametrize(
     ("words", "code", "error"),
-    [
-        (["list"], 0, ""),
-        (["nodes"], 1, ("error:", "no node", "manage.py runscheduler")),
-        (["lits"], 2, "Did you mean list?"),
-        ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
-        (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
-        (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
-        (["pause", "invoice-close"], 2, "arguments are required: --reason"),
-        (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
-        (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
-        (["maintenance"], 2, "arguments are required: on|off\n"),
-        (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
-        (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
-        (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
-    ],
+    sample(
+        5,
+        [
+            (["list"], 0, ""),
+            (["nodes"], 1, ("error:", "no node", "manage.py runscheduler")),
+            (["lits"], 2, "Did you mean list?"),
+            (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
+            (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
+            ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
+            (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
+            (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
+            (["pause", "invoice-close"], 2, "arguments are required: --reason"),
+            (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
+            (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
+            (["maintenance"], 2, "arguments are required: on|off\n"),
+            (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
+        ],
+    ),
 )
 def test_exit_code_and_stderr(
     environment: dict[str, str], words: list[str], code: int, error: Terms
@@ -160,14 +164,17 @@ def test_a_database_without_tables_names_the_fix(
 
 @pytest.mark.parametrize(
     ("flags", "changes", "has_colour"),
-    [
-        ([], {}, True),
-        ([], {"NO_COLOR": "1"}, False),
-        ([], {"NO_COLOR": ""}, True),
-        ([], {"TERM": "dumb"}, False),
-        (["--no-color"], {}, False),
-        (["--force-color"], {"NO_COLOR": "1"}, True),
-    ],
+    sample(
+        2,
+        [
+            ([], {}, True),
+            ([], {"NO_COLOR": "1"}, False),
+            ([], {"NO_COLOR": ""}, True),
+            ([], {"TERM": "dumb"}, False),
+            (["--no-color"], {}, False),
+            (["--force-color"], {"NO_COLOR": "1"}, True),
+        ],
+    ),
 )
 def test_colour_on_a_terminal(
     environment: dict[str, str], flags: list[str], changes: dict[str, str], has_colour: bool
@@ -179,7 +186,7 @@ def test_colour_on_a_terminal(
 
 @pytest.mark.parametrize(
     ("words", "has_colour"),
-    [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)],
+    sample(1, [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)]),
 )
 def test_colour_in_a_pipe_before_or_after_the_subcommand(
     environment: dict[str, str], words: tuple[str, ...], has_colour: bool
@@ -204,7 +211,7 @@ def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[st
     assert "mail-digest-of-the-whole-company" in out
 
 
-@pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252"])
+@pytest.mark.parametrize("encoding", sample(1, ["ascii", "latin-1", "cp1252"]))
 def test_a_stream_without_utf8_gets_ascii_symbols(
     environment: dict[str, str], encoding: str
 ) -> None:
@@ -216,13 +223,16 @@ def test_a_stream_without_utf8_gets_ascii_symbols(
 
 @pytest.mark.parametrize(
     ("locale", "symbol"),
-    [
-        ({}, "●"),
-        ({"LANG": "C.UTF-8"}, "●"),
-        ({"LANG": "C"}, "*"),
-        ({"LANG": "en_US.UTF-8", "LC_ALL": "C"}, "*"),
-        ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
-    ],
+    sample(
+        1,
+        [
+            ({"LANG": "C"}, "*"),
+            ({}, "●"),
+            ({"LANG": "C.UTF-8"}, "●"),
+            ({"LANG": "en_US.UTF-8", "LC_ALL": "C"}, "*"),
+            ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
+        ],
+    ),
 )
 def test_a_terminal_in_the_c_locale_gets_ascii_symbols(
     environment: dict[str, str], locale: dict[str, str], symbol: str
@@ -333,7 +343,7 @@ def test_version_is_that_of_distcron(environment: dict[str, str]) -> None:
     assert run_ctl(environment, "--version") == (0, f"{__version__}\n", "")
 
 
-@pytest.mark.parametrize("words", [["--help"], ["next", "--help"]])
+@pytest.mark.parametrize("words", sample(1, [["--help"], ["next", "--help"]]))
 def test_help_goes_to_stdout(environment: dict[str, str], words: list[str]) -> None:
     code, out, err = run_ctl(environment, *words)
 

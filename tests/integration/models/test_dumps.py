@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, date, datetime
+from itertools import product
 
 import pytest
 from django.apps import apps
@@ -27,10 +28,13 @@ from tests.code import Code
 from tests.compatibility import RELEASES
 from tests.factories import make_run, make_schedule
 from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
 PRIMARY, FOREIGN = "--natural-primary", "--natural-foreign"
+FORMATS = ["xml", "jsonl", "yaml", "json"]
+FLAGS = [(PRIMARY, FOREIGN), (PRIMARY,), (FOREIGN,), ()]
 MODELS = [each for each in apps.get_app_config("distcron").get_models() if not each._meta.proxy]
 PRECISE = datetime(2090, 1, 1, 0, 0, 0, 123456, tzinfo=UTC)
 
@@ -89,8 +93,11 @@ def ids():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("format", ["xml", "json", "jsonl", "yaml"])
-@pytest.mark.parametrize("flags", [(PRIMARY, FOREIGN), (PRIMARY,), (FOREIGN,), ()], ids=" ".join)
+@pytest.mark.parametrize(
+    ("format", "flags"),
+    size(list(zip(FORMATS, FLAGS, strict=True)), full=list(product(FORMATS, FLAGS))),
+    ids=str,
+)
 def test_full_dump_restores_every_row(format, flags, dump, code):
     insert_released_rows(RELEASES[-1])
     deleted = make_schedule(id=500)

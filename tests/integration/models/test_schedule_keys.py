@@ -13,6 +13,7 @@ from distcron_app import operations
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.schedule_pages import typed, url
 from tests.messages import has_terms
+from tests.sizes import sample
 
 pytestmark = pytest.mark.django_db
 
@@ -20,7 +21,7 @@ KEYS = ["digest:42", "a/run", "", "..", "~YQ", " é 日報?#&%2F<b> ", "two\r\nl
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("key", KEYS)
+@pytest.mark.parametrize("key", sample(3, KEYS))
 def test_the_schedule_page_and_its_links_work(admin_client, key):
     schedule = make_schedule(key=key)
     make_run(schedule=schedule)

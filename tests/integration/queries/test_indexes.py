@@ -42,8 +42,16 @@ def fill_history() -> Schedule:
             state="succeeded",
         )
         for schedule in schedules
-        for _ in range(100)
     )
+    # The database copies rows much faster than Django builds them.
+    names = [field.column for field in Run._meta.concrete_fields if not field.primary_key]
+    columns = ", ".join(map(connection.ops.quote_name, names))
+    copies = " UNION ALL ".join(["SELECT 1 AS one"] * 99)
+    with connection.cursor() as cursor:
+        cursor.execute(
+            f"INSERT INTO distcron_run ({columns}) "
+            f"SELECT {columns} FROM distcron_run, ({copies}) copies ORDER BY schedule_id"
+        )
     return schedules[25]
 
 

@@ -31,6 +31,7 @@ from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.members import CONFIG, Member
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
@@ -412,7 +413,7 @@ class TestDisplay:
 
 
 @pytest.mark.databases("postgresql")
-def test_due_rows_are_found_by_index_at_100_000_schedules() -> None:
+def test_due_rows_are_found_by_index_among_many_schedules() -> None:
     make_schedule(key="x")
     columns = {field.column for field in Schedule._meta.concrete_fields}
     names = ", ".join(f'"{name}"' for name in sorted(columns - {"id", "key", "next_run_at"}))
@@ -420,7 +421,8 @@ def test_due_rows_are_found_by_index_at_100_000_schedules() -> None:
         cursor.execute(
             f"INSERT INTO distcron_schedule (key, next_run_at, {names}) "
             f"SELECT 'k' || n, now() + (n - 200) * interval '1 second', {names} "
-            "FROM distcron_schedule, generate_series(1, 100000) AS n WHERE key = 'x'"
+            "FROM distcron_schedule, generate_series(1, %s) AS n WHERE key = 'x'",
+            [size(20_000, full=100_000)],
         )
         cursor.execute("UPDATE distcron_schedule SET priority = 60 WHERE id % 1000 = 0")
         cursor.execute("ANALYZE distcron_schedule")

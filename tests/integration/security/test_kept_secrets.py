@@ -36,6 +36,7 @@ from tests.integration.security.edits import (
     leaks,
     register_jobs,
 )
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -228,7 +229,7 @@ def everything_published(reader):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("seed", range(2 * len(PLANTED)))
+@pytest.mark.parametrize("seed", range(size(2, full=2 * len(PLANTED))))
 def test_no_sequence_of_edits_publishes_a_secret(seed, owner, caplog):
     rng = random.Random(seed)
     caplog.set_level(logging.DEBUG, "distcron")
@@ -237,7 +238,7 @@ def test_no_sequence_of_edits_publishes_a_secret(seed, owner, caplog):
     schedules.create_or_update("planted", first_job, cron("30 2 * * *"), arguments=planted)
     schedules.run_now("planted")
     people = [Person(make_user(*role)) for role in (VIEWER, OPERATOR, EDITOR)] + [owner] * 3
-    for step in range(20):
+    for step in range(size(10, full=20)):
         assert not leaks(random_step(rng.choice(people), rng)), f"step {step}"
         run_due()
     Schedule.objects.update(state="active", next_run_at=database_now())

@@ -17,6 +17,7 @@ from distcron_app.transfer import read_crontab
 from tests.factories import make_invoice_schedule
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
 from tests.integration.schedulerctl import ctl
+from tests.sizes import size
 from tests.unit.jobs.registered_jobs import run
 
 pytestmark = pytest.mark.django_db
@@ -375,7 +376,7 @@ PIECES = [
 
 
 @pytest.mark.tier("ci")
-@hypothesis_settings(derandomize=True, max_examples=60)
+@hypothesis_settings(derandomize=True, max_examples=size(20, full=60))
 @given(
     st.lists(st.lists(st.sampled_from(PIECES), max_size=10).map("".join), max_size=20),
     st.booleans(),

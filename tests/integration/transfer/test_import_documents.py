@@ -16,6 +16,7 @@ from distcron_app.transfer import COLUMNS, to_yaml
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -307,7 +308,7 @@ ODD_VALUES = [
 
 
 @pytest.mark.tier("ci")
-@settings(derandomize=True, max_examples=50, suppress_health_check=list(HealthCheck))
+@settings(derandomize=True, max_examples=size(15, full=50), suppress_health_check=list(HealthCheck))
 @given(st.sampled_from([*COLUMNS, "key", "paused", "starts"]), st.sampled_from(ODD_VALUES))
 def test_any_value_is_imported_or_refused_as_predicted(load, name, value):
     row = {"key": "a", "job": "tests.imported", "cron": "0 3 * * *", name: value}

@@ -347,13 +347,12 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
     queries()
     few = uncached_queries()
     grow("web-2")
-    grow("web-3")
     first = FIRST.get(path, BUDGETS[path])
     if connection.vendor == "mysql" and path == "/cron/health/":
         first += 15  # it reads more settings
     assert uncached_queries() == few <= first
     # On a busy machine the cache may already have expired.
-    assert min(queries() for _ in range(3)) <= BUDGETS[path]
+    assert any(queries() <= BUDGETS[path] for _ in range(3))
 
 
 @pytest.mark.tier("ci")

@@ -97,9 +97,10 @@ def test_stale_page_is_not_served_after_permission_is_revoked(client: Client) ->
 
 
 @pytest.mark.tier("ci")
-def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_hundred(
+def test_old_numbers_are_dropped_after_an_hour_and_beyond_a_limit(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(outage_cache, "MAX_SNAPSHOTS", 3)
     admin_client.get("/cron/")
     for number in range(outage_cache.MAX_SNAPSHOTS - 1):
         admin_client.get(f"/cron/?number={number}")

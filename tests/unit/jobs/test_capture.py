@@ -90,7 +90,7 @@ def test_text_is_always_storable_and_bounded(parts, limit):
     assert len(encoded) <= limit + len("\n[... 9999 bytes cut, line 99 follows ...]\n")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_fifty_megabytes_stay_within_memory():
     buffer = OutputBuffer(262_144)
     line = "x" * 1023 + "\n"

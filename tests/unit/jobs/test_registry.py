@@ -11,12 +11,15 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from multiprocessing import get_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict
 from uuid import UUID
 
+import django
 import pytest
 from django.utils import translation
 from hypothesis import given
@@ -201,6 +204,16 @@ def test_five_thousand_hostile_names_are_unknown_and_import_nothing():
     ]
     names += [f"{module}.{attribute}" for module in ("os", "antigravity", "wsgiref")
               for attribute in (f"run{n}" for n in range(850))]  # fmt: skip
+    # An audit hook cannot be removed, and would slow every later test in this process.
+    with ProcessPoolExecutor(1, get_context("spawn"), initializer=django.setup) as pool:
+        assert pool.submit(look_up_watched, names).result() == (len(names), [])
+    assert len(names) >= 5000
+
+
+def look_up_watched(names):
+    """Return the number of unknown names, and what was imported or executed meanwhile."""
+    with pytest.raises(UnknownJob):
+        registry.get("loads the translations")
     imported, watching = [], True
 
     def watch(event: str, arguments: tuple[object, ...]) -> None:
@@ -215,8 +228,7 @@ def test_five_thousand_hostile_names_are_unknown_and_import_nothing():
         except UnknownJob:
             unknown += 1
     watching = False
-    assert (unknown, imported) == (len(names), [])
-    assert unknown >= 5000
+    return unknown, imported
 
 
 def test_message_of_a_huge_unknown_name_is_short():

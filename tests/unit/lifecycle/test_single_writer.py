@@ -60,9 +60,11 @@ def _assignment(
 
 
 def writers(model: str) -> dict[str, list[str]]:
+    # Parsing every module would take seconds.
+    hint = rf"{model}\(|\.({'|'.join(WRITES)})\(|\.state *(:|[+|]?=[^=])|(?i:{TABLES[model][0]})"
     return {
         source.name: lines
-        for source in sources()
+        for source in sources(hint)
         if source.unit != "migrations" and (lines := list(writes(source.tree, model)))
     }
 

@@ -14,6 +14,7 @@ from distcron_app.timetable.events import Event
 from tests import oracle
 from tests.cost import at_most_calls
 from tests.messages import assert_mentions
+from tests.sizes import size
 
 NEW_YORK = "America/New_York"
 WEEKEND = Exclusions(weekdays=frozenset({6, 7}), timezone=NEW_YORK)
@@ -244,7 +245,7 @@ def test_moved_occurrences_match_a_naive_implementation(
 ) -> None:
     pick = random.Random(f"{zone} {action}")
     centre = utc(middle)
-    for _ in range(12):
+    for _ in range(size(3, full=12)):
         text = oracle.random_rule(pick)
         # A wildcard moves into both passes of a fold, which the comparison does not.
         while text[0] == "*" or (text.split()[1][0] == "*" and zone != "Asia/Jakarta"):

@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from tests.cost import at_most_calls
+from tests.sizes import size
 
-INPUTS = int(os.environ.get("DISTCRON_FUZZ_INPUTS", "1500"))
+INPUTS = int(os.environ.get("DISTCRON_FUZZ_INPUTS", size(300, full=1500)))
 TOKENS = st.sampled_from(
     [
         *["*", "*/", "0", "59", "7", "31", "1-5", "22-2", "/", "-", ",", "#", "?", "h", "r", "w"],

@@ -31,6 +31,7 @@ from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable import walk as cron_calendar
 from tests import oracle
 from tests.messages import assert_mentions
+from tests.sizes import size
 
 
 def utc(text: str) -> datetime:
@@ -274,7 +275,7 @@ class TestUnion:
     @pytest.mark.tier("ci")
     def test_count_equals_the_listing_for_any_mix(self) -> None:
         pick = random.Random("union")
-        for _ in range(60):
+        for _ in range(size(15, full=60)):
             zone = pick.choice(["America/New_York", "Australia/Lord_Howe", "UTC"])
             start = utc("2026-10-31T00:00") + timedelta(seconds=pick.randrange(200_000))
             end = start + timedelta(seconds=pick.randrange(300_000))

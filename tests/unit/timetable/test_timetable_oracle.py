@@ -13,8 +13,9 @@ from croniter import croniter
 
 from distcron_app import timetable
 from tests import oracle
+from tests.sizes import size
 
-TRIPLES = int(os.environ.get("DISTCRON_ORACLE_TRIPLES", "20000"))
+TRIPLES = int(os.environ.get("DISTCRON_ORACLE_TRIPLES", size(4000, full=20_000)))
 STARTS_PER_RULE = 10
 WINDOW = 3 * oracle.DAY
 ZONES = [

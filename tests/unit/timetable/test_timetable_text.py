@@ -32,6 +32,7 @@ from distcron_app.timetable.text import (
 from distcron_app.timetable.text.phrases import data_size
 from tests import oracle
 from tests.messages import assert_mentions
+from tests.sizes import size
 
 
 def words(expression: str) -> str:
@@ -425,7 +426,7 @@ def is_day_described(said: Outline, on: datetime) -> bool:
 def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
     pick = random.Random("outline")
     days = [datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=day) for day in range(1461)]
-    for _ in range(300):
+    for _ in range(size(60, full=300)):
         text = oracle.random_rule(pick)
         rule, said = oracle.Rule(text), outline(text)
         for on in days:
@@ -438,12 +439,12 @@ def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
 
 
 @pytest.mark.tier("ci")
-def test_descriptions_of_300_rules_match_a_year_of_runs() -> None:
+def test_descriptions_of_random_rules_match_a_year_of_runs() -> None:
     pick = random.Random("a year")
     first = datetime(2027, 1, 1, tzinfo=UTC)
     days = [first + timedelta(days=day) for day in range(365)]
     start = int(first.timestamp())
-    for _ in range(300):
+    for _ in range(size(60, full=300)):
         text = oracle.random_rule(pick)
         said = outline(text)
         bits = sum(1 << minute for minute in described_minutes(said.time))

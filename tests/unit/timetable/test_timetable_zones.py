@@ -2,6 +2,7 @@
 
 import re
 import zoneinfo
+from bisect import bisect_right
 from datetime import UTC, datetime, timedelta
 from importlib import resources
 
@@ -143,7 +144,7 @@ def test_probing_misses_no_change_of_any_zone_since_1970() -> None:
         for at in range(0, coarse.until, 6 * 3600):
             offset = datetime.fromtimestamp(at, place).utcoffset()
             assert offset is not None
-            index = sum(1 for change in coarse.at if change <= at)
+            index = bisect_right(coarse.at, at)
             assert coarse.offsets[index] == offset.total_seconds(), (name, at)
 
 

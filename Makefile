@@ -125,7 +125,7 @@ matrix-mariadb: ## Python 3.12, Django 6.0 and MariaDB
 matrix-mysql: mysql ## Python 3.14, Django 6.1 and MySQL 8.4
 	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4
 
-integration: $(VENV)/.installed ## any combination; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
+integration: $(VENV)/.installed ## the integration tests at full size; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
 	DISTCRON_SCALE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix tests/integration $(MORE_TESTS)
 
 ##@ Dependencies

@@ -34,6 +34,9 @@ if TEST_DATABASE == "mariadb":
         "charset": "utf8mb4",
         "isolation_level": "read committed",
     }
+if TEST_DATABASE in ("mariadb", "mysql"):
+    # PyMySQL would load the system's certificates for every connection.
+    DATABASES["default"].setdefault("OPTIONS", {})["ssl_disabled"] = True
 CACHES = cache_settings(os.environ.get("TEST_REDIS_URL", "redis://127.0.0.1:6379/13"))
 if django.VERSION >= (6, 1):
     # Without this, Django 6.1 warns about every email.

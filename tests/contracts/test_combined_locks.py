@@ -54,7 +54,12 @@ class TestRedisAndDatabase(LockContract):
         counter = tmp_path / "counter"
         counter.write_text("0")
         nodes = [
-            spawn_node(settings=node_settings, level="critical", counter=str(counter), times=100)
+            spawn_node(
+                settings=node_settings,
+                level="critical",
+                counter=str(counter),
+                times=3 * self.rounds,
+            )
             for _ in range(3)
         ]
         for node in nodes:

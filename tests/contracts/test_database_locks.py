@@ -92,7 +92,9 @@ class SessionContract(LockContract):
         counter = tmp_path / "counter"
         counter.write_text("0")
         nodes = [
-            spawn_node(settings=node_settings, level="alone", counter=str(counter), times=100)
+            spawn_node(
+                settings=node_settings, level="alone", counter=str(counter), times=3 * self.rounds
+            )
             for _ in range(3)
         ]
         for node in nodes:

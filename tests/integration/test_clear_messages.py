@@ -137,6 +137,7 @@ def test_run_now_says_that_it_does_not_alert_and_links_to_the_test(
     assert "ops@example.com" in root.get(url).text
 
 
+@pytest.mark.tier("ci")
 def test_dashboard_links_do_not_need_the_auth_context_processor(
     root: Client, settings: Any
 ) -> None:

@@ -173,6 +173,7 @@ def test_indentation_and_blank_lines_do_not_count():
     assert schedules.preview(text).times
 
 
+@pytest.mark.tier("ci")
 def test_rare_times_far_ahead_are_cheap():
     after = datetime(2027, 1, 1, tzinfo=UTC)
     with at_most_calls(1_500_000):
@@ -181,6 +182,7 @@ def test_rare_times_far_ahead_are_cheap():
     assert {(at.month, at.day, at.hour) for at in preview.times} == {(2, 29, 9)}
 
 
+@pytest.mark.tier("ci")
 def test_each_line_is_searched_only_for_its_own_times():
     text = "\n".join(f"{day % 6} 9 29 2 &{day % 6}" for day in range(10))
     with at_most_calls(600_000):

@@ -55,6 +55,7 @@ def test_commands_succeed_and_queue_the_startup_run() -> None:
     assert Run.objects.get(state="queued").schedule.key == "rates"
 
 
+@pytest.mark.tier("ci")
 def test_next_run_counts_from_the_end_of_the_previous_one_until_a_pause() -> None:
     with frozen_clock(MONDAY):
         run_job("billing.poll_vendor")

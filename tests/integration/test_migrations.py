@@ -35,7 +35,6 @@ def fresh_database():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
     fresh, fresh_records = fresh_database()

@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from distcron_app import schedules
 from distcron_app.testing import frozen_clock, run_until
 from tests.code import Code
@@ -12,6 +14,7 @@ from tests.integration.schedulerctl import ctl
 PAGE = "docs/how-to/python-api.md"
 
 
+@pytest.mark.tier("ci")
 def test_schedule_is_created_changed_and_deleted(db, monkeypatch):
     Code(monkeypatch)
     exec(example(PAGE, "shop/jobs.py"), {"__name__": "shop.jobs"})

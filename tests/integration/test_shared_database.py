@@ -20,7 +20,7 @@ from tests.integration.notifications.scans import ended
 from tests.receivers import webhook_server
 from tests.sizes import sample
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
 
 NINE = datetime(2090, 1, 9, 9, tzinfo=UTC)
 SECOND, HOUR, DAY = timedelta(seconds=1), timedelta(hours=1), timedelta(days=1)
@@ -98,7 +98,6 @@ def outcomes():
 
 
 class TestChains:
-    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("middle", ["*", ""])
     @pytest.mark.parametrize(
         ("origin", "first"),
@@ -154,7 +153,6 @@ class TestChains:
 
 
 class TestAlerts:
-    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("environments", sample(1, ["*", "", "production staging"]))
     def test_failure_reminder_and_recovery(self, enter, clock, heard, broken, environments):
         daily("a", environments)

@@ -103,6 +103,7 @@ def test_a_pause_that_no_node_has_ended_has_no_runs_in_the_past(clock):
     assert next_effective_run(schedule) == datetime(2090, 3, 6, 6, tzinfo=UTC)
 
 
+@pytest.mark.tier("ci")
 def test_the_pages_show_the_first_run_after_the_pause(admin_client):
     schedule = paused()
 

@@ -22,7 +22,7 @@ from tests.integration.schemas import insert_released_rows, migrate, rebuild_tab
 from tests.services import wait_for
 from tests.sizes import sample
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(params=RELEASES, ids=str)
@@ -117,6 +117,7 @@ def upgrade_cases():
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(("release", "layout"), upgrade_cases(), ids=str)
 def test_released_database_migrates_and_a_node_runs_it(release, released_schema, layout, tmp_path):
@@ -162,6 +163,7 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
         assert released_apps(release).get_model("distcron", name).objects.all().delete()[0] > 0
 
 
+@pytest.mark.every_database
 def test_released_code_can_insert_into_the_current_schema(release):
     insert_released_rows(release)
     assert_rows_are_intact(release)

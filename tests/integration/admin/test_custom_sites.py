@@ -100,6 +100,7 @@ def test_run_now_without_a_page_for_runs(mount, admin_client, schedule):
     assert f": run {Run.objects.latest('pk').pk} is queued" in page.text
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("models", [MODELS, []])
 def test_the_dashboard_stays_within_its_site(mount, admin_client, schedule, models):
     mount(site("admin", models), site("ops"), site("other"))

@@ -214,6 +214,7 @@ FORTNIGHTLY = {"kind": "weeks", "weeks_frequency": "few", "calendar_every": "2"}
 }
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "words"),
     [
@@ -344,6 +345,7 @@ def test_working_day_with_a_calendar_is_described_as_it_was_chosen(values, words
     assert form.is_valid() and form.instance.in_words() == f"At 09:00 on the {words}"
 
 
+@pytest.mark.tier("ci")
 def test_moving_away_from_the_calendars_date_warns(admin_client):
     calendar = make_calendar(timezone="UTC")
     schedule = make_schedule(
@@ -415,6 +417,7 @@ def test_posting_stored_alternatives_back_as_daily_changes_nothing():
     assert form.is_valid() and form.instance.cron == "0 9 L * 1-5"
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("kind", ["daily", "calendar"])
 def test_unlisted_choice_is_displayed_only_after_it_was_posted(admin_client, kind):
     assert f'name="kind" value="{kind}"' not in admin_client.get(reverse(ADD)).content.decode()

@@ -98,6 +98,7 @@ def test_the_page_sent_back_as_it_is_changes_nothing(
     assert AuditEntry.objects.count() == 0
 
 
+@pytest.mark.tier("ci")
 def test_missing_time_is_a_field_error(admin: Client) -> None:
     page = admin.post(reverse(ADD), new(plain_at=""))
     assert list(page.context["adminform"].form.errors) == ["plain_at"]

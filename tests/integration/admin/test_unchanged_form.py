@@ -27,6 +27,7 @@ def save(client, schedule, **values):
     assert answer.status_code == 302, answer.context["errors"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "values",
     [
@@ -52,6 +53,7 @@ def test_an_edited_time_is_saved(admin_client):
     assert Schedule.objects.get().run_at == EXACT.replace(second=6, microsecond=0)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("values", "changes"), [({}, 0), ({"notes": "done"}, 1)])
 def test_a_finished_one_off_does_not_run_again(admin_client, values, changes):
     schedule = schedules.run_once("project.demo.heartbeat", timedelta(0))

@@ -24,6 +24,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import decide
 from tests.integration.lifecycle.keyed_schedules import KEY, claim, due, occupy, run_of
 from tests.integration.scheduler.members import Member
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -132,7 +133,7 @@ _MORE = {"postgresql": 1, "mysql": 2, "sqlite": 2}
 def test_any_mix_of_schedules_keys_and_runs_is_decided_as_the_table_says() -> None:
     dice = random.Random(7)
     node = make_node()
-    for _ in range(40):
+    for _ in range(size(15, full=40)):
         _play(dice, node)
         Run.objects.all().delete()
         Schedule.objects.all().delete()

@@ -467,6 +467,7 @@ def test_a_good_database(healthy: None) -> None:
     assert level(answer, "database.read_only") is None
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("limit_ms", "expected"), [(math.inf, "ok"), (0.0, "warning")])
 def test_response_time_is_compared_with_the_limit(healthy, monkeypatch, limit_ms, expected):
     # The real limit would make the result depend on the machine's load.

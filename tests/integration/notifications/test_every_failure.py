@@ -36,7 +36,7 @@ from tests.integration.notifications import incidents
 from tests.integration.notifications.scans import SECOND, ended
 from tests.receivers import webhook_server
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 OPS, SITI = "ops@example.com", "siti@example.com"

@@ -259,6 +259,7 @@ class TestMessage:
         scan_now()
         assert self.message().subject == "[PROD] Invoices failed"
 
+    @pytest.mark.tier("ci")
     def test_many_failures_at_once_are_one_message_for_each_recipient(self) -> None:
         for number in range(60):
             ended(make_schedule(name=f"Job {number}"), fingerprint=f"Error{number}")
@@ -320,6 +321,7 @@ class TestMail:
         assert message["Subject"] == "[distcron] Invoices failed"
         assert smtp.recipients == ["ops@example.com"]
 
+    @pytest.mark.tier("ci")
     @pytest.mark.usefixtures("frozen_clock")
     def test_a_refusal_is_retried_until_it_is_given_up(
         self, smtp: MailServer, caplog: pytest.LogCaptureFixture

@@ -125,6 +125,7 @@ def test_a_failure_after_the_all_clear_is_not_held(after):
     assert after() == ["Second failed"]
 
 
+@pytest.mark.tier("ci")
 def test_each_recipient_hears_at_once_and_only_of_their_own_schedules(after):
     fail(4, name="Acme", notify="acme@example.com ops@example.com")
     after(2)

@@ -12,7 +12,7 @@ from tests.integration.admin.form_data import ADD, inputs, url
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import FAR, ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = pytest.mark.django_db
 
 JOB = "project.demo.heartbeat"
 SKIP, WAITS, SKIPS = {"overlap": "skip"}, ("queue_all", 100), ("skip", 0)
@@ -58,6 +58,7 @@ def writers(admin_user, admin_client, settings):
 NAMING = ["python", "patch", "cli", "update", "update_fields", "form"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("writer", [*NAMING, "put", "save"])
 @pytest.mark.parametrize(
     ("stored", "values", "expected"),
@@ -81,6 +82,7 @@ def test_a_waiting_one_off_can_be_told_to_skip(writers, writer):
     assert policy() == SKIPS
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("values", "expected"), [({}, WAITS), (SKIP, SKIPS)])
 def test_a_new_one_off_skips_only_by_choice(admin_client, tmp_path, values, expected):
     fields = {"key": "once", "name": "Once", "job": JOB, "kind": "once", **values}

@@ -105,7 +105,6 @@ def live_through(history):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.every_database
 def test_every_interface_agrees(admin_client, admin_user):
     schedules = {history: live_through(history) for history in HISTORIES}
     expected = {each.key for history, each in schedules.items() if HISTORIES[history][0]}

@@ -209,7 +209,6 @@ def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.every_database
 @pytest.mark.parametrize(("cause", "problem", "text"), STALLS)
 def test_a_stalled_schedule_alerts_once_and_resolves(schedule, cause, problem, text):
     cause(schedule)

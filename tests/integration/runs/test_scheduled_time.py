@@ -14,7 +14,7 @@ from tests.factories import make_run, make_schedule
 from tests.integration.runs.public_jobs import DAY, HOUR, MINUTE, NINE, SECOND, link, recording
 from tests.integration.schedulerctl import ctl
 
-pytestmark = pytest.mark.every_database
+pytestmark = pytest.mark.tier("ci")
 
 REQUESTED = NINE - SECOND
 FIRST, THIRD = datetime(2024, 1, 1, 9, tzinfo=UTC), datetime(2024, 1, 3, 9, tzinfo=UTC)

@@ -63,8 +63,14 @@ def play(seeds, webhook):
 
 
 @pytest.mark.every_database
-def test_a_few_scenarios(db, webhook):
-    play([int(REPLAY)] if REPLAY else quick_seeds(), webhook)
+def test_one_scenario(db, webhook):
+    play([int(REPLAY)] if REPLAY else quick_seeds()[:1], webhook)
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("rank", [] if REPLAY else range(1, QUICK_COUNT))
+def test_a_few_more_scenarios(db, webhook, rank):
+    play([quick_seeds()[rank]], webhook)
 
 
 @pytest.mark.tier("scale")

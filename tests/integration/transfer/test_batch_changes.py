@@ -55,6 +55,7 @@ def test_change_of_type_is_saved_once(write):
         assert stored == [(json.dumps({"value": value}), version)] * 2
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("steps", "expected"),
     [

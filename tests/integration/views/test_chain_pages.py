@@ -112,12 +112,14 @@ class TestTheForm:
         assert answer.status_code == 403
         assert links() == []
 
+    @pytest.mark.tier("ci")
     def test_the_follower_must_be_one_that_the_user_may_run(self) -> None:
         client, a, _b = signed_in(*EDITS), manual(key="a"), manual(key="b")
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         assert errors(answer) == [f"You need the permission {RUNS} to trigger “b”."]
         assert links() == []
 
+    @pytest.mark.tier("ci")
     def test_the_permission_of_the_followers_job_is_needed_as_well(self) -> None:
         client, a = signed_in(*EDITS, RUNS), manual(key="a")
         manual(key="b", job="tests.call_api", arguments={"api_key": "x"})

@@ -37,6 +37,7 @@ def in_admin(client, **query):
     return [each.key for each in client.get(reverse(ADMIN), query).context["cl"].result_list]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -86,6 +87,7 @@ def test_the_api_still_matches_a_phrase(text, count):
     assert form.schedules(database_now()).count() == count
 
 
+@pytest.mark.tier("ci")
 def test_a_searched_tag_leads_to_its_filter(admin_client):
     for url, state in ((reverse(ADMIN), "state__exact"), ("/cron/schedules/", "state")):
         page = admin_client.get(url, {"q": "customer-42", state: "active"})

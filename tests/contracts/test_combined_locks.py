@@ -65,7 +65,7 @@ class TestRedisAndDatabase(LockContract):
         for node in nodes:
             node.communicate(timeout=60)
         assert [node.returncode for node in nodes] == [0, 0, 0]
-        assert counter.read_text() == "300"
+        assert counter.read_text() == str(9 * self.rounds)
 
 
 @pytest.fixture

@@ -100,7 +100,7 @@ class SessionContract(LockContract):
         for node in nodes:
             node.communicate(timeout=60)
         assert [node.returncode for node in nodes] == [0, 0, 0]
-        assert counter.read_text() == "300"
+        assert counter.read_text() == str(9 * self.rounds)
 
     def test_kill9_of_the_holder_frees_its_lock(self, spawn, other):
         node = spawn()

@@ -15,7 +15,7 @@ TESTS = Path(__file__).parent
 QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
 # The packages of tests/integration whose results depend most on the database.
-SQL_PACKAGES = {"database", "lifecycle", "models", "notifications", "queries", "scheduler"}
+SQL_PACKAGES = {"database", "lifecycle", "models", "queries", "scheduler"}
 
 
 @dataclass(frozen=True)

@@ -74,7 +74,6 @@ def opened(browser: Browser, url: str, path: str, problems: list[str]) -> Iterat
     context.close()
 
 
-@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("default_lease")
 def test_a_running_job_is_watched_to_its_end(
     browser: Browser, make_cluster: MakeCluster, problems: list[str]

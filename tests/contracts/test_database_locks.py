@@ -88,6 +88,7 @@ class SessionContract(LockContract):
         assert 0 <= info.age_ms <= elapsed_ms(started)
         assert info.renewals == 1
 
+    @pytest.mark.tier("matrix")
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
@@ -526,6 +527,7 @@ def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database
         assert proxy.round_trips - before == 3
 
 
+@pytest.mark.tier("matrix")
 def test_batch_that_overflows_the_lock_table_acquires_nothing(use_database, start):
     with postgres_cluster("max_locks_per_transaction = 10", "max_connections = 20") as server:
         alias = use_database(server.url)

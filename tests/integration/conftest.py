@@ -9,6 +9,7 @@ import pytest
 from django.db import connection
 from django.utils import translation
 
+from distcron_app.checks.doctor import database
 from distcron_app.clock import Clock
 from distcron_app.locks import close_backends
 from distcron_app.views.cache import clear_caches
@@ -33,6 +34,15 @@ def _close_sessions(
             cursor.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = %s", [name]
             )
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _hide_fsync() -> Iterator[None]:
+    """Keep doctor from reporting the session's PostgreSQL. Its test of fsync uses a subprocess."""
+    readers, read = database._SETTINGS_READERS, database._postgres_settings
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(readers, "postgresql", lambda cursor: read(cursor) | {"fsync": "on"})
+        yield
 
 
 @pytest.fixture(autouse=True)

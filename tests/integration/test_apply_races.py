@@ -227,6 +227,7 @@ def deadlocks(count):
         yield errors
 
 
+@pytest.mark.tier("ci")
 def test_deadlock_is_retried_in_our_own_transaction_only(creator):
     with deadlocks(3) as left:
         with pytest.raises(Exception, match="Deadlock"), transaction.atomic():

@@ -163,6 +163,7 @@ def test_run_now_names_the_command_if_the_user_cannot_send_a_test(
     assert subcommand in NAMES
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("minutes_ago", "is_explained"), [(1, True), (30, False)])
 def test_success_after_the_failure_is_explained_while_the_schedule_is_failing(
     root: Client, minutes_ago: int, is_explained: bool

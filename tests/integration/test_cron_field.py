@@ -191,6 +191,7 @@ def test_each_line_is_searched_only_for_its_own_times():
     assert len(times) == 100
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("text", "minutes"),
     [

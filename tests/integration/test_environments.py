@@ -152,6 +152,7 @@ class TestStarts:
         enter("production")
         assert {"close", "once", "manual", "retry"} <= {run.schedule.key for run in run_due()}
 
+    @pytest.mark.tier("ci")
     def test_a_lifted_restriction_follows_the_misfire_policy(self, limited, enter, clock):
         limited()
         enter("staging")
@@ -230,6 +231,7 @@ class TestStarts:
         assert list(follower.runs.values_list("state", "reason")) == [("skipped", "environment")]
         assert not last.runs.exists()
 
+    @pytest.mark.tier("ci")
     def test_recovery_in_staging_keeps_the_follower_for_production(self, limited, enter, clock):
         parent, follower = limited("parent"), limited(kind="manual")
         ChainLink.objects.create(schedule=parent, follower=follower, event="failed")
@@ -257,8 +259,8 @@ class TestStarts:
             assert Sweeper(config=get_config(), clock=Clock()).sweep(node, (), 0).paused == paused
 
 
-@pytest.mark.every_database
 class TestAlerts:
+    @pytest.mark.tier("ci")
     def test_a_scan_in_staging_does_not_hide_an_event(self, limited, enter, clock, mailoutbox):
         schedule = limited()
         scan(get_config())

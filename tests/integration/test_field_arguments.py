@@ -55,6 +55,7 @@ def calls(monkeypatch):
     return calls
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("name", "expected"), [("shop.plain", TEXTS), ("shop.text", TEXTS), ("shop.converted", VALUES)]
 )
@@ -128,6 +129,7 @@ def test_an_importer_does_not_turn_a_functions_values_into_text():
     assert job_columns("shop.converted", [PK], {}, {})["arguments"] == {"pk": str(PK)}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("end", "last_day"), [(date(2030, 1, 31), 30), ("2030-01-31 23:59", 31)])
 def test_a_date_as_the_end_means_its_start(end, last_day):
     with frozen_clock(datetime(2030, 1, 29, tzinfo=UTC)):

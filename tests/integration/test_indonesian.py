@@ -177,6 +177,7 @@ def test_unavailable_locks_are_shown_in_indonesian(reader: Client, locked: dict[
     assert english_on(page) <= {"to", "error"}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["running", "orphan"])
 def test_release_of_a_lock_is_asked_and_refused_in_indonesian(
     name: str, reader: Client, locked: dict[str, Any]

@@ -23,6 +23,7 @@ SAVES = {
 every_function = pytest.mark.parametrize("save", SAVES.values(), ids=SAVES)
 
 
+@pytest.mark.tier("ci")
 @every_function
 @pytest.mark.parametrize(("stored", "given"), [(False, True), (False, "Unpaid"), (True, False)])
 def test_existing_schedule_keeps_its_state_with_one_warning(save, stored, given):
@@ -36,6 +37,7 @@ def test_existing_schedule_keeps_its_state_with_one_warning(save, stored, given)
     assert (saved.state == Schedule.State.PAUSED, saved.priority) == (stored, 3)
 
 
+@pytest.mark.tier("ci")
 @every_function
 @pytest.mark.parametrize(("stored", "given"), [(False, False), (True, True), (True, None)])
 def test_no_warning_if_nothing_is_ignored(save, stored, given, recwarn):

@@ -44,7 +44,7 @@ from tests.integration.lifecycle.history import fill
 from tests.integration.partitioned import partition_as_if_earlier
 from tests.integration.schedulerctl import ctl
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.every_database]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 urlpatterns = []
 
@@ -412,6 +412,7 @@ def prune_as_node():
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.every_database
 class TestPruning:
     @pytest.mark.parametrize("on_delete", PROTECTING)
     def test_a_protected_run_stays_and_is_reported(self, project, on_delete):

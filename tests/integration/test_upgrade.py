@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime
+from itertools import cycle, product
 
 import pytest
 from django.apps import apps
@@ -20,7 +21,7 @@ from distcron_app.models import IdempotencyKey, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
-from tests.sizes import sample
+from tests.sizes import sample, size
 
 pytestmark = pytest.mark.django_db
 
@@ -110,10 +111,11 @@ def test_recorded_rows_cover_every_released_model(release):
 
 def upgrade_cases():
     """CI upgrades each release on PostgreSQL. Elsewhere, the oldest passes every migration."""
-    few = sample(1, sorted(RELEASES, key=lambda each: each.last_migration))
+    releases = sorted(RELEASES, key=lambda each: each.last_migration)
     if connection.vendor != "postgresql":
-        return [(each, "plain") for each in few]
-    return [(each, "plain") for each in RELEASES] + [(each, "partitioned") for each in few]
+        return [(each, "plain") for each in sample(1, releases)]
+    layouts = ["plain", "partitioned"]
+    return size(list(zip(releases, cycle(layouts))), full=list(product(releases, layouts)))
 
 
 @pytest.mark.tier("ci")
@@ -179,6 +181,7 @@ def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
         assert client.get(row.get_absolute_url()).status_code == 200, row
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "release", [each for each in RELEASES if "distcron.IdempotencyKey" in each.labels], ids=str
 )
@@ -195,6 +198,7 @@ def test_released_idempotency_key_still_replays(release, client, other_body):
     assert (Run.objects.count(), IdempotencyKey.objects.count()) == counts
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["export.json", "export.yaml"])
 def test_released_export_document_imports_whole(release, name):
     ctl("import", str(release.path(name)), "--yes")

@@ -34,8 +34,9 @@ def start_worker(cluster: Cluster) -> Iterator[StartWorker]:
         yield start
 
 
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
+@pytest.mark.parametrize(
+    "delivery", [pytest.param("at_most_once", marks=pytest.mark.tier("ci")), "at_least_once"]
+)
 def test_each_occurrence_is_executed_once_by_celery_and_none_by_a_node(
     cluster: Cluster, start_worker: StartWorker, delivery: str
 ) -> None:

@@ -94,7 +94,7 @@ def expected_count(case, role):
             case,
             role,
             id=f"{case.name}-{role}",
-            marks=() if role == "operator" else pytest.mark.tier("ci"),
+            marks=() if case is CASES[0] else pytest.mark.tier("ci"),
         )
         for case in CASES
         for role in ("viewer", "operator", "owner", *["blind"] * case.is_selection)
@@ -173,6 +173,7 @@ def states(model=Schedule, name="key"):
     return dict(model.objects.values_list(name, "state"))
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("case", "name"),
     [
@@ -217,7 +218,6 @@ def test_counting_a_group_of_failures_needs_the_view_permission(client, url):
     assert client.get(url).status_code == client.post(url, form).status_code == 403
 
 
-@pytest.mark.every_database
 class TestANumberAsKey:
     @pytest.fixture(autouse=True)
     def number(self):
@@ -233,6 +233,7 @@ class TestANumberAsKey:
         queued = Run.objects.filter(state="queued").values_list("schedule_name", flat=True)
         return outcome, list(queued)
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("name", ["dashboard", "api"])
     @pytest.mark.parametrize(
         ("field", "result"),
@@ -264,6 +265,7 @@ class TestANumberAsKey:
         query = {"schedule_id": number, "schedule_key": number}
         assert admin_client.get("/cron/runs/matching/retry/", query).status_code == 400
 
+    @pytest.mark.tier("ci")
     def test_links_to_its_runs_are_explicit(self, admin_client, number):
         customer = Schedule.objects.get(key=number)
         assert "/runs/?schedule=" not in admin_client.get(customer.get_absolute_url()).text
@@ -271,6 +273,7 @@ class TestANumberAsKey:
         assert f"/runs/?schedule_key={number}&" in calendar.text
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("name", "target"),
     [

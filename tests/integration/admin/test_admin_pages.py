@@ -55,6 +55,7 @@ def empty_notice(html: str) -> str:
     return html.partition('<p class="distcron-empty">')[2].partition("</p>")[0].strip()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "model", ["schedule", "run", "attempt", "node", "auditentry", "calendar", "apitoken"]
 )

@@ -373,6 +373,7 @@ def test_hostile_names_are_inert(admin: Client) -> None:
         assert "&lt;script&gt;" in page, address
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("language", ["en", "id"])
 def test_every_page_renders_in_both_languages(admin: Client, language: str) -> None:
     calendar = make_calendar("2027-01-01")

@@ -109,6 +109,7 @@ def test_the_dashboard_stays_within_its_site(mount, admin_client, schedule, mode
         assert not {link for link in found if link.startswith(("/admin/", "/other/"))}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "default",
     [(), (site("admin", []),), (site("admin", kind=ClosedSite),), (site("admin", [Run]),)],

@@ -372,6 +372,7 @@ def test_an_anonymous_user_is_sent_to_sign_in() -> None:
     assert answer.status_code == 302 and "login" in answer.headers["Location"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("permission", "for_new", "for_stored"),
     [("add", 200, 403), ("change", 403, 200), ("view", 403, 403)],
@@ -432,6 +433,7 @@ def complete(**values: Any) -> dict[str, Any]:
     ) | {"_preview": "Preview"} | values  # fmt: skip
 
 
+@pytest.mark.tier("ci")
 def test_the_button_shows_the_form_again_with_the_preview(admin: Client) -> None:
     page = admin.post(reverse(ADD), complete(cron="0 4 * * *"))
     assert page.status_code == 200

@@ -378,6 +378,7 @@ def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
     assert list(form.errors) == ["calendar"] and message in form.errors["calendar"][0]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "field", "message"),
     [

@@ -21,6 +21,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
 from tests.messages import has_terms
+from tests.sizes import sample
 
 pytestmark = pytest.mark.django_db
 
@@ -69,7 +70,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("language", ["en", "id"])
+@pytest.mark.parametrize("language", sample(5, ["en", "id"]))
 @pytest.mark.parametrize(
     "values",
     [

@@ -49,6 +49,7 @@ def test_a_timed_pause_shows_its_reason_and_the_run_after_it(admin_client):
     assert cell(admin_client.get(LIST), "next_run").startswith(expected)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("states", "expected"),
     [

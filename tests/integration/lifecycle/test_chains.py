@@ -22,6 +22,7 @@ from distcron_app.scheduler.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import decide, due_schedule, make_due, report, start_next
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -523,6 +524,13 @@ class TestTheFollower:
         assert not ChainStart.objects.exists()
 
 
+@pytest.fixture
+def max_depth(monkeypatch):
+    depth = size(5, full=MAX_CHAIN_DEPTH)
+    monkeypatch.setattr("distcron_app.lifecycle.chains.MAX_CHAIN_DEPTH", depth)
+    return depth
+
+
 class TestCycles:
     """Cyclic chains."""
 
@@ -573,7 +581,7 @@ class TestCycles:
         assert ChainLink.objects.count() == 1
 
     @pytest.mark.tier("ci")
-    def test_a_cycle_written_bypassing_the_model_ends(self) -> None:
+    def test_a_cycle_written_bypassing_the_model_ends(self, max_depth) -> None:
         node, first = make_node(), due_schedule(overlap="allow")
         second = follower(overlap="allow")
         ChainLink.objects.bulk_create(
@@ -581,7 +589,7 @@ class TestCycles:
             for source, target in ((first, second), (second, first))
         )
         run = start_next(first, node)
-        for _ in range(MAX_CHAIN_DEPTH):
+        for _ in range(max_depth):
             lifecycle.finish([report(run)])
             child = Run.objects.filter(state="queued").get()
             (run,) = claim_queued(child, node).runs
@@ -591,7 +599,7 @@ class TestCycles:
         assert Run.objects.filter(state="skipped", reason="chain_depth").count() == 1
 
     @pytest.mark.tier("ci")
-    def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self) -> None:
+    def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self, max_depth) -> None:
         node, first, second = make_node(), due_schedule(), follower()
         ChainLink.objects.bulk_create(
             ChainLink(schedule=source, event="skipped", follower=target)
@@ -602,7 +610,7 @@ class TestCycles:
         lifecycle.claim([decide(first)], node.pk)
         skipped = Run.objects.filter(state="skipped")
         assert skipped.filter(reason="chain_depth").count() == 1
-        assert skipped.count() == MAX_CHAIN_DEPTH + 2
+        assert skipped.count() == max_depth + 2
 
     def test_paths(self) -> None:
         links = [(1, 2), (2, 3), (3, 4), (1, 3)]
@@ -646,9 +654,9 @@ class TestCost:
 
     def test_a_batch_with_links_costs_the_same_whatever_its_size(self) -> None:
         node, counts = make_node(), []
-        for size in (2, 6):
+        for count in (2, 6):
             reports = []
-            for _ in range(size):
+            for _ in range(count):
                 parent = due_schedule()
                 for _ in range(3):
                     link(parent, "succeeded", follower())

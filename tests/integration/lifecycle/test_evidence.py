@@ -124,6 +124,7 @@ class TestStorage:
         assert json.dumps(start(run).checkpoint, sort_keys=True) == json.dumps(data, sort_keys=True)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("allowed", [True, False])
 def test_text_of_earlier_attempts_needs_view_output(rerun, client, allowed):
     get = sign_in(client, *VIEWER, *["distcron.view_output"] * allowed)

@@ -131,6 +131,7 @@ def test_prune_command_previews_and_deletes_them():
     assert (keys(), Run.objects.count()) == (set(), 0)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("days", "count", "warns"), [(0, 2, True), (0, 1, False), (7, 2, False)])
 def test_doctor_suggests_the_setting_when_they_pile_up(settings, monkeypatch, days, count, warns):
     monkeypatch.setattr(doctor, "_MANY_ONE_OFFS", 2)

@@ -151,7 +151,7 @@ def test_exit_code_is_that_of_the_command(run, words, code, error):
     assert (err == "") == (error == "")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_lock_is_free_after_a_command_that_failed(run):
     assert run("nightly", "--", "false")[0] == 1
     assert run("nightly", "--", "no-such-program")[0] == 127
@@ -173,12 +173,12 @@ def test_taken_lock_exits_with_the_chosen_code(run, holder):
     assert run("nightly", "--busy-exit-code", "75", "--", "true")[0] == 75
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_taken_lock_is_silent_when_asked_for(run, holder):
     assert run("nightly", "-v", "0", "--", "echo", "two inside") == (0, "", "")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_other_name_runs_concurrently(run, holder):
     assert run("hourly", "--", "echo", "ran")[:2] == (0, "ran\n")
 
@@ -213,7 +213,7 @@ def test_signal_exit_code_matches_the_shell(start):
     assert process.wait(60) == 143
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_ignored_hangup_stays_ignored(start):
     old = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -264,7 +264,7 @@ def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     assert not is_running(command)
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_lost_lock_is_only_reported_on_request(start, folder):
     process = start("nightly", "--ttl", "60", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
     assert line_of(process) == "on"
@@ -319,7 +319,7 @@ def test_wrong_use_is_refused(run, words, code, error):
     assert has_terms(err, error)
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_examples_of_the_help_run(run):
     code, text, _ = run("--help")
     assert code == 0

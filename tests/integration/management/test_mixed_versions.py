@@ -63,6 +63,7 @@ def test_mixed_versions_are_reported_with_their_nodes(a, b, listed, level):
     assert json.loads(nodes("--json"))["mixed_versions"] is True
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("release", [FIRST, SECOND, NEW])
 def test_stopped_and_expired_nodes_do_not_count(release):
     make_node(name="a", **release)

@@ -11,7 +11,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -29,7 +28,6 @@ from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
 from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
-from tests.sizes import sample
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCTOR_PAGE = (ROOT / "docs/reference/doctor.md").read_text()
@@ -79,13 +77,6 @@ def good_redis() -> Iterator[RedisServer]:
 def healthy(good_redis: RedisServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     # A slow reply would look like a clock offset.
     monkeypatch.setattr("distcron_app.checks.doctor.redis_rules.CLOCK_LIMIT_SECONDS", 60.0)
-    # The session's PostgreSQL runs without fsync.
-    rules, check = database_rules._DURABILITY, database_rules._postgres_durability
-    monkeypatch.setitem(
-        rules,
-        "postgresql",
-        lambda info: check(replace(info, settings={**info.settings, "fsync": "on"})),
-    )
     make_node("web-1")
     with locks_on(good_redis.url):
         yield
@@ -126,6 +117,7 @@ def test_without_a_node_it_exits_with_1_and_shows_the_fix() -> None:
     assert has_terms(fix, ("fix:", "manage.py runscheduler"))
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("flags", "code"), [((), 0), (("--strict",), 1)])
 def test_warnings_count_with_strict_alone(healthy: None, flags: tuple[str, ...], code: int) -> None:
     make_node("web-2", version="9.9.9")
@@ -271,6 +263,7 @@ def unsaving_redis() -> Iterator[RedisServer]:
         server.kill9()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("health_check_interval", [0, 15])
 def test_a_redis_that_cannot_save_refuses_locks(
     unsaving_redis: RedisServer, health_check_interval: int
@@ -332,6 +325,7 @@ def test_commands_that_are_refused_are_one_warning() -> None:
     assert level(answer, "redis.persistence") is None
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("doctors_own", "code", "readable"), [(True, 0, None), (False, 0, "warning")]
 )
@@ -424,6 +418,7 @@ def test_a_quorum_that_has_just_started(
     assert subjects == {"distcron", "quorum-1", "quorum-2", "quorum-3"}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("urls", "code", "expected"),
     [((0, 1, None), 1, "warning"), ((0, None, None), 6, "problem")],
@@ -676,7 +671,7 @@ def test_a_database_without_tables_names_the_migrations(environment: dict[str, s
     assert level(answer, "schedules.readable") == "warning"
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.usefixtures("migrated")
 def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
     command = shlex.join([sys.executable, "manage.py", "schedulerctl", "doctor", "--json"])
@@ -694,8 +689,8 @@ def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
     assert level(run_doctor(environment), "host.open_files") == "ok"
 
 
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("columns", sample(1, [60, 80, 160]))
+@pytest.mark.tier("matrix")
+@pytest.mark.parametrize("columns", [60, 80, 160])
 @pytest.mark.usefixtures("migrated")
 def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: int) -> None:
     shown = on_terminal(environment, columns=columns)
@@ -705,7 +700,7 @@ def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: 
     assert shown.splitlines()[-1].startswith("error: 1 problem, ")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.usefixtures("migrated")
 def test_a_longer_sample_shows_its_progress_on_a_terminal(environment: dict[str, str]) -> None:
     shown = on_terminal(environment, "--redis-latency", "0.5", columns=100)
@@ -714,7 +709,7 @@ def test_a_longer_sample_shows_its_progress_on_a_terminal(environment: dict[str,
     assert "%\r\x1b[K✔ ok" in shown
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_postgresql_that_does_not_sync(environment: dict[str, str]) -> None:
     with postgres_cluster("fsync = off", "full_page_writes = off") as cluster:
         changes = {"DATABASE_URL": cluster.url}

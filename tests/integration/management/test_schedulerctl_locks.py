@@ -370,7 +370,7 @@ def project(migrated: OnTerminal, namespace: str) -> OnTerminal:
     return migrated
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_the_table_fits_80_columns(project: OnTerminal) -> None:
     project.hold(
         "name:a-public-lock-with-quite-a-long-name-for-a-terminal",
@@ -426,7 +426,7 @@ def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> No
     assert has_terms(shown.decode().splitlines()[0], ("0.1 s", "Ctrl-C"))
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_watch_refreshes_a_terminal_in_place(project: OnTerminal) -> None:
     project.hold("name:watched", holder="web-1")
     ours, theirs = pty.openpty()

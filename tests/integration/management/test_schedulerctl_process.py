@@ -125,6 +125,7 @@ def test_a_refusal_is_one_line_when_piped(environment: dict[str, str]) -> None:
     assert (code, out, err.count("\n")) == (2, "", 1)
 
 
+@pytest.mark.tier("matrix")
 def test_a_refusal_has_carets_on_a_terminal(environment: dict[str, str]) -> None:
     code, shown = run_on_terminal(environment, "next", " 0  25 * * *", "--no-color")
 
@@ -184,9 +185,10 @@ def test_colour_on_a_terminal(
     assert ("\x1b[" in shown) is has_colour
 
 
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("words", "has_colour"),
-    sample(1, [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)]),
+    [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)],
 )
 def test_colour_in_a_pipe_before_or_after_the_subcommand(
     environment: dict[str, str], words: tuple[str, ...], has_colour: bool
@@ -196,12 +198,14 @@ def test_colour_in_a_pipe_before_or_after_the_subcommand(
     assert ("\x1b[" in out) is has_colour
 
 
+@pytest.mark.tier("matrix")
 def test_errors_follow_no_color_on_a_terminal(environment: dict[str, str]) -> None:
     _code, shown = run_on_terminal(environment, "nodes", NO_COLOR="1")
 
     assert shown.startswith("error: no node") and "\x1b" not in shown
 
 
+@pytest.mark.tier("matrix")
 def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[str, str]) -> None:
     _code, shown = run_on_terminal(environment, "list", "--no-color", COLUMNS="80")
     _code, out, _err = run_ctl(environment, "list")
@@ -211,7 +215,8 @@ def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[st
     assert "mail-digest-of-the-whole-company" in out
 
 
-@pytest.mark.parametrize("encoding", sample(1, ["ascii", "latin-1", "cp1252"]))
+@pytest.mark.tier("matrix")
+@pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252"])
 def test_a_stream_without_utf8_gets_ascii_symbols(
     environment: dict[str, str], encoding: str
 ) -> None:
@@ -221,18 +226,16 @@ def test_a_stream_without_utf8_gets_ascii_symbols(
     assert out.startswith("* active  invoice-close")
 
 
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("locale", "symbol"),
-    sample(
-        1,
-        [
-            ({"LANG": "C"}, "*"),
-            ({}, "●"),
-            ({"LANG": "C.UTF-8"}, "●"),
-            ({"LANG": "en_US.UTF-8", "LC_ALL": "C"}, "*"),
-            ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
-        ],
-    ),
+    [
+        ({"LANG": "C"}, "*"),
+        ({}, "●"),
+        ({"LANG": "C.UTF-8"}, "●"),
+        ({"LANG": "en_US.UTF-8", "LC_ALL": "C"}, "*"),
+        ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
+    ],
 )
 def test_a_terminal_in_the_c_locale_gets_ascii_symbols(
     environment: dict[str, str], locale: dict[str, str], symbol: str
@@ -277,6 +280,7 @@ def test_an_editor_changes_a_schedule(environment: dict[str, str], tmp_path: Pat
     assert list(tmp_path.iterdir()) == [text]
 
 
+@pytest.mark.tier("matrix")
 def test_waiting_overwrites_one_line_on_a_terminal(environment: dict[str, str]) -> None:
     words = ("run", "mail-digest-of-the-whole-company", "--wait", "--timeout", "0.7", "--no-color")
 

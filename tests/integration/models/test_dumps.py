@@ -30,7 +30,7 @@ from tests.factories import make_run, make_schedule
 from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
 from tests.sizes import size
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = pytest.mark.django_db
 
 PRIMARY, FOREIGN = "--natural-primary", "--natural-foreign"
 FORMATS = ["xml", "jsonl", "yaml", "json"]
@@ -144,6 +144,7 @@ def test_partial_dump_keeps_the_schedule_in_code_that_has_its_id(flags, dump, co
     assert AuditEntry.objects.get().object_id == str(ids()["cleanup"])
 
 
+@pytest.mark.every_database
 def test_natural_dump_replaces_nothing_else_and_loads_twice(dump):
     def create(prefix):
         calendar = Calendar.objects.create(id=1, name=prefix)

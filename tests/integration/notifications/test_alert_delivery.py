@@ -139,6 +139,7 @@ def test_a_retry_after_date_also_holds_back_later_alerts(serve):
     assert Notification.objects.filter(due_at__gte=until).count() == 2
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("service", "expected"),
     [

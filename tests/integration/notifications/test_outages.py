@@ -16,7 +16,7 @@ from tests.integration.notifications.incidents import check, invalid, repair
 from tests.integration.notifications.scans import ended, scan_now
 from tests.receivers import webhook_server
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = pytest.mark.django_db
 
 JOB = "project.demo.heartbeat"
 
@@ -191,6 +191,7 @@ def test_stalls_and_their_ends_are_summarized(frozen_clock):
     ]
 
 
+@pytest.mark.tier("ci")
 def test_silencing_the_job_covers_held_and_later_failures_until_it_ends(after):
     error, author = FailureKey(JOB, "", "OSError in shop.send"), {"actor": "siti", "via": "cli"}
     fail(1)

@@ -19,7 +19,7 @@ from distcron_app.queries.overview import overview
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import FAR, ctl
 
-pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+pytestmark = pytest.mark.django_db
 
 BOOM = "OSError in shop.send"
 ERROR = FailureKey("project.demo.heartbeat", "", BOOM)

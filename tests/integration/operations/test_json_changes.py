@@ -51,6 +51,7 @@ def assert_stored_and_audited(value):
     assert json.dumps(AuditEntry.objects.latest("id").after["arguments"]) == expected
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("write", [in_python, in_a_shell, in_the_admin])
 @pytest.mark.parametrize(("old", "new"), CHANGES)
 def test_a_change_of_type_is_saved(write, old, new, admin_client):

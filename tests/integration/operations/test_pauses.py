@@ -355,6 +355,7 @@ class TestAfterFailures:
         length = schedule.paused_until - before
         assert timedelta(minutes=29, seconds=59) < length < timedelta(minutes=31)
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("way", ["operation", "update"])
     def test_the_count_is_reset_after_a_resume(self, way: str) -> None:
         schedule = make_schedule(auto_pause_after=2)

@@ -50,6 +50,7 @@ def make_mix(copies=1):
     return runs
 
 
+@pytest.mark.tier("ci")
 @every_change
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_batch_equals_single_changes(frozen_clock, each, single, more, observe):
@@ -67,6 +68,7 @@ def test_batch_equals_single_changes(frozen_clock, each, single, more, observe):
     assert repr(together) == repr(alone)
 
 
+@pytest.mark.tier("ci")
 @every_change
 def test_statements_do_not_grow_with_a_mixed_batch(each, single, more):
     options = {"user": make_user(), "idempotency_key": "click", **WHO, **more}
@@ -78,6 +80,7 @@ def test_statements_do_not_grow_with_a_mixed_batch(each, single, more):
     assert counts[0] == counts[1] < 30
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("each", "state"), [(retry_each, "failed"), (cancel_each, "queued")])
 def test_five_runs_take_as_many_statements_as_a_hundred(each, state):
     options = {"user": make_user(), "idempotency_key": "click", **WHO}

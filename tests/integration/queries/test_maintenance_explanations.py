@@ -65,6 +65,7 @@ def test_while_it_is_on(schedule, hour):
     assert CREDIT in ctl("show", str(queued.pk), "--json").data["why"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("has_expired", [False, True])
 @pytest.mark.parametrize("reason", ["misfire", "coalesced", "expired"])
 def test_only_the_runs_missed_during_it_are_blamed_on_it(schedule, hour, reason, has_expired):
@@ -78,6 +79,7 @@ def test_only_the_runs_missed_during_it_are_blamed_on_it(schedule, hour, reason,
     assert "Nodes page" not in facts.get("advice", "")
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("may_audit", [False, True])
 def test_the_user_and_reason_need_the_audit_permission(client, schedule, hour, may_audit):
     past_maintenance(hour - 6.5 * HOUR, hour - 5.5 * HOUR)

@@ -58,6 +58,7 @@ def test_runs_of_renamed_and_deleted_schedules_are_found(failed):
     assert search("flaky") == [failed]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("oldest_first", [False, True])
 @pytest.mark.parametrize("by_due_time", [False, True])
 def test_following_the_cursor_finds_each_match_once(small_limit, oldest_first, by_due_time):

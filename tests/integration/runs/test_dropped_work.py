@@ -58,6 +58,7 @@ class TestMarks:
         recording("report", None, **options)
         link("load", "report")
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("overlap", ["skip", "queue_one", "replace"])
     def test_children_of_a_backfill(self, clock, node, overlap):
         self.chain(cron("0 9 * * *", timezone="UTC"), overlap=overlap)
@@ -298,6 +299,7 @@ class TestExpiredOneOffs:
         run_due()
         assert (saved.state, Run.objects.count()) == ("exhausted", 0)
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(("age", "options"), [(HOUR, {}), (9 * DAY, {"keep_days": 0})])
     def test_a_past_one_off_that_cannot_have_expired_is_recorded(self, entry, age, options):
         schedules.apply([Entry("remind-8", "remind", once(NINE + DAY - age), **options)])

@@ -568,6 +568,7 @@ def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
     assert sender.is_in_this_database()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("name", "environments", "sent_from", "expected"),
     [

@@ -116,6 +116,7 @@ class TestOneTick:
             claimed |= {run.schedule_id for run in tick.claimed.runs}
         assert claimed == herd
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("number", [0, 1])
     def test_high_priority_schedules_do_not_wait_for_a_specific_node(
         self, backend: Counting, number: int

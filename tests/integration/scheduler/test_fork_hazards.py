@@ -188,6 +188,7 @@ def hazards(directory):
     return dict(map(json.loads, output.splitlines()))
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("key", CASES)
 def test_hazards(hazards, key):
     assert hazards[key] == CASES[key][1]

@@ -27,6 +27,7 @@ def test_it_is_kept_even_if_django_would_close_it_after_a_request(
     assert connection.connection is before
 
 
+@pytest.mark.tier("ci")
 def test_a_pool_decides_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"pool": True})

@@ -115,6 +115,7 @@ def test_dropped_one_off_alerts_by_default(alerts, frozen_clock, options, hours,
     assert alerts() == expected
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("kind", "reason", "expected"),
     [

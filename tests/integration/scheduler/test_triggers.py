@@ -153,6 +153,7 @@ class TestHealth:
         (family,) = [each for each in families if each.name == "distcron_nodes"]
         assert "waiting" in repr(family)
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(("seconds_ago", "is_missed"), [(1800, False), (4000, True)])
     def test_pages(self, admin_client, seconds_ago, is_missed):
         stopped(seconds_ago=seconds_ago)

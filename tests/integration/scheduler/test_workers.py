@@ -768,6 +768,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
     assert (pool.room(0), pool.in_flight) == (2, 0)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     pool = make_pool(processes=1, threads=1)

@@ -53,6 +53,7 @@ def test_size_of_arguments_is_checked_before_their_keys(api):
     assert TOO_LARGE in response.json()["error"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("text", "message"),
     [(REPEATED_KEY, TOO_LARGE), ('{"text": ' + "9" * 5000 + "}", "4300 digits")],
@@ -64,6 +65,7 @@ def test_form_refuses_oversized_json(admin_client, text, message):
     assert message in response.context["adminform"].form.errors["arguments"][0]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "arguments",
     [{"numbers": [0] * 8185}, {"text": "é" * 8186}, {"text": ",:]}" * 4093}],
@@ -94,6 +96,7 @@ def test_punctuation_in_text_does_not_count_as_values(api):
     assert api("PATCH", "", {"notes": '"[],{}\\' * 25_000}).status_code == 200
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "text", ["1\n" * 9000, json.dumps([1] * 20_000)], ids=["lines", "JSON list"]
 )

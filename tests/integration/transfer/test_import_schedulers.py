@@ -147,6 +147,7 @@ def test_call_command_options_become_flags(add_row, settings):
     assert "The option colour" in report(answer)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("has_record", [True, False])
 def test_deleting_a_row_does_not_shift_the_others(add_row, has_record):
     rows = [add_row(args=str(batch)) for batch in (1, 2, 3)]
@@ -158,6 +159,7 @@ def test_deleting_a_row_does_not_shift_the_others(add_row, has_record):
     assert outcomes(run_import("import-django-q")) == [("unchanged", key) for key in keys[1:]]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize("has_record", [True, False])
 def test_only_the_schedule_of_a_deleted_row_is_paused(add_row, has_record):

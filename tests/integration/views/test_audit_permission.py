@@ -38,6 +38,7 @@ def test_admin_history_and_its_link(client, allowed):
         assert (url in client.get(reverse(f"{prefix}_change", args=[row.pk])).text) is allowed
 
 
+@pytest.mark.tier("ci")
 def test_schedule_page_and_revert_page(client, allowed):
     schedule = make_schedule()
     entry = record(schedule, before={"cron": "0 1 * * *"}, after={"cron": schedule.cron})

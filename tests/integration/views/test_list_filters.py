@@ -14,6 +14,7 @@ pytestmark = pytest.mark.django_db
 ADMIN = "/admin/distcron"
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("url", "expected"),
     [

@@ -176,6 +176,7 @@ def test_links_lead_only_to_permitted_pages(client: Client, rows: dict[str, Any]
     assert reverse("distcron:pause", args=[rows["schedule"].pk]) not in html
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "path",
     [
@@ -294,6 +295,7 @@ def test_server_error_has_a_custom_page(
     assert answer["Content-Security-Policy"] == POLICY
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", ["/cron/", "/cron/runs/", "/cron/?fragment=live"])
 def test_shared_caches_keep_no_page(admin_client: Client, path: str) -> None:
     assert admin_client.get(path)["Cache-Control"] == "private, no-cache"

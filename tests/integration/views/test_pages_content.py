@@ -187,6 +187,7 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
     assert "14:55:00 WIB" in html
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("details", [None, [], "x", {"count": "many"}, {"first_at": "soon"}])
 def test_run_with_odd_details_still_has_a_page(admin_client: Client, details: Any) -> None:
     assert shown(

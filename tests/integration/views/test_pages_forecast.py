@@ -42,6 +42,7 @@ def follow(client, response, pattern):
     return client.get(PAGE + html.unescape(link[1]))
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("query", "since", "until"),
     [
@@ -65,6 +66,7 @@ def test_a_period_is_read_from_now_on(admin_client, query, since, until):
     assert (f"{data['since']:%d %H:%M}", f"{data['until']:%d %H:%M}") == (since, until)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "query",
     [
@@ -111,6 +113,7 @@ def test_tonight_is_the_night_that_has_begun(admin_client, clock):
     ]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 def test_many_runs_are_grouped_by_job_and_lead_to_its_runs(admin_client):
     make_schedule("stamp", **FIVE_SECONDS)

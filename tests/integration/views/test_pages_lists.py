@@ -97,6 +97,7 @@ def test_paging_keeps_the_filters(admin_client: Client) -> None:
     assert "state=succeeded&job=project.demo.heartbeat&before=" in older
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("order", ["", "&sort=oldest"])
 def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch, order: str

@@ -205,6 +205,7 @@ def test_a_wrong_name_or_no_reason_releases_nothing(
     assert not AuditEntry.objects.exists()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("typed", ["close", "Close invoices", "schedule:{id}"])
 def test_a_release_frees_the_lock_and_reports_the_effect_on_the_run(
     admin_client: Client, running: Run, typed: str

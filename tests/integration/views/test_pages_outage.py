@@ -30,6 +30,7 @@ def no_database() -> Iterator[None]:
         yield
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", KEPT)
 def test_users_see_the_last_known_numbers_marked_as_old(admin_client: Client, path: str) -> None:
     make_node("web-7", alert="shown before")

@@ -85,6 +85,7 @@ def test_cancel_sent_twice_acts_once(admin_client: Client) -> None:
     assert AuditEntry.objects.count() == 1
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("state", ["failed", "cancelled", "lost"])
 def test_run_again_queues_the_same_run(admin_client: Client, state: str) -> None:
     own = make_past_run(make_schedule("close"), state, reason="error", error="boom")
@@ -141,6 +142,7 @@ def test_each_state_has_its_buttons(admin_client: Client, state: str, buttons: s
     assert shown(admin_client, own) == buttons
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("held", "buttons"),
     [((), set()), (("cancel_run",), {"cancel_run"}), (("run_schedule",), {"run_again"})],

@@ -215,6 +215,7 @@ def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> No
     assert re.findall(r"/cron/runs/(\d+)/", rows) == [str(skipped.pk)]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("apart", "days"), [(timedelta(hours=1), "90 days"), (timedelta(seconds=1), "1 day")]
 )

@@ -99,6 +99,7 @@ def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> Non
     assert "calendar excludes" in html
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("details", [None, [], {"why": 3}, {"why": ""}])
 def test_a_run_skipped_by_a_calendar_needs_no_details(admin_client: Client, details: Any) -> None:
     own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)

@@ -69,6 +69,7 @@ def test_every_database_ranks_alike(admin_client):
     assert in_admin(admin_client, q="ZIP") == ["zip", "archive", "a-zipper"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("text", ["", " ", '""'])
 def test_a_search_without_words_finds_everything(admin_client, text):
     found = in_admin(admin_client, q=text)

@@ -14,6 +14,7 @@ from distcron_app.jobs.concurrency_keys import key_problem
 from distcron_app.jobs.masking import MASK, mask, mask_problem, masked_arguments
 from distcron_app.jobs.restoring import ExposedSecret
 from tests.cost import at_most_calls, hang_guard
+from tests.sizes import size
 
 SECRET = "hunter2"
 
@@ -190,9 +191,11 @@ def test_long_repetitive_text_is_scanned_quickly(piece):
 @pytest.mark.parametrize("piece", REPEATED)
 @pytest.mark.parametrize("end", ["=", "!"])
 def test_no_pattern_backtracks_over_repetitive_text(piece, end):
-    """At this length, a pattern that takes quadratic time needs about 10**11 steps."""
+    """At full size, a pattern that takes quadratic time needs about 10**11 steps."""
     with hang_guard():
-        assert masked_arguments({"value": piece * (500_000 // len(piece)) + end})["value"]
+        assert masked_arguments(
+            {"value": piece * (size(200_000, full=500_000) // len(piece)) + end}
+        )["value"]
 
 
 class TestDeclarations:

@@ -22,7 +22,7 @@ from uuid import UUID
 import django
 import pytest
 from django.utils import translation
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distcron_app import JobContext, job
@@ -31,6 +31,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.masking import mask, masked_arguments
 from distcron_app.jobs.signature import read_signature
 from tests.messages import assert_mentions
+from tests.sizes import size
 
 if TYPE_CHECKING:
     from nowhere import Missing
@@ -584,6 +585,7 @@ json_values = st.recursive(
 
 
 @pytest.mark.tier("ci")
+@settings(max_examples=size(30, full=100))
 @given(json_values)
 def test_any_json_is_accepted_unchanged_or_refused_clearly(value):
     described = registry.Job(

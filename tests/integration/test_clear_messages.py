@@ -32,6 +32,7 @@ def root(client: Client) -> Client:
     return client
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("language", "label"), [("en", "Cron expression"), ("id", "Ekspresi cron")]
 )

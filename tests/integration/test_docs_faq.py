@@ -110,6 +110,7 @@ def test_a_huey_task_as_a_job_gives_a_hint() -> None:
     assert "call_local()" in message.hint
 
 
+@pytest.mark.tier("ci")
 def test_a_django_cron_class_runs_on_its_interval() -> None:
     exec("class Cleanup:\n    def do(self): return 'done'", vars(sys.modules["billing.cron"]))
     execute("# From django-cron")

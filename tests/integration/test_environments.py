@@ -191,6 +191,7 @@ class TestStarts:
         (run,) = run_until(HOUR)
         assert (run.pk, run.state, run.attempt) == (requested.pk, "failed", 2)
 
+    @pytest.mark.tier("ci")
     def test_a_copied_failure_can_be_retried_manually(self, limited, enter, clock):
         run = make_past_run(limited(), "failed", scheduled_at=NINE - DAY)
         enter("staging", SENTRY_MONITORS=["*"])
@@ -361,6 +362,7 @@ class TestVerdicts:
         for at in (NINE, NINE + DAY):
             assert explain_time(troubled, at, now=database_now()).code == "environment"
 
+    @pytest.mark.tier("ci")
     def test_a_preview_still_has_times(self, troubled):
         assert schedules.preview("0 9 * * *").times
 
@@ -439,6 +441,7 @@ class TestWithoutEnvironment:
         assert Schedule.objects.get().environments == "production"
         assert run_due(NINE) == []
 
+    @pytest.mark.tier("ci")
     @pytest.mark.every_database
     def test_rows_fail_the_database_check_and_doctor(self, enter):
         make_schedule(environments="production")

@@ -114,6 +114,7 @@ def test_pages_write_every_time_with_a_colon(reader: Client, rows: dict[str, Any
         assert dotted == [], address
 
 
+@pytest.mark.tier("ci")
 def test_revert_is_shown_in_indonesian(reader: Client, rows: dict[str, Any]) -> None:
     entry = AuditEntry.objects.get(verb="change")
     address = reverse("distcron:revert", args=[rows["schedule"].pk, entry.pk])

@@ -67,6 +67,7 @@ def test_run_job_needs_no_database(caplog):
         run_job(job(fail))
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("year", [2020, 2060])
 def test_fixed_date_runs_once_in_the_past_or_future(empty, year):
     add()

@@ -72,6 +72,7 @@ def test_an_error_is_on_the_field_that_is_wrong(
     assert Schedule.objects.count() == 0
 
 
+@pytest.mark.tier("ci")
 def test_nothing_that_was_typed_is_lost_by_an_error(admin: Client) -> None:
     typed = new(cron="bad", job="gone.job", arguments='{"x": [1,', notes="mine", name="Nàme 🚀")
     page = admin.post(reverse(ADD), typed).text
@@ -87,6 +88,7 @@ def test_jobs_are_offered_with_their_summaries(admin: Client) -> None:
     assert "project.demo.greet — Print a greeting." in page
 
 
+@pytest.mark.tier("ci")
 def test_a_stored_job_that_is_not_registered_is_shown_and_kept(admin: Client) -> None:
     schedule = make_schedule()
     Schedule.objects.update(job="gone.job")
@@ -103,6 +105,7 @@ def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) ->
     assert 'value="2030-07-01T09:00:00"' in admin.get(url(schedule)).text
 
 
+@pytest.mark.tier("ci")
 def test_the_next_runs_are_listed_once_with_zone_and_utc(admin: Client) -> None:
     page = admin.get(url(make_schedule(cron="30 2 1 1 *"))).text.replace("\N{NO-BREAK SPACE}", " ")
     assert page.count("02:30 WIB</time>") == page.count("19:30 UTC") == 10
@@ -315,6 +318,7 @@ def test_the_list_shows_rule_next_and_last_run(admin: Client) -> None:
     assert "failed" in page
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("query", ["?state__exact=paused", "?q=Wanted", "?kind__exact=interval"])
 def test_the_list_can_be_filtered_and_searched(admin: Client, query: str) -> None:
     make_schedule(
@@ -425,6 +429,7 @@ def test_hostile_text_is_inert_on_every_page(admin: Client) -> None:
         assert "&lt;script&gt;" in page, address
 
 
+@pytest.mark.tier("ci")
 def test_a_stale_refusal_shows_hostile_text_inert(admin: Client) -> None:
     schedule = make_schedule(name="Report")
     row = Schedule.objects.get()

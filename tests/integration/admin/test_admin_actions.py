@@ -85,6 +85,7 @@ def test_buttons_and_list_actions_are_hidden_without_their_permission(role: str)
     assert ('value="pause_selected"' in listed) is (role == "pauser")
 
 
+@pytest.mark.tier("ci")
 def test_only_applicable_actions_are_offered(admin: Client) -> None:
     schedule = make_schedule(state="paused")
     page = admin.get(reverse("admin:distcron_schedule_change", args=[schedule.pk])).text

@@ -110,6 +110,7 @@ def test_arguments_and_notes_are_changed_here_and_a_sync_leaves_them(
     )
 
 
+@pytest.mark.tier("ci")
 def test_page_shows_code_values_with_secrets_masked(code: Code, admin: Client) -> None:
     said = {"arguments": {"batch": 5, "api_token": "s3cret-1"}}
     Schedule.objects.update(arguments={"batch": 7, "api_token": "s3cret-2"}, overridden=said)

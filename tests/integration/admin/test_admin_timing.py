@@ -171,6 +171,7 @@ def test_an_error_of_a_calendar_rule_is_on_the_field_that_is_wrong(
     assert list(page.context["adminform"].form.errors) == [field]
 
 
+@pytest.mark.tier("ci")
 def test_nothing_that_was_typed_is_lost_by_an_error(admin: Client) -> None:
     sent = every_field(Calendar.objects.create(name="Holidays")) | {"max_runs": "many"}
     page = admin.post(reverse(ADD), month_ends(**sent)).text
@@ -193,6 +194,7 @@ def test_blank_start_jitter_means_no_jitter(admin: Client) -> None:
     assert Schedule.objects.get().spread_seconds == 0
 
 
+@pytest.mark.tier("ci")
 def test_a_stale_form_names_both_calendars(admin: Client) -> None:
     schedule = make_schedule(calendar=Calendar.objects.create(name="Holidays"))
     mine = Calendar.objects.create(name="Stock-taking")

@@ -105,6 +105,7 @@ def test_a_calendar_is_added_with_its_days_and_audited_once(admin: Client) -> No
     assert LogEntry.objects.count() == 1
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [

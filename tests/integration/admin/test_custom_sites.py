@@ -158,6 +158,7 @@ def test_a_catch_all_route_is_not_a_login_page(mount, settings, catch_all, patte
     assert Client().get("/cron/").headers["Location"] == f"{login}?next=/cron/"
 
 
+@pytest.mark.tier("ci")
 def test_url_patterns_can_be_copied_and_their_views_inspected(mount, admin_client):
     copied = copy.deepcopy(urls.urlpatterns)
     for pattern in copied:

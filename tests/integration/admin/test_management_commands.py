@@ -92,6 +92,7 @@ def test_an_invalid_command_line_is_rejected_and_redisplayed(admin_client, line)
     assert inputs(response.text)["argument.args"] == [line]
 
 
+@pytest.mark.tier("ci")
 def test_json_that_contradicts_the_picker_is_rejected(admin_client):
     data = new(job="manage.py report", arguments='{"command": "clearsessions"}')
     response = admin_client.post(reverse(ADD), data)

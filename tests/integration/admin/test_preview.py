@@ -443,6 +443,7 @@ def test_the_button_shows_the_form_again_with_the_preview(admin: Client) -> None
     assert Schedule.objects.count() == AuditEntry.objects.count() == 0
 
 
+@pytest.mark.tier("ci")
 def test_the_button_changes_no_stored_schedule(admin: Client) -> None:
     schedule = make_schedule()
     before = rows()

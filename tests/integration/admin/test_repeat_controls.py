@@ -299,6 +299,7 @@ def test_stored_schedule_reopens_in_its_simplest_form_and_saves_unchanged(
     assert not AuditEntry.objects.exists()
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("cron", "action", "weekdays", "shown"),
     [

@@ -247,6 +247,7 @@ def test_a_tick_that_passes_meanwhile_survives_an_edit_of_the_notes(editor: Clie
     assert schedule.next_run_at == planned.next_run_at
 
 
+@pytest.mark.tier("ci")
 def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine", cron="0 7 * * *")
@@ -276,6 +277,7 @@ def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) ->
     assert schedule.name == "Mine"
 
 
+@pytest.mark.tier("ci")
 def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine")
@@ -286,6 +288,7 @@ def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> N
     ]
 
 
+@pytest.mark.tier("ci")
 def test_a_refused_page_previews_the_entered_schedule(editor: Client) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
     page = editor.post(url(schedule), typed(schedule, name="", cron="30 4 1 1 *")).text
@@ -343,6 +346,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
     assert sorted(answers) == [200, 302]
 
 
+@pytest.mark.tier("ci")
 def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     schedule = make_schedule(name="Report")
     sent = typed(schedule, name="Mine", seen_version="")

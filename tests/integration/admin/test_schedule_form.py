@@ -105,6 +105,7 @@ def test_missing_time_is_a_field_error(admin: Client) -> None:
     assert list(page.context["adminform"].form.errors) == ["plain_at"]
 
 
+@pytest.mark.tier("ci")
 def test_duplicate_key_is_a_field_error(admin: Client) -> None:
     make_schedule(key="taken")
     page = admin.post(reverse(ADD), new(key="taken"))
@@ -112,6 +113,7 @@ def test_duplicate_key_is_a_field_error(admin: Client) -> None:
     assert list(form.errors) == ["key"] and form.has_error("key", "unique")
 
 
+@pytest.mark.tier("ci")
 def test_minutes_and_hours_are_typed_as_such(admin: Client) -> None:
     sent = new(kind="interval", interval_seconds="90", interval_seconds_unit="60")
     assert admin.post(reverse(ADD), sent).status_code == 302
@@ -198,6 +200,7 @@ def test_a_change_says_which_next_run_it_moves() -> None:
 # --- collapsed sections --------------------------------------------------------------------
 
 
+@pytest.mark.tier("ci")
 def test_collapsed_sections_summarize_non_default_values(admin: Client) -> None:
     page = admin.get(url(make_schedule(priority=3, overlap="queue_all"))).text
     summary = page[page.index('class="dc-more"') :]
@@ -272,6 +275,7 @@ def test_resubmitting_different_data_is_not_treated_as_a_double_click(
     assert "“first”, you entered “second”" in page.text
 
 
+@pytest.mark.tier("ci")
 def test_save_and_run_requires_the_run_permission() -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))

@@ -584,6 +584,7 @@ class TestResumeMissed:
         Schedule.objects.filter(pk=schedule.pk).update(planned_from=since, next_run_at=None)
         return schedule
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize("on_resume", ["from_now", "misfire"])
     @pytest.mark.parametrize(
         ("missed", "minutes"), [("skip", []), ("latest", [30]), ("all", [10, 20, 30])]

@@ -24,6 +24,7 @@ def runs() -> None:
     make_past_run(make_invoice_schedule(), "lost", id=3, error="\x1b[31mred")
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "ids"),
     [

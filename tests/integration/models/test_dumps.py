@@ -210,6 +210,7 @@ def test_handwritten_fixture_needs_no_ids(tmp_path, code):
     assert str(ChainLink.objects.get()) == "cleanup succeeded → new"
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("holder", ["in code", "in code, by id", "with history"])
 def test_no_schedule_inherits_the_runs_of_a_deleted_one(holder, dump, code):
     make_schedule("kept", id=1)

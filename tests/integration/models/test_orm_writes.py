@@ -85,6 +85,7 @@ def run_node():
     return [(run.scheduled_at, run.reason or run.state) for run in Run.objects.order_by("pk")]
 
 
+@pytest.mark.tier("ci")
 def test_a_one_off_for_now_runs_once(create):
     at = database_now() - SECOND
     create(kind="once", run_at=at)

@@ -107,6 +107,7 @@ def test_later_failures_follow_after_ten_minutes_and_then_hourly(after):
     assert not Notification.objects.waiting().exists()
 
 
+@pytest.mark.tier("ci")
 def test_another_error_is_not_held_and_takes_the_held_alerts_along(after):
     fail(1)
     after(2)
@@ -143,6 +144,7 @@ def test_each_recipient_hears_at_once_and_only_of_their_own_schedules(after):
     ]
 
 
+@pytest.mark.tier("ci")
 def test_an_undelivered_alert_holds_nothing_back(after):
     fail(1)
     scan_now()
@@ -245,6 +247,7 @@ def test_pagerduty_gets_a_request_for_each_schedule(after, settings):
     assert len({post["dedup_key"] for post in server.posts}) == 5
 
 
+@pytest.mark.tier("ci")
 def test_rows_of_older_nodes_are_neither_held_nor_merged(after):
     fail(1)
     after(2)

@@ -60,6 +60,7 @@ def test_only_the_permitted_address_gets_the_masked_traceback():
     assert FRAME not in str(Notification.objects.get().facts)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("permission", "values"),
     [

@@ -155,6 +155,7 @@ def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     assert list(verbs) == ["silence", "end_silence"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("name", "permission"),
     [

@@ -53,6 +53,7 @@ def link(response, text):
     return html.unescape(re.search(f'href="([^"]*)">{text}<', response.text)[1])
 
 
+@pytest.mark.tier("ci")
 def test_commands_programs_and_tasks_are_jobs_of_their_own():
     for job, arguments, name in [
         (COMMAND, {"command": "report", "args": ["--customer=1"]}, "A"),

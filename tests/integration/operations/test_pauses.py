@@ -431,6 +431,7 @@ class TestAfterFailures:
 
 
 class TestShown:
+    @pytest.mark.tier("ci")
     def test_the_page_asks_and_shows_the_end(self, admin_client: Client) -> None:
         schedule = make_schedule()
         url = f"{schedule.get_absolute_url()}pause/"

@@ -103,6 +103,7 @@ def group_findings():
     return {finding.subject: finding for finding in diagnose() if finding.area == "groups"}
 
 
+@pytest.mark.tier("ci")
 def test_doctor_lists_other_groups_with_default_permissions():
     for name, codename in (("Support", "view_output"), ("Personnel", "view_user")):
         Group.objects.create(name=name).permissions.add(Permission.objects.get(codename=codename))

@@ -286,6 +286,7 @@ def test_a_queue_that_is_unserved_during_a_restart_does_not_alert(schedule):
     assert check() == []
 
 
+@pytest.mark.tier("ci")
 def test_a_schedule_that_chose_its_events_still_alerts(schedule):
     update(schedule, notify_on="failed")
     invalid(schedule)

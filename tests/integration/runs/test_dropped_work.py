@@ -255,6 +255,7 @@ class TestResume:
         ctl("run", "past")
         assert [(run.job, run.state) for run in run_due()] == [("remind", "succeeded")]
 
+    @pytest.mark.tier("ci")
     def test_every_confirmation_counts_them(self, admin_client):
         ids = self.pause_one_offs()
         admin = admin_client.post(

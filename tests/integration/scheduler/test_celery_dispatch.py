@@ -197,6 +197,7 @@ def test_one_statement_starts_a_run_as_the_read_and_the_start_would() -> None:
     assert start_if_ready(*message, node.pk, "other", ["tests.echo"], ["standard"]) is None
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("environments", "requested_in", "state"),

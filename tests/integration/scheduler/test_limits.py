@@ -222,6 +222,7 @@ def test_the_schedule_page_says_its_limits(admin_client: Client) -> None:
     assert f"grace period of {own.kill_grace_seconds} s" in html
 
 
+@pytest.mark.tier("ci")
 def test_the_command_line_shows_runs_over_their_limit(holder: Node) -> None:
     run = over_limit(holder)
     assert "timeout exceeded" in ctl("list").out

@@ -99,6 +99,7 @@ def test_every_page_shows_its_actor_reason_and_end(admin_client: Client) -> None
 
 
 class TestCommand:
+    @pytest.mark.tier("ci")
     def test_on_and_off(self) -> None:
         answer = ctl("maintenance", "on", "--reason", "move", "--until", "+30m")
         assert answer.code == 0, answer.error

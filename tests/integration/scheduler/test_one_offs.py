@@ -74,6 +74,7 @@ def test_stored_one_off_waits_for_a_retry(member, frozen_clock, options):
     assert [run.scheduled_at for run in claim_queued(member)] == [schedule.run_at]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("policies", "state"),
     [(["skip"], "skipped"), (["skip", "queue_all"], "queued"), (["allow"], "claimed")],
@@ -98,6 +99,7 @@ def test_explicit_skip_in_code_applies(monkeypatch):
     assert policies == {"skips": "skip", "waits": "queue_all"}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("options", "hours", "expected"),
     [

@@ -50,6 +50,7 @@ def test_the_digest_covers_every_rule() -> None:
     ]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     "changes",
     [
@@ -97,6 +98,7 @@ def test_a_row_loaded_between_read_and_claim_is_read_again(max_runs: int | None)
     assert [run.schedule.job for run in member.tick().claimed.runs] == ["tests.fail"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("part", ["weekdays", "new entry", "changed entry"])
 def test_the_loaded_calendar_applies(frozen_clock: Any, part: str) -> None:
     calendar, today = Calendar.objects.create(name="days", timezone="UTC"), database_now().date()

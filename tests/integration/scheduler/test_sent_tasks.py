@@ -127,6 +127,7 @@ def test_a_recovery_does_not_resend_a_known_task(app):
     assert (again.result["task_id"], len(messages(app))) == (job.task_id, 1)
 
 
+@pytest.mark.tier("ci")
 def test_an_ignored_result_is_shown_as_sent_only(admin_client):
     run = Sent({"options": {"ignore_result": True}}).run
     assert run.state == "succeeded"
@@ -134,6 +135,7 @@ def test_an_ignored_result_is_shown_as_sent_only(admin_client):
     assert "sent only" in admin_client.get(run.schedule.get_absolute_url()).text
 
 
+@pytest.mark.tier("ci")
 def test_the_admin_offers_only_allowed_tasks(admin_client):
     page = admin_client.get("/admin/distcron/schedule/add/", {"job": CELERY_TASK}).text
     assert '<option value="shop.total"' in page

@@ -108,6 +108,7 @@ def test_oversized_list_input_is_not_converted(admin_client, text):
     assert TOO_LARGE in form.errors["arguments"][0]
 
 
+@pytest.mark.tier("ci")
 def test_huge_input_is_echoed_once(admin_client):
     text = "x" * 500_000
 

@@ -147,6 +147,7 @@ def test_code_that_differs_is_a_warning_until_it_is_synced(code, migrate, settin
     assert (migrate(), doctor()) == ("", [])
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("is_paused", [True, False])
 def test_migrate_warns_if_a_new_key_may_undo_a_pause(code, migrate, is_paused):
     code.define(cron("0 2 * * *"), name=OLD)

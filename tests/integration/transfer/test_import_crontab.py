@@ -111,6 +111,7 @@ class TestManagementCommands:
         assert (row.concurrency_key, row.overlap) == ("tmp-a-lock", "skip")
         assert row.run_timeout_seconds == 600
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("operator", "events"),
         [("&&", {"succeeded"}), ("||", {"failed"}), (";", {"succeeded", "failed"})],

@@ -81,6 +81,7 @@ def exported(**values):
     return {"version": 1, "calendars": [], "schedules": [row | values]}
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("write", [json.dumps, to_yaml])
 @pytest.mark.parametrize("reason", ["off", "tidak", "0", "yes"])
 def test_an_exported_pause_reason_is_not_a_boolean(load, write, reason):
@@ -233,6 +234,7 @@ def test_an_existing_schedule_gets_a_calendar_from_the_same_file(load):
     assert Schedule.objects.get().calendar.name == "Holidays"
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("is_stored", [False, True])
 @pytest.mark.parametrize("name", ["HOLIDAYS", " Holidays "])
 def test_case_and_outer_spaces_of_a_calendar_name_do_not_matter(load, name, is_stored):

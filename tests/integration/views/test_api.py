@@ -209,6 +209,7 @@ def test_schedules_are_read_page_by_page() -> None:
     assert [each["key"] for each in program.get(first["next"])["schedules"]] == ["s-50"]
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", ["schedules", "runs", "nodes"])
 def test_more_rows_cost_no_more_queries(path: str) -> None:
     program = Program(*VIEWS)

@@ -131,6 +131,7 @@ def test_a_badge_url_does_not_open_the_calendar(client: Client) -> None:
     assert client.get(address.replace("/badge/close.svg", "/feed/close.ics")).status_code == 404
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("language", "state"), [("en-us", "paused"), ("id-ID", "dijeda")])
 def test_badge_accepts_a_regional_language_code(client, language, state):
     address = url_of(make_schedule("close", state="paused"))

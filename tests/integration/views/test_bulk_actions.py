@@ -153,6 +153,7 @@ def test_runs_are_not_selected_without_a_filter(admin_client: Client) -> None:
     assert RETRY not in admin_client.get("/cron/runs/").text
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("query", ["health=typo", "paused=reason:", "node=gone"])
 def test_a_bad_filter_of_the_admin_matches_nothing(admin_client: Client, query: str) -> None:
     assert not admin_client.get(f"{ADMIN}?{query}").context["cl"].result_list

@@ -205,6 +205,7 @@ def started_child(parent: Schedule, child: Schedule) -> tuple[Run, Run]:
 class TestThePages:
     """Links between a run and the runs that it triggered."""
 
+    @pytest.mark.tier("ci")
     def test_a_schedule_shows_its_followers_and_triggers(self, admin_client: Client) -> None:
         a, b = manual(name="Load & clean"), manual(name="Report")
         ChainLink.objects.create(schedule=a, event="succeeded", follower=b)
@@ -232,6 +233,7 @@ class TestThePages:
         assert second.get_absolute_url() in page
         assert first.get_absolute_url() not in page
 
+    @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("reason", "words"),
         [
@@ -300,6 +302,7 @@ class TestManualSchedule:
         assert "Manually or after another schedule" in answer.text
         assert "No scheduled times" not in answer.text
 
+    @pytest.mark.tier("ci")
     def test_pages_show_a_dash(self, admin_client: Client) -> None:
         schedule = manual()
         page = admin_client.get(schedule.get_absolute_url()).text

@@ -264,6 +264,7 @@ def test_forecast_shows_the_typical_duration_of_upcoming_runs(admin_client: Clie
     assert "median duration 3.0 s" in html
 
 
+@pytest.mark.tier("ci")
 def test_jitter_is_added_to_a_burst_once_and_audited(client: Client) -> None:
     together = [make_schedule(name) for name in "abc"]
     Schedule.objects.filter(pk=together[2].pk).update(defined_in="billing.jobs:5")

@@ -144,6 +144,7 @@ def test_admin_links_follow_the_admin_sites_access_rule(admin_client, monkeypatc
     assert 'href="/admin/' not in admin_client.get("/cron/schedules/").text
 
 
+@pytest.mark.tier("ci")
 def test_test_alert_button_requires_permission(admin_client, client):
     url = reverse("distcron:test_alert")
     schedule = make_schedule("close", notify="ops@example.com")

@@ -63,6 +63,7 @@ def test_pages_of_runs_show_each_run_once_in_both_directions(admin_client: Clien
     assert link(html, "prev") is None
 
 
+@pytest.mark.tier("ci")
 def test_filters_autocomplete_existing_values(admin_client: Client, client: Client) -> None:
     make_node("web-7")
     make_schedule("invoices", name="Close & count")

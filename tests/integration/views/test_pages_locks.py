@@ -383,6 +383,7 @@ def test_queries_of_the_page_do_not_grow_with_the_locks(
         page(admin_client)
 
 
+@pytest.mark.tier("ci")
 def test_many_locks_are_cut_and_counted(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     get_backend().acquire({f"name:{number}": TOKEN for number in range(302)}, 60_000)

@@ -133,6 +133,7 @@ def test_it_needs_the_permission_to_see_schedules(client: Client) -> None:
     assert "distcron.view_schedule" in answer.text
 
 
+@pytest.mark.tier("ci")
 def test_run_page_links_to_its_notifications(client: Client) -> None:
     own = make_schedule("close")
     failed, other = (

@@ -34,6 +34,7 @@ def post(client: Client, name: str, of: Run, **given: str) -> Any:
     return client.post(path(name, of), {"idempotency_key": KEY, "reason": ""} | given)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("state", ["queued", "claimed"])
 def test_cancel_ends_a_run_that_has_not_started(admin_client: Client, state: str) -> None:
     own = make_past_run(make_schedule("close"), state)

@@ -76,6 +76,7 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     assert list(verbs) == ["maintenance_on", "maintenance_off"]
 
 
+@pytest.mark.tier("ci")
 def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) -> None:
     member = make_node("web-1", running=2)
     path = reverse("distcron:drain_node", args=[member.pk])

@@ -68,6 +68,7 @@ def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
     assert listed.count("<li>") == 3
 
 
+@pytest.mark.tier("ci")
 def test_non_default_policies_are_listed(admin_client: Client) -> None:
     usual = shown(admin_client, make_schedule("usual"))
     assert "DST: skipped times" not in usual

@@ -77,7 +77,7 @@ CI_TOOLS := $(VENV)/.browser .venv-django6.1/.installed mysql
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
 test-ci: $(CI_TOOLS) ## what CI runs after `make test`
-	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE)
+	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE) || { echo 'Search above for STAGE FAILED.'; exit 1; }
 
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql
 test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, Django and database

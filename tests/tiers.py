@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from django.db import connection
+from django.test import TransactionTestCase
 
 TESTS = Path(__file__).parent
 QUICK = "quick"
@@ -64,12 +65,11 @@ def tier_of(path, marked=None, vendors=VENDORS):
         allowed = [name for name, tier in TIERS.items() if directory in tier.marked_in]
         if marked not in allowed:
             raise LookupError(f"in this directory, tier() takes one of {allowed}, got {marked!r}")
-        if marked == "ci" and set(vendors) == {"sqlite"}:
-            raise LookupError("the ci tier has no stage on SQLite")
-        return marked
+        return _require_stage(marked, directory, vendors)
     for name, tier in TIERS.items():
         if directory in tier.directories:
-            return "ci" if name == QUICK and "sqlite" not in vendors else name
+            is_moved = name == QUICK and "sqlite" not in vendors
+            return _require_stage("ci" if is_moved else name, directory, vendors)
     raise LookupError("its directory is not listed in tests/tiers.py")
 
 
@@ -80,7 +80,8 @@ def selected_tiers(options):
 
 def uses_database(item):
     fixtures = {"db", "transactional_db", "live_server"}.intersection(item.fixturenames)
-    return bool(fixtures or item.get_closest_marker("django_db"))
+    is_django_class = issubclass(getattr(item, "cls", None) or object, TransactionTestCase)
+    return bool(fixtures or is_django_class or item.get_closest_marker("django_db"))
 
 
 def pytest_addoption(parser):
@@ -134,6 +135,18 @@ def pytest_terminal_summary(terminalreporter, config):
         for name, tier in TIERS.items():
             if name != QUICK:
                 write(f"  {command_of(name):<18} {tier.summary}")
+
+
+def _require_stage(tier, directory, vendors):
+    """Return the tier, if the Makefile runs this directory there on one of the vendors."""
+    available = {"sqlite"}
+    if directory == "integration":
+        available = {"ci": {"postgresql", "mysql"}, "matrix": VENDORS}.get(tier, available)
+    elif directory in _IN_PROCESS and tier in ("ci", "matrix"):
+        available = {"postgresql"}
+    if available.isdisjoint(vendors):
+        raise LookupError(f"in the {tier} tier, databases() needs one of {sorted(available)} here")
+    return tier
 
 
 def _placement(item):

@@ -10,11 +10,13 @@ import re
 import shutil
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+from django import test
 
 from tests.docs import ROOT
-from tests.tiers import QUICK, TESTS, TIERS, command_of, tier_of
+from tests.tiers import QUICK, TESTS, TIERS, command_of, tier_of, uses_database
 
 MAKEFILE = (ROOT / "Makefile").read_text()
 
@@ -62,12 +64,21 @@ def test_directory_and_markers_give_the_tier(path, markers, tier):
         ("unit/test_new.py", {"marked": ""}),
         ("integration/test_new.py", {"vendors": ("mariadb",)}),
         ("integration/test_new.py", {"vendors": ()}),
+        ("unit/test_new.py", {"vendors": ("mysql",)}),
+        ("contracts/test_new.py", {"vendors": ("sqlite",), "marked": "matrix"}),
+        ("integration/test_new.py", {"vendors": ("postgresql",), "marked": "scale"}),
         ("integration/test_new.py", {"vendors": ("sqlite",), "marked": "ci"}),
     ],
 )
 def test_a_test_that_no_tier_would_run_is_refused(path, markers):
     with pytest.raises(LookupError):
         tier_of(TESTS / path, **markers)
+
+
+@pytest.mark.parametrize(("cls", "expected"), [(test.TestCase, True), (test.SimpleTestCase, False)])
+def test_djangos_classes_use_the_database_without_a_marker(cls, expected):
+    item = SimpleNamespace(cls=cls, fixturenames=[], get_closest_marker=lambda name: None)
+    assert uses_database(item) is expected
 
 
 def test_the_makefile_runs_every_tier():

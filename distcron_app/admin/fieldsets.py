@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, cast
 
+from django import forms
 from django.contrib.admin.utils import flatten
 from django.db import models
 from django.utils.html import format_html
@@ -19,9 +20,10 @@ from django.utils.text import Truncator, capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.forms import RESET_PREFIX
+from distcron_app.forms import RESET_PREFIX, ScheduleForm
 from distcron_app.forms.repeat import controls
-from distcron_app.models import OVERRIDABLE_FIELDS, Notification, Schedule
+from distcron_app.forms.repeat.layout import Layout
+from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule
 
 # The template puts the preview after the first, and groups the second under "Advanced".
 _TIMING_CLASS = "distcron-when"
@@ -162,12 +164,47 @@ def summary(schedule: Schedule | None, names: Collection[str] | None = None) -> 
     return " · ".join(_describe(schedule, name) for name in _non_default(schedule, names))
 
 
+def displayable(
+    fieldsets: Sequence[Any], excluded: Collection[str], read_only: Collection[str]
+) -> list[Any]:
+    """Keep those ``excluded`` fields that have a value to read, and mask the arguments."""
+    inputs_only = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
+
+    def row(names: Sequence[str]) -> list[str]:
+        return [
+            "arguments_shown" if name == "arguments" and name in excluded else name
+            for name in names
+            if name not in excluded or (name in read_only and name not in inputs_only)
+        ]
+
+    def rows(fields: Sequence[Any]) -> list[Any]:
+        kept = (row(_names([each])) for each in fields)
+        return [tuple(each) if len(each) > 1 else each[0] for each in kept if each]
+
+    return [(title, options | {"fields": rows(options["fields"])}) for title, options in fieldsets]
+
+
+def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
+    """Return the hidden inputs that the page needs although its fieldsets do not list them."""
+    inputs = [str(form[name]) for name in _HIDDEN if name in form.fields and name not in layout]
+    if "kind" in form.fields and "kind" not in layout:
+        # The style sheet shows the rows of the checked choice.
+        radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
+        inputs.append(format_html(radio, form["kind"].value()))
+    return inputs
+
+
 def expand_invalid(fieldsets: Sequence[Any], invalid: Collection[str]) -> list[Any]:
     """Expand the fieldsets that have an error. Django misses fields that share a row."""
     return [
         (name, options | {"classes": _open_classes(options, invalid)})
         for name, options in fieldsets
     ]
+
+
+def has_advanced(fieldsets: Sequence[Any]) -> bool:
+    """Return whether any fieldset belongs under "Advanced"."""
+    return any(_ADVANCED_CLASS in options.get("classes", ()) for _name, options in fieldsets)
 
 
 def is_advanced_open(fieldsets: Sequence[Any]) -> bool:

@@ -10,11 +10,12 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Any
+from typing import Any, cast
 
 from django.core.cache import cache
 from django.core.exceptions import NON_FIELD_ERRORS
 from django.db.models import Count
+from django.forms import modelform_factory
 from django.http import HttpRequest, QueryDict
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
@@ -36,6 +37,7 @@ from distcron_app.forms import (
 )
 from distcron_app.forms.commands import job_name
 from distcron_app.forms.repeat.controls import CONTROLS
+from distcron_app.forms.repeat.layout import Layout
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
@@ -115,7 +117,10 @@ class Preview:
 
 
 def build_preview(
-    data: QueryDict, instance: Schedule | None, now: datetime | None = None
+    data: QueryDict,
+    instance: Schedule | None,
+    now: datetime | None = None,
+    layout: Layout = TimingForm.page_layout,
 ) -> Preview:
     """Return the preview of the form data, applied to ``instance`` if one is given.
 
@@ -123,20 +128,27 @@ def build_preview(
     """
     now = now or utc_now()
     planned = None if instance is None else _next_run(instance, now)
-    form = TimingForm(data, instance=instance)
+    names = [name for name in TIMING_FIELDS if name in layout]
+    form_class = cast("type[TimingForm]", modelform_factory(Schedule, TimingForm, names))
+    form_class.page_layout = layout
+    form = form_class(data, instance=instance)
     if form.is_blank:
         return Preview(blank=True, errors=[], notes=[], rows=[])
     if not form.is_valid():
-        return Preview(errors=_errors(form), fix=_suggest_fix(form.data), notes=[], rows=[])
-    return _describe(form.instance, form.data, now, planned)
+        return Preview(errors=_errors(form), fix=_suggest_fix(form.data, layout), notes=[], rows=[])
+    return _describe(form.instance, form.data, now, layout, planned)
 
 
 def _describe(
-    schedule: Schedule, data: Mapping[str, Any], now: datetime, planned: datetime | None = None
+    schedule: Schedule,
+    data: Mapping[str, Any],
+    now: datetime,
+    layout: Layout,
+    planned: datetime | None = None,
 ) -> Preview:
     second_zone = _second_zone(data, schedule)
     times = _next_times(schedule, now)
-    rows = _rows(schedule, times, second_zone)
+    rows = _rows(schedule, times, second_zone, layout)
     return Preview(
         errors=[],
         words=schedule.in_words(),
@@ -147,32 +159,34 @@ def _describe(
         clocks=_dst_note(schedule, now),
         notes=[
             *_crontab_notes(data),
-            *_notes(data, schedule, times, second_zone, now),
+            *_notes(data, schedule, times, second_zone, now, layout),
         ],
         rows=rows,
     )
 
 
-def render(request: HttpRequest, instance: Schedule | None) -> SafeString:
+def render(request: HttpRequest, instance: Schedule | None, layout: Layout) -> SafeString:
     """Return the preview of the posted form as HTML, without the region around it."""
-    context: dict[str, Any] = {"preview": build_preview(request.POST, instance)}
+    context: dict[str, Any] = {"preview": build_preview(request.POST, instance, layout=layout)}
     return render_to_string(_TEMPLATE, context, request)
 
 
-def render_stored(request: HttpRequest, schedule: Schedule) -> SafeString:
+def render_stored(request: HttpRequest, schedule: Schedule, layout: Layout) -> SafeString:
     """Return the preview of a schedule as it is stored."""
+    data = {"kind": schedule.kind, "cron": schedule.cron}
     try:
-        content = _describe(schedule, {"kind": schedule.kind, "cron": schedule.cron}, utc_now())
+        content = _describe(schedule, data, utc_now(), layout)
     except TimetableError as error:
         content = Preview(errors=[("", str(error))], notes=[], rows=[])
     return render_to_string(_TEMPLATE, {"preview": content}, request)
 
 
-def render_fragments(request: HttpRequest, instance: Schedule | None) -> SafeString:
+def render_fragments(request: HttpRequest, instance: Schedule | None, layout: Layout) -> SafeString:
     """Render all parts of the form that depend on the input, for the script to swap in."""
     posted = request.POST
-    data = ScheduleForm.normalize_data(posted)
-    content = build_preview(data, instance)
+    data = ScheduleForm.normalize_data(ScheduleForm.complete_data(posted, instance, layout))
+    content = build_preview(data, instance, layout=layout)
+    derived = [name for name in _DERIVED_INPUTS if name in layout]
     if content.rule and data.get("kind") != Schedule.Kind.CRON:
         data["cron"] = content.rule  # in case the user switches to the cron expression
     context: dict[str, Any] = {
@@ -180,7 +194,7 @@ def render_fragments(request: HttpRequest, instance: Schedule | None) -> SafeStr
         "panel": build_panel(data),
         "clock": zone_clock_text(data.get("timezone")),
         "values": json.dumps(
-            {name: data[name] for name in _DERIVED_INPUTS if data.get(name) != posted.get(name)}
+            {name: data[name] for name in derived if data.get(name) != posted.get(name)}
         ),
     }
     return render_to_string(_FRAGMENTS_TEMPLATE, context, request)
@@ -221,7 +235,7 @@ def _errors(form: TimingForm) -> list[tuple[str, str]]:
     ]
 
 
-def _suggest_fix(data: Mapping[str, Any]) -> Note | None:
+def _suggest_fix(data: Mapping[str, Any], layout: Layout) -> Note | None:
     """Suggest a correction for an invalid time zone or cron expression."""
     zone = data.get("timezone", "")
     if zone and not zone_clock_text(zone):
@@ -234,7 +248,7 @@ def _suggest_fix(data: Mapping[str, Any]) -> Note | None:
     expression = equivalent(data.get("cron", "").strip())
     if data.get("kind") != Schedule.Kind.CRON or not expression:
         return None
-    value = button_value({"kind": Schedule.Kind.CRON, "cron": expression})
+    value = button_value({"kind": Schedule.Kind.CRON, "cron": expression}, layout)
     return Note(text="", label=_("Use %s") % expression, value=value)
 
 
@@ -262,12 +276,14 @@ def _notes(
     times: list[datetime],
     second_zone: tzinfo,
     now: datetime,
+    layout: Layout,
 ) -> list[Note]:
     """Return the notes that apply to the whole schedule."""
     timetable = schedule.timetable()
     runs = Run.objects.filter(schedule_id=schedule.pk).order_by("-id") if schedule.pk else None
     p95 = None if runs is None else p95_duration(runs[:_SAMPLE_SIZE])
-    notes = [_note(mark, timetable) for mark in timetable_warnings(timetable, after=now, p95=p95)]
+    warnings = timetable_warnings(timetable, after=now, p95=p95)
+    notes = [_note(mark, timetable, layout) for mark in warnings]
     if schedule.kind == Schedule.Kind.CRON:
         notes += [Note(text=mark.text) for mark in spelling_warnings(data.get("cron", ""))]
     notes += [Note(text=mark.text) for mark in calendar_warnings(schedule, now)]
@@ -287,11 +303,11 @@ def _notes(
     return [*notes, *(Note(text=text) for text in texts)]
 
 
-def _note(warning: TimetableWarning, timetable: Timetable) -> Note:
+def _note(warning: TimetableWarning, timetable: Timetable, layout: Layout) -> Note:
     found = suggest_fix(warning.code, timetable)
     if found is None:
         return Note(text=warning.text)
-    return Note(text=warning.text, label=found.label, value=button_value(found.values))
+    return Note(text=warning.text, label=found.label, value=button_value(found.values, layout))
 
 
 def _crontab_notes(data: Mapping[str, Any]) -> list[Note]:
@@ -368,15 +384,20 @@ def _clock(local: datetime) -> str:
     return f"{clock_time(local.hour * 60 + local.minute)} {local.tzname()}"
 
 
-def _rows(schedule: Schedule, times: list[datetime], second_zone: tzinfo) -> list[PreviewRow]:
+def _rows(
+    schedule: Schedule, times: list[datetime], second_zone: tzinfo, layout: Layout
+) -> list[PreviewRow]:
     others = _simultaneous_counts(schedule, times)
-    return [_row(schedule, instant, second_zone, others.get(instant, 0)) for instant in times]
+    return [_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times]
 
 
-def _row(schedule: Schedule, instant: datetime, second_zone: tzinfo, herd: int) -> PreviewRow:
+def _row(
+    schedule: Schedule, instant: datetime, second_zone: tzinfo, herd: int, layout: Layout
+) -> PreviewRow:
     skipped, timetable = schedule.excluded(instant), schedule.timetable()
     notes = [
-        _note(warning, timetable) for warning in timetable_warnings(timetable, instant, herd=herd)
+        _note(warning, timetable, layout)
+        for warning in timetable_warnings(timetable, instant, herd=herd)
     ]
     if not skipped and _has_own_delays(schedule):
         delay = _("Starts %(seconds)d s later.") % {"seconds": _delay(schedule, instant)}

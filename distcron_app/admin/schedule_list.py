@@ -60,6 +60,7 @@ else:
 # The buttons that every row shows. The other actions are in a menu.
 _PRIMARY_ACTIONS = ("run", "pause", "resume")
 _COLUMNS = ("name_listed", "last_run_listed", "next_run_listed", "actions_listed")
+_FIRST_COLUMNS = ("state_listed", _COLUMNS[0], "runs_listed", *_COLUMNS[1:])
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +96,7 @@ class ScheduleChangeList(StableSortChangeList):
 
     model_admin: ScheduleListAdmin
     default_columns = _COLUMNS
-    numbered_columns = ("state_listed", _COLUMNS[0], "runs_listed", *_COLUMNS[1:])
+    numbered_columns = _FIRST_COLUMNS
 
     def searched_tag(self) -> dict[str, str] | None:
         """Return the tag that was searched for, and the query that filters by it instead."""
@@ -194,6 +195,15 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         "export_selected",
         "delete_selected",
     )
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        # A subclass may link columns that were once shown by default.
+        columns = list(self.list_display)
+        for position, name in enumerate(_FIRST_COLUMNS):
+            if name in (self.list_display_links or ()) and name not in (*columns, *_COLUMNS):
+                columns.insert(position, name)
+                self.list_display = tuple(columns)
 
     def get_changelist(self, request: HttpRequest, **options: Any) -> type[ChangeList]:
         return ScheduleChangeList
@@ -318,6 +328,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
             )
         content = self._buttons(schedule, primary)
         return format_html('<div class="distcron-row-actions">{}{}</div>', content, menu)
+
+    verbs_listed = actions_listed  # its name in the first release
 
     def _buttons(
         self, schedule: Schedule, available: Sequence[schedule_actions.AdminAction]

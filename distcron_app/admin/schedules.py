@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from distcron_app import forms, operations
     from distcron_app.admin import actions, fieldsets, preview
+    from distcron_app.forms.repeat import layout as layouts
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
     from distcron_app.operations import permissions, saving
@@ -49,6 +50,7 @@ else:
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
     forms = deferred("distcron_app.forms")
+    layouts = deferred("distcron_app.forms.repeat.layout")
     audit = deferred("distcron_app.lifecycle.audit")
     operations = deferred("distcron_app.operations")
     actors = deferred("distcron_app.operations.actor")
@@ -127,7 +129,10 @@ class ScheduleAdmin(ScheduleListAdmin):
     def get_prepopulated_fields(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
         if self._may_override(request, obj):
             return {}
-        return super().get_prepopulated_fields(request, obj)
+        found = super().get_prepopulated_fields(request, obj)
+        inputs = set(flatten_fieldsets(self.get_fieldsets(request, obj)))
+        inputs -= {*self.get_readonly_fields(request, obj), *(self.get_exclude(request, obj) or ())}
+        return {name: sources for name, sources in found.items() if {name, *sources} <= inputs}
 
     def get_inline_instances(self, request: HttpRequest, obj: Schedule | None = None) -> list[Any]:
         # If the formset is omitted, the stored links are kept, as for fields.
@@ -150,6 +155,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         # Django builds this class for each request.
         form.user = cast("AbstractUser", request.user)
         form.is_preview = _is_preview(request)
+        # Unless the caller has chosen the fields, they are those of the fieldsets.
+        names = form.base_fields if "fields" in options else form._meta.fields or ()
+        form.page_layout = layouts.Layout(frozenset(names).difference(form._meta.exclude or ()))
         if "calendar" in form.base_fields:
             # Only two of the four related-object buttons fit.
             calendar: Any = form.base_fields["calendar"].widget
@@ -416,7 +424,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             return HttpResponse(
                 preview.render_rate_limited(request), status=HTTPStatus.TOO_MANY_REQUESTS
             )
-        return HttpResponse(preview.render_fragments(request, schedule))
+        layout = _layout_of(self.get_form(request, schedule, change=schedule is not None))
+        return HttpResponse(preview.render_fragments(request, schedule, layout))
 
     def render_change_form(
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
@@ -430,27 +439,38 @@ class ScheduleAdmin(ScheduleListAdmin):
         if schedule is not None and request.method == "GET":
             context["distcron_problems"] = deploy_problems.problems_of(schedule)
         form = context["adminform"]
-        form.fieldsets = fieldsets.expand_invalid(form.fieldsets, form.form.errors)
+        layout, excluded = _layout_of(form.form), form.form._meta.exclude or ()
+        shown = fieldsets.displayable(form.fieldsets, excluded, form.readonly_fields)
+        form.fieldsets = fieldsets.expand_invalid(shown, form.form.errors)
+        form.readonly_fields = [*form.readonly_fields, "arguments_shown"]
+        context["distcron_has_advanced"] = fieldsets.has_advanced(form.fieldsets)
+        context["distcron_is_open"] = fieldsets.is_advanced_open(form.fieldsets)
+        if layout.inputs:
+            context["distcron_hidden"] = fieldsets.missing_inputs(form.form, layout)
         if self._may_edit(request, schedule):
-            context["distcron_preview"] = self._preview_context(request, schedule)
-            context["distcron_is_open"] = fieldsets.is_advanced_open(form.fieldsets)
+            context["distcron_preview"] = self._preview_context(request, schedule, layout)
             context["distcron_summary"] = fieldsets.summary(schedule)
         context["distcron_may_run"] = self.has_run_permission(request)
         response = super().render_change_form(request, context, *args, **options)
-        shown = getattr(response, "context_data", None)
-        if shown is not None and self._may_override(request, schedule):
+        rendered = getattr(response, "context_data", None)
+        if rendered is not None and self._may_override(request, schedule):
             # The override form lacks most fields. The Duplicate action makes a full copy.
-            shown["save_as"] = False
+            rendered["save_as"] = False
         return response
 
-    def _preview_context(self, request: HttpRequest, schedule: Schedule | None) -> dict[str, Any]:
+    def _preview_context(
+        self, request: HttpRequest, schedule: Schedule | None, layout: layouts.Layout
+    ) -> dict[str, Any]:
         url = display.admin_url(Schedule, "preview", site=self.admin_site.name)
         if schedule is not None:
             url = f"{url}?schedule={schedule.pk}"
         if request.method != "POST":
-            return {"url": url, "html": schedule and preview.render_stored(request, schedule)}
+            return {
+                "url": url,
+                "html": schedule and preview.render_stored(request, schedule, layout),
+            }
         stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
-        return {"url": url, "html": preview.render(request, stored)}
+        return {"url": url, "html": preview.render(request, stored, layout)}
 
     def _may_edit(self, request: HttpRequest, obj: Schedule | None) -> bool:
         """Return whether the user gets the full form, which a schedule in code never has."""
@@ -467,6 +487,10 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not schedule.may_view_runs:
             return state
         return display.link(run, state, site=self.admin_site.name)
+
+
+def _layout_of(form: object) -> layouts.Layout:
+    return getattr(form, "page_layout", layouts.Layout())
 
 
 def _may_reactivate(schedule: Schedule) -> bool:

@@ -104,7 +104,7 @@ class CalendarForm(_CalendarForm):
             self.add_error(
                 given[-1], _("Import one source at a time: a file, a list or a country.")
             )
-        elif given and "timezone" in cleaned:
+        elif given and "timezone" not in self.errors:
             try:
                 self.listing = self._read(given[0], cleaned)
             except ValueError as error:
@@ -112,7 +112,8 @@ class CalendarForm(_CalendarForm):
         return cleaned
 
     def _read(self, source: str, cleaned: dict[str, Any]) -> Listing:
-        value, timezone, order = cleaned[source], cleaned["timezone"], cleaned.get("date_order")
+        value, order = cleaned[source], cleaned.get("date_order")
+        timezone = cleaned.get("timezone", self.instance.timezone)
         if source == "country":
             year, count = utc_now().year, cleaned.get("years") or _DEFAULT_YEARS
             listing = sources.read_country(value, range(year, year + count))

@@ -46,10 +46,10 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
         super().__init__(data, *args, **options)
         self._code_values = self.instance.code_values
         self.initial["seen_version"] = self.instance.version
-        if "notes" in self.fields:
+        if "arguments" in self.fields:
             self._prepare_arguments()
             self.fields["arguments"].widget.has_job_choice = False
-            self._label_reset_boxes()
+        self._label_reset_boxes()
 
     def clean(self) -> dict[str, Any]:
         cleaned = super().clean()

@@ -18,9 +18,10 @@ from distcron_app import compat
 from distcron_app.conf import NOBODY, get_config
 from distcron_app.errors import UnknownJob
 from distcron_app.forms import commands
-from distcron_app.forms.arguments import merge_inputs
+from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
 from distcron_app.forms.help_texts import CHOICE_HELP
+from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
 from distcron_app.forms.values import SpaceSeparatedChoiceField
 from distcron_app.forms.widgets import (
@@ -110,6 +111,15 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         ]
 
     @classmethod
+    def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:
+        data = super().complete_data(data, stored, layout)
+        if stored is not None and "job" not in layout:
+            data["job"] = commands.choice_for(stored.job, stored.arguments)
+        if stored is not None and "arguments" not in layout:
+            data["arguments"] = format_json(registry.masked_value(stored.arguments, stored.job))
+        return data
+
+    @classmethod
     def normalize_data(cls, data: QueryDict) -> QueryDict:
         data = super().normalize_data(data)
         merge_inputs(data, first_valid_zone(data.get("timezone")))
@@ -125,6 +135,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             if cleaned["max_queued"] != stored["max_queued"]:
                 given["max_queued"] = cleaned["max_queued"]
             cleaned |= one_off_skips.implied_limit(given, stored)
+        if "key" not in self.fields and not self.instance.key:
+            self.instance.key = self._generate_key("")
         return cleaned
 
     def clean_name(self) -> str:
@@ -138,6 +150,9 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         key: str = self.cleaned_data["key"]
         if key and (self.source is None or key != self.source.key):
             return key
+        return self._generate_key(key)
+
+    def _generate_key(self, key: str) -> str:
         choice = self.data.get("job", "")
         job = commands.command_name(choice) or choice.rpartition(".")[2]
         generated = key or slugify(self.data.get("name", "")) or slugify(job) or "schedule"
@@ -158,6 +173,9 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             raise forms.ValidationError(message, code="other_command")
         return arguments
 
+    def _own_fields(self) -> dict[str, forms.Field]:
+        return ScheduleForm.declared_fields
+
     def _prepare(self) -> None:
         super()._prepare()
         self._prepare_arguments()
@@ -165,11 +183,11 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_lock_level_choices()
         self._offer_default_overlap()
         self.initial["seen_version"] = self.instance.version
-        self.fields["key"].required = False
-        if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
-            # Application code may have stored a key that is not a slug.
-            field = cast("forms.CharField", self.fields["key"])
-            field.validators, field.strip = [], False
+        if key := cast("forms.CharField | None", self.fields.get("key")):
+            key.required = False
+            if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
+                # Application code may have stored a key that is not a slug.
+                key.validators, key.strip = [], False
         for name in ("job", "lock_level", "notify_on"):
             model_field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
             self.fields[name].label = capfirst(model_field.verbose_name)
@@ -236,12 +254,13 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
                 "Email addresses and channels ({channels}), or {nobody} to turn alerts "
                 "off. Leave blank to use the project setting ({default})."
             )
-        self.fields["notify"].help_text = format_html(
-            text,
-            channels=", ".join(config.channels),
-            nobody=format_html("<code>{}</code>", NOBODY),
-            default=", ".join(config.notify) or _("no recipients"),
-        )
+        if "notify" in self.fields:
+            self.fields["notify"].help_text = format_html(
+                text,
+                channels=", ".join(config.channels),
+                nobody=format_html("<code>{}</code>", NOBODY),
+                default=", ".join(config.notify) or _("no recipients"),
+            )
         labels = [str(Notification.Event(event).label) for event in config.notify_on]
         text = _("Select none to use the project setting (%s).") % (
             ", ".join(labels) or _("no events")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from datetime import datetime, time, tzinfo
 from typing import Any, cast
 
@@ -20,6 +21,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.forms.fields import DateTimePicker
 from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.form import RepeatForm
+from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (
     CountInput,
@@ -136,10 +138,32 @@ class TimingForm(RepeatForm):
         }
 
     def __init__(self, data: QueryDict | None = None, *args: Any, **options: Any) -> None:
-        super().__init__(None if data is None else self.normalize_data(data), *args, **options)
-        # A view-only form has no model fields.
-        if "timezone" in self.fields:
+        if data is not None:
+            data = self.complete_data(data, options.get("instance"), self.page_layout)
+            data = self.normalize_data(data)
+        super().__init__(data, *args, **options)
+        # The admin removes read-only fields, but these are needed to clean the others.
+        for name, field in self._own_fields().items():
+            if name not in self.fields:
+                self.fields[name] = copy.deepcopy(field)
+        for name in ("kind", "job", "arguments", "timezone"):
+            if name not in self.page_layout:
+                self.initial[name] = getattr(self.instance, name)
+        # A view-only form has no inputs.
+        if any(name in self.page_layout for name in self.fields):
             self._prepare()
+
+    @classmethod
+    def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:
+        """Return a copy of the POST data in which inputs that the page lacks change nothing."""
+        data = data.copy()
+        for name in controls.CONTROLS:
+            if name not in layout:
+                data.pop(name, None)
+        for name in ("kind", "timezone"):
+            if name not in layout:
+                data[name] = getattr(stored or Schedule(), name)
+        return data
 
     @classmethod
     def normalize_data(cls, data: QueryDict) -> QueryDict:
@@ -161,6 +185,9 @@ class TimingForm(RepeatForm):
     def full_clean(self) -> None:
         with timezone.override(self._zone(self.data.get("timezone"))):
             super().full_clean()
+        for name in self._own_fields().keys() & self.errors.keys():
+            if name not in self.page_layout:
+                self.add_error(None, ValidationError(self.errors.pop(name).as_data()))
 
     def clean(self) -> dict[str, Any]:
         cleaned = self.cleaned_data
@@ -185,6 +212,9 @@ class TimingForm(RepeatForm):
             return False
         return bool(anchor.replace(tzinfo=None) == self.initial.get("interval_anchor"))
 
+    def _own_fields(self) -> dict[str, forms.Field]:
+        return TimingForm.declared_fields
+
     def _prepare(self) -> None:
         self.open_controls()
         if self.instance.pk:
@@ -195,7 +225,8 @@ class TimingForm(RepeatForm):
         for name in self.fields.keys() & set(_DEFAULTED):
             self.fields[name].required = False
         help_text = _("Applies to all times of this schedule. The project's time zone is %s.")
-        self.fields["timezone"].help_text = help_text % settings.TIME_ZONE
+        if "timezone" in self.fields:
+            self.fields["timezone"].help_text = help_text % settings.TIME_ZONE
 
     def _default(self, name: str) -> Any:
         widget = self.fields[name].widget

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 from django import forms
 
 from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import repeat_controls
 from distcron_app.forms.widgets import split_seconds
 from distcron_app.timetable.repeats import read_repeat
@@ -31,13 +32,18 @@ class SpaceSeparatedChoiceField(forms.MultipleChoiceField):
         return super().has_changed(self.prepare_value(initial or ""), data)
 
 
-def button_value(columns: Mapping[str, str]) -> str:
-    """Return the value of a button that fills these model values into the form."""
+def button_value(columns: Mapping[str, str], layout: Layout | None = None) -> str:
+    """Return the value of a button that fills these model values in, or "" if the page cannot."""
+    layout = layout or Layout()
+    if not all(name in layout for name in columns):
+        return ""
     values: dict[str, Any] = dict(columns)
     if columns.get("kind") == controls.INTERVAL:
         values["interval_frequency"] = controls.ALWAYS
     elif columns.get("kind") == controls.CRON and (repeat := read_repeat(columns["cron"])):
-        values |= repeat_controls(repeat)
+        values |= layout.fit(repeat_controls(repeat))
+    if values.get("kind") == controls.DAILY:
+        values = {"plain_weekdays": "", "plain_day": ""} | values
     if "interval_seconds" in values:
         amount, unit = split_seconds(values["interval_seconds"])
         values |= {"interval_seconds": amount, "interval_seconds_unit": unit}

@@ -149,13 +149,13 @@ class KindSelect(PillSelect):
 
     def __init__(self, *, label: str | Promise, unlisted: Container[str]) -> None:
         super().__init__(label=label)
-        self._unlisted = unlisted
+        self.unlisted = unlisted
 
     def optgroups(self, *args: Any, **options: Any) -> list[Any]:
         return [
             (name, [option], index)
             for name, (option,), index in super().optgroups(*args, **options)
-            if option["selected"] or option["value"] not in self._unlisted
+            if option["selected"] or option["value"] not in self.unlisted
         ]
 
 

@@ -26,6 +26,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
 from tests.compatibility import IDEMPOTENT_REQUEST, ROOT
 from tests.compatibility.api import describe_api
+from tests.compatibility.layouts import admin_layouts
 
 # A neutral host name, because nodes and crontab imports store it.
 NODE = """
@@ -62,6 +63,7 @@ def record():
 
     write("rows.json", dump_rows())
     write("api-token.txt", f"{token}\n")
+    write("admin.json", admin_layouts())
     write("export.json", ctl("export", "--json"))
     write("export.yaml", ctl("export"))
     write("api.txt", "".join(f"{line}\n" for line in sorted(describe_api())))

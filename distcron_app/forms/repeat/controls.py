@@ -26,7 +26,7 @@ KINDS = [
     (CRON, _("Cron expression")),
     (MANUAL, _("Manual or chained")),
 ]
-# Accepted because programs post them, and displayed only while they are selected.
+# Programs post these, and a page with the fields of 0.2.0 lists them.
 DAILY, CALENDAR = "daily", Schedule.Kind.CALENDAR.value
 UNLISTED_KINDS = [
     (DAILY, _("Daily, weekly or monthly")),
@@ -46,6 +46,8 @@ _FREQUENCIES = {
     WEEKS: "weeks_frequency",
     MONTHS: "months_frequency",
 }
+# The selects that decide which other controls apply, each with a choice that has it.
+CHOICES = {name: kind for kind, name in _FREQUENCIES.items()} | {"plain_on": MONTHS}
 _PERIOD = ("period_from", "period_until", "period_weekdays")
 _CYCLE = ("calendar_every", "calendar_date")
 _BY_KIND = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -14,6 +14,7 @@ from django.utils.translation import pgettext_lazy
 
 from distcron_app.forms.base import PartialModelForm
 from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.repeat.saving import to_columns
 from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput
@@ -31,6 +32,7 @@ _ON, _FREQUENCY = pgettext_lazy("days of a schedule", "On"), _("Frequency")
 _WEEKDAYS = [(number + 1, name) for number, name in WEEKDAYS_ABBR.items()]
 # The controls that are also model fields.
 _COLUMNS = [name for name in controls.CONTROLS if name in TIMETABLE_FIELDS]
+_WORKING_DAY_FIELDS = ("calendar", "calendar_action", "timezone")
 
 
 class _Days(forms.TypedMultipleChoiceField):
@@ -76,9 +78,12 @@ class RepeatForm(PartialModelForm):
     Controls that do not belong to the choice are not validated, and change nothing.
     """
 
+    # The admin sets this on the class that it builds for each request.
+    page_layout = Layout()
+
     kind = forms.ChoiceField(
         label=_("Repeats"),
-        choices=[*controls.KINDS, *controls.UNLISTED_KINDS],
+        choices=[controls.KINDS[0], *controls.UNLISTED_KINDS, *controls.KINDS[1:]],
         initial=controls.DAYS,
         widget=KindSelect(label=_("Repeats"), unlisted=dict(controls.UNLISTED_KINDS)),
     )
@@ -139,12 +144,30 @@ class RepeatForm(PartialModelForm):
     plain_at = _time(_("At"))
 
     def open_controls(self) -> None:
-        """Set the initial values of the controls from the stored schedule."""
+        """Offer the choices that the page can save, and open the stored schedule in one."""
+        layout, kind = self.page_layout, cast("forms.ChoiceField", self.fields["kind"])
         if self.instance.pk:
-            self.initial.update(stored_controls(self.instance))
+            opened = layout.fit(stored_controls(self.instance))
+            if opened and kind.valid_value(opened["kind"]):
+                self.initial.update(opened)
+        kinds = dict([*controls.KINDS, *controls.UNLISTED_KINDS])
+        listed = [each for each in kinds if layout.lists(each)]
+        if isinstance(kind.widget, KindSelect):
+            kind.widget.unlisted = kinds.keys() - listed
+        if kind.initial == controls.DAYS and controls.DAYS not in listed:
+            preferred = (
+                each for each in (controls.DAILY, controls.CRON, *listed) if each in listed
+            )
+            kind.initial = next(preferred, self.instance.kind)
+        for name in self.fields.keys() & controls.CHOICES:
+            select: Any = self.fields[name]
+            first, *others = select.choices
+            choice = {"kind": controls.CHOICES[name]}
+            select.choices = [first, *(x for x in others if layout.can_save(choice | {name: x[0]}))]
 
     def clean(self) -> dict[str, Any]:
         cleaned: dict[str, Any] = super().clean() or self.cleaned_data
+        cleaned |= self._unrendered(cleaned)
         names = controls.controls_of(cleaned)
         for name in self.fields.keys() & set(controls.CONTROLS) - set(names):
             self.errors.pop(name, None)
@@ -158,6 +181,21 @@ class RepeatForm(PartialModelForm):
                 self.data["cron"] = columns["cron"]  # type: ignore[index]
         return cleaned
 
+    def _unrendered(self, cleaned: dict[str, Any]) -> dict[str, Any]:
+        """Return the opened values of the controls that a project's template has left out.
+
+        A browser posts every select. Unchecked boxes are told from missing ones by their select.
+        """
+        if not self.instance.pk or cleaned.get("kind") != self.initial.get("kind"):
+            return {}
+        if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
+            return {}  # this is how a program replaces a cron expression with an interval
+        names = controls.controls_of(self.initial)
+        omitted = {name for name in names if self.add_prefix(name) not in self.data}
+        if not any(name in self.page_layout for name in omitted & controls.CHOICES.keys()):
+            return {}
+        return {name: self.initial[name] for name in omitted & self.initial.keys()}
+
     def _columns(self, cleaned: dict[str, Any], names: list[str]) -> dict[str, Any]:
         """Return the model values to store. With an error, the stored ones stand in for them."""
         stored = {name: getattr(self.instance, name) for name in ("kind", *_COLUMNS)}
@@ -166,7 +204,7 @@ class RepeatForm(PartialModelForm):
         if self._is_untouched(cleaned, names):
             return stored
         try:
-            columns = to_columns(cleaned)
+            columns = self._to_columns(cleaned)
         except ValidationError as error:
             for name, errors in error.error_dict.items():
                 self.add_error(name, errors)
@@ -175,12 +213,22 @@ class RepeatForm(PartialModelForm):
             columns["cron"] = self.instance.cron
         return columns
 
+    def _to_columns(self, cleaned: dict[str, Any]) -> dict[str, Any]:
+        """Convert the controls. Raise ValidationError if that would change a missing field."""
+        missing = {*TIMETABLE_FIELDS, *_WORKING_DAY_FIELDS} - self.fields.keys()
+        kept = {name: getattr(self.instance, name) for name in missing}
+        if cleaned["kind"] == self.instance.kind or self.page_layout.can_save(cleaned):
+            columns = to_columns(kept | cleaned)
+            if all(columns[name] == kept[name] for name in missing & columns.keys()):
+                return columns
+        message = _("This choice needs a field that is not on this page. Select another.")
+        raise ValidationError({"kind": message})
+
     def _is_untouched(self, cleaned: dict[str, Any], names: list[str]) -> bool:
         """Return whether the controls are as the stored schedule opened them in a simpler form."""
         if not self.instance.pk or cleaned["kind"] == self.instance.kind:
             return False
-        # A working day also depends on the calendar.
-        others = ("calendar", "calendar_action", "timezone") if "plain_on" in names else ()
+        others = _WORKING_DAY_FIELDS if "plain_on" in names else ()
         return all(
             _comparable(cleaned.get(name)) == _comparable(self[name].initial)
             for name in self.fields.keys() & {"kind", *names, *others}

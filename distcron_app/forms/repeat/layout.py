@@ -1,0 +1,74 @@
+"""The choices under "Repeats" that a page can offer, given the inputs that it has.
+
+A project's admin may list any of the fields, such as those of an earlier release.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any
+
+from distcron_app.forms.repeat import controls
+
+# Without any of these, the page has only the controls of DAILY and CALENDAR, often in shared rows.
+_RECENT = ("days_frequency", "weeks_frequency", "months_frequency", "plain_on", "plain_months")
+_UNITS = (controls.DAYS, controls.WEEKS, controls.MONTHS)
+_OPTIONAL = {
+    controls.DAILY: ("plain_weekdays", "plain_day"),
+    controls.INTERVAL: ("interval_anchor",),
+    controls.CALENDAR: ("calendar_unit", "calendar_time"),
+}
+# The values that a missing control stands for.
+_NEUTRAL: tuple[Any, ...] = (None, [], controls.ALWAYS, controls.EACH, controls.ON_DAYS)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Layout:
+    """The names of a page's inputs, or None if it has all of them."""
+
+    inputs: frozenset[str] | None = None
+
+    def __contains__(self, name: object) -> bool:
+        return self.inputs is None or name in self.inputs
+
+    def can_save(self, values: Mapping[str, Any]) -> bool:
+        """Return whether the page has the selected choice's controls and model fields."""
+        optional = {*controls.CHOICES, *_OPTIONAL.get(values["kind"], ())}
+        needed = {"kind", *controls.controls_of(values), *_derived_fields(values)} - optional
+        return all(name in self for name in needed)
+
+    def lists(self, kind: str) -> bool:
+        """Return whether the page offers this choice for every schedule."""
+        if not self.can_save({"kind": kind}):
+            return False
+        if kind == controls.DAILY:
+            return not self.lists(controls.DAYS)
+        if kind == controls.CALENDAR:
+            return not self._is_recent
+        return self._is_recent or kind not in _UNITS
+
+    def fit(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return these controls in a form that the page shows in full, or none."""
+        if not values:
+            return {}
+        kind, names = values["kind"], controls.controls_of(values)
+        selected = {name for name in names if values.get(name) not in _NEUTRAL}
+        if not self._is_recent and kind in _UNITS:
+            kind = controls.DAILY
+        fitted = {**values, "kind": kind}
+        is_shown = all(name in self for name in selected)
+        return fitted if is_shown and self.can_save(fitted) else {}
+
+    @property
+    def _is_recent(self) -> bool:
+        return any(name in self for name in _RECENT)
+
+
+def _derived_fields(values: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the model fields that ``to_columns()`` computes from the controls."""
+    frequency = controls.frequency_of(values)
+    if frequency == controls.FEW:
+        return ("calendar_unit", "calendar_time")
+    is_rule = values["kind"] in (*_UNITS, controls.YEARS, controls.DAILY)
+    return ("cron",) if is_rule or frequency == controls.PERIOD else ()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -49,20 +49,37 @@ if TYPE_CHECKING:
     from django.contrib.admin import ModelAdmin
 
 _MAX_LISTED_SCHEDULES = 100
+# Each request loads the schedules that it may act on, to ask the admin class about them.
+_MAX_PER_REQUEST = 2000
 # The actions that have a button on the change form.
 _OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
 
 
-def allowed_actions(request: HttpRequest) -> list[AdminAction]:
-    return [item for item in ADMIN_ACTIONS.values() if item.action.allows(request.user)]
+def offered_actions(
+    model_admin: ModelAdmin[Schedule],
+    request: HttpRequest,
+    schedules: Sequence[Schedule],
+    names: Iterable[str] = tuple(ADMIN_ACTIONS),
+) -> dict[int, list[AdminAction]]:
+    """Return the permitted actions that apply to each schedule, by its id."""
+    offered: dict[int, list[AdminAction]] = {each.pk: [] for each in schedules}
+    for item in (ADMIN_ACTIONS[name] for name in names):
+        forbidden = item.forbidden(model_admin, request, schedules)
+        refusals = item.action.refusals(request.user, schedules)
+        for schedule, refusal in zip(schedules, refusals, strict=True):
+            if item.action.applies_to(schedule) and not refusal and schedule.pk not in forbidden:
+                offered[schedule.pk].append(item)
+    return offered
 
 
-def object_tools(request: HttpRequest, schedule: Schedule, site: str) -> list[dict[str, str]]:
-    """Return the change form's buttons for the permitted actions that apply to the schedule."""
+def object_tools(
+    model_admin: ModelAdmin[Schedule], request: HttpRequest, schedule: Schedule
+) -> list[dict[str, str]]:
+    """Return the change form's buttons."""
+    site = model_admin.admin_site.name
     return [
         {"url": f"{_url(action, site)}?ids={schedule.pk}", "label": str(action.label)}
-        for action in allowed_actions(request)
-        if action.name in _OBJECT_TOOLS and action.is_offered(request.user, schedule)
+        for action in offered_actions(model_admin, request, [schedule], _OBJECT_TOOLS)[schedule.pk]
     ]
 
 
@@ -103,7 +120,7 @@ def confirm(
     limit, site = admin_action.preview_limit, model_admin.admin_site.name
     permitted = model_admin.get_queryset(request).order_by("name", "pk")
     batch = _requested_batch(request, permitted, ids)
-    schedules = batch.first(permitted.select_related("calendar"), limit)
+    schedules = batch.first(permitted.select_related("calendar"), limit or _MAX_PER_REQUEST)
     if not schedules and not batch.done:
         messages.warning(request, _("The selected schedules no longer exist."))
         return HttpResponseRedirect(_list_url(site))
@@ -111,10 +128,13 @@ def confirm(
         message = _("You selected %(count)d schedules; the maximum for this action is %(limit)d.")
         messages.error(request, message % {"count": batch.total, "limit": limit})
         return HttpResponseRedirect(_list_url(site))
+    forbidden = admin_action.forbidden(model_admin, request, schedules)
+    if len(forbidden) == batch.total:
+        raise PermissionDenied
     if batch.total == 1 and (refusal := admin_action.action.refusal(request.user, schedules)):
         messages.error(request, refusal)
         return HttpResponseRedirect(_list_url(site))
-    page = _ConfirmationPage(model_admin, request, admin_action, batch, schedules)
+    page = _ConfirmationPage(model_admin, request, admin_action, batch, schedules, forbidden)
     return page.submit() if ids is None and "confirm" in request.POST else page.show()
 
 
@@ -124,16 +144,22 @@ class _ConfirmationPage:
     request: HttpRequest
     admin_action: AdminAction
     batch: Batch
-    # The first of the remaining schedules.
+    # The first of the remaining schedules, and the ids of those that the admin class refuses.
     schedules: Sequence[Schedule]
+    forbidden: set[int]
 
     @property
     def site(self) -> str:
         return self.model_admin.admin_site.name
 
     @functools.cached_property
+    def allowed(self) -> list[Schedule]:
+        return [each for each in self.schedules if each.pk not in self.forbidden]
+
+    @functools.cached_property
     def refusals(self) -> dict[int, str]:
-        return self.admin_action.refusals(self.request, self.model_admin.admin_site, self.batch.ids)
+        found = self.admin_action.refusals(self.request, self.model_admin.admin_site, self.allowed)
+        return found | dict.fromkeys(self.forbidden, _("You do not have permission to do this."))
 
     def show(self) -> HttpResponse:
         # A button in the list posts its own key.
@@ -148,7 +174,7 @@ class _ConfirmationPage:
         batch, action, options = self.batch, self.admin_action.action, form.options("admin")
         if "agreed" not in batch.notes:
             try:
-                preview = self.admin_action.preview(self.schedules, options)
+                preview = self.admin_action.preview(self.allowed, options)
             except InvalidBackfill as error:
                 form.reject(error)
                 return self._render_form(form)
@@ -158,7 +184,9 @@ class _ConfirmationPage:
             batch.notes["agreed"] = token
         for refusal in self.refusals.values():
             batch.skip(refusal)
-        batch.ids = [pk for pk in batch.ids if pk not in self.refusals]
+        checked = {each.pk for each in self.schedules}
+        later = [pk for pk in batch.ids if pk not in checked]
+        batch.ids = [pk for pk in batch.ids if pk in checked and pk not in self.refusals]
         submission = Submission(
             batch=batch, options=options, site=self.site, preview_token=batch.notes["agreed"]
         )
@@ -167,6 +195,7 @@ class _ConfirmationPage:
         except (JobError, InvalidBackfill, InvalidInput) as error:
             messages.error(self.request, str(error))
         else:
+            batch.ids += later
             if batch.ids:
                 next_form = batch.next_form(form.cleaned_data | {"confirm": "yes"})
                 return self._render({"next_form": next_form, "results": summarize(action, batch)})
@@ -175,7 +204,10 @@ class _ConfirmationPage:
 
     def _form(self, **kwargs: Any) -> ActionForm:
         form = action_form(
-            self.admin_action.action, schedules=self.schedules, user=self.request.user, **kwargs
+            self.admin_action.action,
+            schedules=self.allowed or self.schedules,
+            user=self.request.user,
+            **kwargs,
         )
         form.fields["reason"].widget.attrs["size"] = 60
         return form
@@ -183,18 +215,19 @@ class _ConfirmationPage:
     def _render_form(
         self, form: ActionForm, preview: ActionPreview | None = None, *, is_outdated: bool = False
     ) -> HttpResponse:
-        now = database_now()
+        now, listed = database_now(), self.schedules[:_MAX_LISTED_SCHEDULES]
+        unchanged = why_unchanged(self.admin_action.action, self.request.user, listed, self.batch)
         lines = [
             {
                 "schedule": schedule,
                 "url": display.admin_url(schedule, "change", site=self.site),
                 "state": display.state(schedule),
-                "note": self._note(schedule, preview, now),
+                "note": self._note(schedule, reason, preview, now),
             }
-            for schedule in self.schedules[:_MAX_LISTED_SCHEDULES]
+            for schedule, reason in unchanged
         ]
-        description = "" if preview else self.admin_action.description(self.batch.ids)
         accepted = [pk for pk in self.batch.ids if pk not in self.refusals]
+        description = "" if preview else self.admin_action.description(accepted or self.batch.ids)
         context = {
             "lines": lines,
             "more": len(self.batch.ids) - len(lines),
@@ -222,13 +255,15 @@ class _ConfirmationPage:
         template = "admin/distcron/schedule/confirm.html"
         return TemplateResponse(self.request, template, common | context)
 
-    def _note(self, schedule: Schedule, preview: ActionPreview | None, now: datetime) -> str:
+    def _note(
+        self, schedule: Schedule, unchanged: str, preview: ActionPreview | None, now: datetime
+    ) -> str:
         if self.admin_action.changes_definition and schedule.is_in_code:
             return _("unchanged: defined in code, in %s") % schedule.defined_in
         if schedule.pk in self.refusals:
             return self.refusals[schedule.pk]
-        if note := why_unchanged(self.admin_action.action, self.request.user, schedule, self.batch):
-            return note
+        if unchanged:
+            return unchanged
         return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)
 
     def _back_url(self) -> str:

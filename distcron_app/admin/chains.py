@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
@@ -13,6 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.admin import base, display
+from distcron_app.admin.permissions import permission_test
 from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, ChainLink, Schedule
 
@@ -54,6 +56,7 @@ class LinkForm(_LinkForm):
 
     # Set by the inline on the class that it builds for each request.
     user: AbstractUser | None = None
+    may_run: Callable[[Schedule], bool] | None = None
 
     follower = forms.ModelChoiceField(
         queryset=Schedule.objects.order_by("key"),
@@ -80,6 +83,8 @@ class LinkForm(_LinkForm):
             if self.has_changed() and self.user and not self.user.has_perm(permission):
                 message = _("You need the permission %(permission)s to trigger “%(key)s”.")
                 raise ValidationError(message % {"key": schedule.key, "permission": permission})
+        if self.has_changed() and self.may_run and not self.may_run(schedule):
+            raise ValidationError(_("You do not have permission to run “%s”.") % schedule.key)
         return schedule
 
 
@@ -110,6 +115,10 @@ class LinkInline(_Inline):
         form = cast("type[LinkForm]", formset.form)
         # Django builds this class for each request.
         form.user = cast("AbstractUser", request.user)
+        if self.admin_site.is_registered(self.parent_model):
+            parent = self.admin_site.get_model_admin(self.parent_model)
+            if hasattr(parent, "has_run_permission"):
+                form.may_run = staticmethod(permission_test(parent, request, "run"))
         return formset
 
     def has_view_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -17,16 +17,22 @@ from django.utils.translation import ngettext
 
 from distcron_app import operations
 from distcron_app.admin import display
+from distcron_app.admin.permissions import permission_test
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
-from distcron_app.models.relations import related_rows
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
-from distcron_app.queries.related_rows import deleted_with, describe_rows, load, protections
+from distcron_app.queries.related_rows import (
+    deleted_with,
+    deleted_with_each,
+    describe_rows,
+    load,
+    protections,
+)
 from distcron_app.queries.selections import count_pause_reasons
 from distcron_app.timetable import span
 from distcron_app.timetable.text.phrases import group_digits
@@ -71,6 +77,7 @@ class AdminAction:
 
     action: ClassVar[actions.Action[..., Any]]
     name: ClassVar[str]
+    verb: ClassVar[str]  # as in the admin's has_<verb>_permission()
     icon: ClassVar[str]  # SVG path data, stroked, 16 by 16
     # True if it does not apply to schedules defined in code.
     changes_definition: ClassVar[bool] = False
@@ -84,6 +91,20 @@ class AdminAction:
     def is_offered(self, user: Any, schedule: Schedule) -> bool:
         return self.action.applies_to(schedule) and self.action.allows(user, schedule)
 
+    def forbidden(
+        self,
+        model_admin: admin.ModelAdmin[Schedule],
+        request: HttpRequest,
+        schedules: Iterable[Schedule],
+    ) -> set[int]:
+        """Return the ids of the schedules for which the admin class refuses the action."""
+        allows = permission_test(model_admin, request, self.verb)
+        return {
+            each.pk
+            for each in schedules
+            if not (model_admin.has_view_or_change_permission(request, each) and allows(each))
+        }
+
     def description(self, schedule_ids: Sequence[int]) -> str:
         return str(self.action.description)
 
@@ -92,7 +113,7 @@ class AdminAction:
         return {}
 
     def refusals(
-        self, request: HttpRequest, site: admin.AdminSite, schedule_ids: Sequence[int]
+        self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]
     ) -> dict[int, str]:
         """Return why the project's models or their admins rule the action out, by schedule id."""
         return {}
@@ -114,7 +135,7 @@ class AdminAction:
 
 class RunNow(AdminAction):
     action = actions.RUN_NOW
-    name = "run"
+    name = verb = "run"
     icon = "M5 3.5l7 4.5-7 4.5z"
 
     def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
@@ -130,13 +151,14 @@ class RunNow(AdminAction):
 
 class Pause(AdminAction):
     action = actions.PAUSE
-    name = "pause"
+    name = verb = "pause"
     icon = "M5.5 3.5v9M10.5 3.5v9"
 
 
 class Resume(AdminAction):
     action = actions.RESUME
     name = "resume"
+    verb = "pause"
     icon = "M3.5 3.5v9M6.5 3.5l6.5 4.5-6.5 4.5z"
 
     def description(self, schedule_ids: Sequence[int]) -> str:
@@ -164,7 +186,7 @@ class Resume(AdminAction):
 
 class StartBackfill(AdminAction):
     action = actions.BACKFILL
-    name = "backfill"
+    name = verb = "backfill"
     icon = "M3.5 9a4.7 4.7 0 1 0 1.4-4.3L3 6.4M3 3v3.4h3.4"
     preview_limit = 50  # each schedule can have thousands of scheduled times
 
@@ -205,6 +227,7 @@ class StartBackfill(AdminAction):
 class Duplicate(AdminAction):
     action = actions.DUPLICATE
     name = "duplicate"
+    verb = "add"
     icon = "M5.5 5.5h7.5v7.5H5.5zM3 10.5V3h7.5"
 
     def perform(self, submission: Submission) -> None:
@@ -219,6 +242,7 @@ class Duplicate(AdminAction):
 class MoveToZone(AdminAction):
     action = actions.MOVE_TO_ZONE
     name = "zone"
+    verb = "change"
     icon = "M8 2.5a5.5 5.5 0 1 0 .01 0M8 5v3l2 1.5"
     changes_definition = True
     preview_limit = 1000  # a few milliseconds each, so the request does not time out
@@ -245,7 +269,7 @@ class MoveToZone(AdminAction):
 
 class Delete(AdminAction):
     action = actions.DELETE
-    name = "delete"
+    name = verb = "delete"
     icon = "M4 4l8 8M12 4l-8 8"
     changes_definition = True
 
@@ -262,26 +286,25 @@ class Delete(AdminAction):
         return {"related": describe_rows(deleted_with(schedule_ids))}
 
     def refusals(
-        self, request: HttpRequest, site: admin.AdminSite, schedule_ids: Sequence[int]
+        self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]
     ) -> dict[int, str]:
-        related = related_rows(Schedule, schedule_ids)
-        schedules = [
-            each for each in Schedule.objects.filter(pk__in=related) if not each.is_in_code
-        ]
-        refusals = protections(schedules)
+        refusals = protections(each for each in schedules if not each.is_in_code)
+        related = deleted_with_each(each.pk for each in schedules)
+        # As on Django's confirmation page, the admin of each related object has a say.
+        rows = load(row for each in related.values() for row in each if site.is_registered(row[0]))
+        kept = {
+            row
+            for row, each in rows.items()
+            if not site.get_model_admin(row[0]).has_delete_permission(request, each)
+        }
         message = _("“%(name)s” cannot be deleted, because you may not delete its %(objects)s.")
-        for schedule in (each for each in schedules if each.pk not in refusals):
-            if refusal := self.action.refusal(request.user, schedule):
+        missing = self.action.refusals(request.user, schedules)
+        for schedule, refusal in zip(schedules, missing, strict=True):
+            if refusal:
                 refusals[schedule.pk] = refusal
-                continue
-            # As on Django's confirmation page, the admin of each related object has a say.
-            for row in load(
-                row for row in related[schedule.pk].deleted if site.is_registered(row[0])
-            ):
-                if not site.get_model_admin(type(row)).has_delete_permission(request, row):
-                    objects = row._meta.verbose_name_plural
-                    refusals[schedule.pk] = message % {"name": schedule.key, "objects": objects}
-                    break
+            elif own := kept.intersection(related.get(schedule.pk, ())):
+                objects = min(str(model._meta.verbose_name_plural) for model, _pk in own)
+                refusals[schedule.pk] = message % {"name": schedule.key, "objects": objects}
         return refusals
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from django.conf import settings
 from django.contrib import admin
 from django.contrib.admin.views.main import ORDER_VAR, SEARCH_VAR, ChangeList
+from django.core.exceptions import PermissionDenied
 from django.db.models import F, OrderBy, QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
@@ -120,16 +121,15 @@ class ScheduleChangeList(StableSortChangeList):
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
         last = run_queries.runs_by_id(map(run_queries.last_outcome_id, runs.values()))
         last_of = {run.schedule_id: run for run in last.values()}
-        available = [] if self.is_popup else actions.allowed_actions(request)
+        with_buttons = [] if self.is_popup else schedules
+        offered = actions.offered_actions(self.model_admin, request, with_buttons)
         for schedule in schedules:
             schedule.row = _ScheduleListRow(
                 runs=runs.get(schedule.pk, ()),
                 last=last_of.get(schedule.pk),
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
-                actions=[
-                    action for action in available if action.is_offered(request.user, schedule)
-                ],
+                actions=offered.get(schedule.pk, ()),
                 dashboard_url=""
                 if self.is_popup
                 else self.model_admin.dashboard_link(request, schedule),
@@ -355,13 +355,13 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     # --- actions on a selection ---
 
-    def has_run_permission(self, request: HttpRequest) -> bool:
+    def has_run_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         return request.user.has_perm(operations.RUN_SCHEDULE)
 
-    def has_pause_permission(self, request: HttpRequest) -> bool:
+    def has_pause_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         return request.user.has_perm(operations.PAUSE_SCHEDULE)
 
-    def has_backfill_permission(self, request: HttpRequest) -> bool:
+    def has_backfill_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         return request.user.has_perm(operations.BACKFILL_SCHEDULE)
 
     @admin.action(description=gettext_lazy("Run now…"), permissions=["run"])
@@ -396,6 +396,9 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def export_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponse:
         """Return a file for ``schedulerctl import``, with secrets masked."""
         schedules = [each for each in chosen.select_related("calendar") if not each.is_in_code]
+        # A file that silently lacked some schedules could be taken for a complete one.
+        if not all(self.has_view_or_change_permission(request, each) for each in schedules):
+            raise PermissionDenied
         document = {
             "version": transfer.VERSION,
             **transfer.export_document(schedules, with_secrets=False),

@@ -20,6 +20,7 @@ from django.views.decorators.http import require_GET, require_POST
 
 from distcron_app.admin import display
 from distcron_app.admin.chains import LinkInline, started_by_text
+from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
@@ -307,7 +308,7 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def _reject_edit(self, request: HttpRequest, schedule: Schedule) -> HttpResponse:
         """Explain that the schedule is defined in code, if the user may change schedules."""
-        if not super().has_change_permission(request, schedule):
+        if not self.has_change_permission(request, schedule):
             raise PermissionDenied
         text = _("{} is defined in code ({}), so nothing was saved. Change it there, or pause it.")
         messages.error(request, format_html(text, schedule, schedule.defined_in))
@@ -376,7 +377,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         return super().response_change(request, obj)
 
     def _run_once(self, request: HttpRequest, schedule: Schedule) -> None:
-        if "_runonce" in request.POST and self.has_run_permission(request):
+        if "_runonce" in request.POST and permission_test(self, request, "run")(schedule):
             actions.run_saved(request, schedule, _save_key(request), self.admin_site.name)
 
     def log_addition(self, request: HttpRequest, obj: Schedule, message: Any) -> Any:
@@ -432,9 +433,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     ) -> HttpResponse:
         schedule = context.get("original")
         context["distcron_tools"] = (
-            []
-            if schedule is None
-            else actions.object_tools(request, schedule, self.admin_site.name)
+            [] if schedule is None else actions.object_tools(self, request, schedule)
         )
         if schedule is not None and request.method == "GET":
             context["distcron_problems"] = deploy_problems.problems_of(schedule)
@@ -450,7 +449,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if self._may_edit(request, schedule):
             context["distcron_preview"] = self._preview_context(request, schedule, layout)
             context["distcron_summary"] = fieldsets.summary(schedule)
-        context["distcron_may_run"] = self.has_run_permission(request)
+        context["distcron_may_run"] = permission_test(self, request, "run")(schedule)
         response = super().render_change_form(request, context, *args, **options)
         rendered = getattr(response, "context_data", None)
         if rendered is not None and self._may_override(request, schedule):

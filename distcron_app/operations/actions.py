@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from django.db.models import QuerySet
@@ -40,7 +40,7 @@ from distcron_app.operations import (
 from distcron_app.operations.actor import InvalidInput as InvalidInput
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.operations.permissions import MissingPermission as MissingPermission
-from distcron_app.queries.related_rows import delete_permission, deleted_with
+from distcron_app.queries.related_rows import delete_permissions, deleted_with, deleted_with_each
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -89,7 +89,7 @@ class Action(Generic[P, R]):
         elif self.extra_permissions and target is not None:
             batch = target if isinstance(target, Iterable) else [target]
             required += self.extra_permissions(batch, options)
-        return next((name for name in required if not user.has_perm(name)), None)
+        return _first_missing(user, required)
 
     def allows(self, user: Any, target: Any = None, /, **options: Any) -> bool:
         """Return whether the user may perform the action."""
@@ -102,12 +102,16 @@ class Action(Generic[P, R]):
 
     def refusal(self, user: Any, target: Any, /, **options: Any) -> str:
         """Return why the user may not perform the action, or ""."""
-        permission = self.missing_permission(user, target, **options)
-        return str(MissingPermission(user.get_username(), permission)) if permission else ""
+        return _refusal(user, self.missing_permission(user, target, **options))
+
+    def refusals(self, user: Any, rows: Sequence[Any], /, **options: Any) -> list[str]:
+        """Return the ``refusal()`` for each object."""
+        return [self.refusal(user, row, **options) for row in rows]
 
     def permitted(self, user: Any, rows: Iterable[T], batch: Batch, /, **options: Any) -> list[T]:
         """Return the objects that the user may change, and count the others as skipped."""
-        refusals = [(row, self.refusal(user, row, **options)) for row in rows]
+        rows = list(rows)
+        refusals = list(zip(rows, self.refusals(user, rows, **options), strict=True))
         for _row, refusal in refusals:
             batch.skip(refusal, bool(refusal))
         return [row for row, refusal in refusals if not refusal]
@@ -151,6 +155,25 @@ class BulkAction(Action[P, R]):
         )
 
 
+class _Deletion(BulkAction[P, R]):
+    """Reads the project's relations once for all schedules."""
+
+    def refusals(self, user: Any, rows: Sequence[Any], /, **options: Any) -> list[str]:
+        if user is None or not self.allows(user):
+            return [self.refusal(user, None)] * len(rows)
+        related = deleted_with_each(row.pk for row in rows)
+        required = (delete_permissions(related.get(row.pk, ())) for row in rows)
+        return [_refusal(user, _first_missing(user, names)) for names in required]
+
+
+def _first_missing(user: Any, required: Iterable[str]) -> str | None:
+    return next((name for name in required if not user.has_perm(name)), None)
+
+
+def _refusal(user: Any, permission: str | None) -> str:
+    return str(MissingPermission(user.get_username(), permission)) if permission else ""
+
+
 def _add_jitter(schedules: Iterable[Schedule], seconds: int, **options: Any) -> int:
     return jitter.spread([schedule.pk for schedule in schedules], seconds, **options)
 
@@ -180,8 +203,7 @@ def _resume_permissions(schedules: Iterable[Schedule], options: Options) -> list
 
 def _delete_permissions(schedules: Iterable[Schedule], _options: Options) -> list[str]:
     """Require the permissions to delete the project's rows that go with the schedules."""
-    models = {model for model, _pk in deleted_with(schedule.pk for schedule in schedules)}
-    return sorted(filter(None, map(delete_permission, models)))
+    return delete_permissions(deleted_with(schedule.pk for schedule in schedules))
 
 
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
@@ -258,7 +280,7 @@ MOVE_TO_ZONE = BulkAction(
     changed=ngettext_lazy("%d schedule was changed.", "%d schedules were changed."),
     unchanged=ngettext_lazy("%d schedule was not changed.", "%d schedules were not changed."),
 )
-DELETE = BulkAction(
+DELETE = _Deletion(
     label=_("Delete"),
     description=_(
         "The run history is kept. Queued runs are cancelled and running jobs finish. Links to "

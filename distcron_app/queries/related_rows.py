@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Mapping
 
 from django.contrib.auth import get_permission_codename
 from django.core.exceptions import ValidationError
@@ -31,17 +31,21 @@ class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
 def protecting_objects(row: models.Model) -> set[models.Model]:
     """Return the objects that forbid the deletion of the row."""
     related = related_rows(type(row), [row.pk]).get(row.pk)
-    return set(load(related.protecting if related else ()))
+    return set(load(related.protecting if related else ()).values())
 
 
 def deleted_with(schedule_ids: Iterable[int]) -> set[Row]:
     """Return the rows that would be deleted with those of the schedules that can be deleted."""
+    return {row for rows in deleted_with_each(schedule_ids).values() for row in rows}
+
+
+def deleted_with_each(schedule_ids: Iterable[int]) -> dict[int, frozenset[Row]]:
+    """Return the rows of ``deleted_with()`` by schedule id."""
     found = related_rows(Schedule, list(schedule_ids))
     return {
-        row
+        schedule.pk: found[schedule.pk].deleted
         for schedule in Schedule.objects.filter(pk__in=found).only("defined_in", "left_code_at")
         if not (schedule.is_in_code or found[schedule.pk].protecting)
-        for row in found[schedule.pk].deleted
     }
 
 
@@ -51,19 +55,25 @@ def protections(rows: Iterable[models.Model]) -> dict[int, str]:
     if not by_id:
         return {}
     found = related_rows(type(next(iter(by_id.values()))), by_id)
+    names = _names(related.protecting for related in found.values())
     message = _("“%(name)s” cannot be deleted, because other objects refer to it. %(objects)s.")
     return {
         pk: message
         % {
             "name": getattr(by_id[pk], "key", by_id[pk]),
-            "objects": "; ".join(describe_rows(related.protecting)),
+            "objects": "; ".join(_describe(related.protecting, names)),
         }
         for pk, related in found.items()
         if related.protecting
     }
 
 
-def delete_permission(model: Model) -> str | None:
+def delete_permissions(rows: Iterable[Row]) -> list[str]:
+    """Return the permissions to delete these rows."""
+    return sorted(filter(None, map(_delete_permission, {model for model, _pk in rows})))
+
+
+def _delete_permission(model: Model) -> str | None:
     """Return the permission to delete rows of the model. A many-to-many table has none."""
     meta = model._meta
     codename = get_permission_codename("delete", meta)
@@ -73,23 +83,41 @@ def delete_permission(model: Model) -> str | None:
 
 def describe_rows(rows: Iterable[Row]) -> list[str]:
     """Return a line for each model, with the number of its rows and the names of the first."""
+    rows = list(rows)
+    return _describe(rows, _names([rows]))
+
+
+def _names(groups: Iterable[Iterable[Row]]) -> dict[Row, str]:
+    """Return the names of the rows that the descriptions of these groups mention."""
+    first = {
+        (model, pk)
+        for rows in groups
+        for model, ids in _by_model(rows).items()
+        if not model._meta.auto_created
+        for pk in ids[:_MAX_NAMED]
+    }
+    return {row: Truncator(str(each)).chars(_MAX_NAME_LENGTH) for row, each in load(first).items()}
+
+
+def _describe(rows: Iterable[Row], known: Mapping[Row, str]) -> list[str]:
     lines = []
     for model, ids in _by_model(rows).items():
         line = f"{capfirst(model._meta.verbose_name_plural)} ({group_digits(len(ids))})"
         if not model._meta.auto_created:
-            first = load((model, pk) for pk in ids[:_MAX_NAMED])
-            names = [Truncator(str(each)).chars(_MAX_NAME_LENGTH) for each in first]
+            names = [known[model, pk] for pk in ids[:_MAX_NAMED] if (model, pk) in known]
             line += f": {', '.join([*names, '…'] if len(ids) > len(names) else names)}"
         lines.append(line)
     return lines
 
 
-def load(rows: Iterable[Row]) -> Iterator[models.Model]:
-    """Yield the objects of these rows."""
+def load(rows: Iterable[Row]) -> dict[Row, models.Model]:
+    """Return the objects of these rows."""
+    found: dict[Row, models.Model] = {}
     for model, ids in _by_model(rows).items():
         objects = model._base_manager.using(router.db_for_write(Schedule)).order_by("pk")
         for batch in batches(ids):
-            yield from objects.filter(pk__in=batch)
+            found |= {(model, each.pk): each for each in objects.filter(pk__in=batch)}
+    return found
 
 
 def _by_model(rows: Iterable[Row]) -> dict[Model, list[object]]:

@@ -79,10 +79,13 @@ def perform_each(batch: Batch, perform: Callable[[Schedule], Message | None]) ->
 
 
 def why_unchanged(
-    action: actions.Action[..., Any], user: Any, schedule: Schedule, batch: Batch
-) -> str:
-    """Return the note for a selected schedule that the action will leave, or ""."""
-    return action.refusal(user, schedule) if action.selects(schedule, batch) else _("nothing to do")
+    action: actions.Action[..., Any], user: Any, schedules: Sequence[Schedule], batch: Batch
+) -> list[tuple[Schedule, str]]:
+    """Return each selected schedule with the reason why the action will leave it, or ""."""
+    return [
+        (schedule, refusal if action.selects(schedule, batch) else _("nothing to do"))
+        for schedule, refusal in zip(schedules, action.refusals(user, schedules), strict=True)
+    ]
 
 
 def summarize(action: actions.Action[..., Any], batch: Batch) -> list[Message]:

@@ -91,10 +91,7 @@ class BatchActionView(BatchView):
 
     def confirmation_context(self) -> dict[str, Any]:
         ids = self.target.ids
-        rows = [
-            (each, why_unchanged(self.action, self.request.user, each, self.target))
-            for each in self.listed
-        ]
+        rows = why_unchanged(self.action, self.request.user, self.listed, self.target)
         count = ngettext("%s schedule", "%s schedules", len(ids)) % group_digits(len(ids))
         more = len(ids) - len(rows) if rows else 0
         is_all = self.schedule is None and bool(self.request.GET.get("all"))

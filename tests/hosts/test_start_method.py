@@ -9,7 +9,8 @@ from tests.hosts.environments import Environment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
-IMAGING = Environment("imaging", ("Pillow", "numpy"))
+# This SciPy has an OpenBLAS that deadlocks after a fork.
+IMAGING = Environment("imaging", ("Pillow", "numpy", "scipy==1.17.1", "threadpoolctl"))
 TRACKER = """
     import atexit, pathlib
 
@@ -23,7 +24,7 @@ TRACKER = """
 """
 LIBRARIES = """
     import atexit, shutil, sys, tempfile
-    import numpy.random, PIL.Image
+    import PIL.Image
 
     sys.path.append(str(BASE_DIR / "site-packages"))
     from tracker import EVENTS
@@ -35,8 +36,7 @@ LIBRARIES = """
     atexit.register(shutil.rmtree, CACHE)
 """
 LIBRARY_JOBS = """
-    import os
-    import numpy
+    import os, random
     from django.conf import settings
     from distcron_app import job
 
@@ -45,8 +45,7 @@ LIBRARY_JOBS = """
         settings.EVENTS.append(name)
         assert os.path.isdir(settings.CACHE)
         assert settings.LOGO.resize((8, 8)).size == (8, 8)
-        assert (numpy.ones((400, 400)) @ numpy.ones((400, 400)))[0, 0] == 400
-        return numpy.random.random()
+        return random.random()
 """
 # The node has a thread and one core. Its workers load only while the file "hold" is absent.
 SLOW_LOAD = """
@@ -76,7 +75,7 @@ def start_method(host):
     return next(each for each in findings if each["code"] == "host.start_method")
 
 
-def test_workers_are_forked_with_pillow_numpy_and_harmless_exit_handlers(make_host):
+def test_workers_are_forked_with_pillow_and_harmless_exit_handlers(make_host):
     files = {"site-packages/tracker.py": TRACKER}
     host = make_host(IMAGING, settings=LIBRARIES, jobs=LIBRARY_JOBS, files=files)
     options = {
@@ -100,10 +99,16 @@ def test_workers_are_forked_with_pillow_numpy_and_harmless_exit_handlers(make_ho
 
 
 @pytest.mark.parametrize(
-    ("generator", "distinct", "is_spawned"),
-    [("numpy.random; RANDOM.seed(7)", 1, False), ("numpy.random.default_rng()", 2, True)],
+    ("generator", "method", "distinct"),
+    [
+        ("import random; RANDOM = random.Random()", "auto", 2),
+        ("import random; RANDOM = random.Random(7)", "auto", 1),
+        ("import numpy; RANDOM = numpy.random.default_rng()", "auto", 2),
+        ("import numpy.random as RANDOM", "fork", 2),
+        ("import numpy.random as RANDOM; RANDOM.seed(7)", "fork", 1),
+    ],
 )
-def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, distinct, is_spawned):
+def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, method, distinct):
     jobs = """
         from django.conf import settings
         from distcron_app import job
@@ -112,13 +117,30 @@ def test_workers_draw_numbers_as_new_interpreters_would(make_host, generator, di
         def draw():
             return settings.RANDOM.random()
     """
-    host = make_host(IMAGING, settings=f"import numpy.random; RANDOM = {generator}", jobs=jobs)
+    settings = f"{generator}; DISTCRON = {{'WORKER_START_METHOD': {method!r}}}"
+    host = make_host(IMAGING, settings=settings, jobs=jobs)
     host.create_schedules(**{key: {"job": "shop.draw", "isolation": "own"} for key in "ab"})
 
-    output = host.manage("runscheduler", "--once", "--processes=1").stdout
+    host.manage("runscheduler", "--once", "--processes=1")
 
-    assert ("NumPy random generator" in output) == is_spawned
     assert len({run["result"] for run in host.runs()} - {None}) == distinct
+
+
+def test_a_job_with_four_openblas_threads_finishes(make_host):
+    jobs = """
+        import numpy, scipy.linalg, threadpoolctl
+        from distcron_app import job
+
+        threadpoolctl.threadpool_limits(4)
+
+        @job
+        def factor():
+            return int(scipy.linalg.lu_factor(numpy.eye(200))[0].sum())
+    """
+    host = make_host(IMAGING, jobs=jobs)
+    host.create_schedules(shared="shop.factor", own={"job": "shop.factor", "isolation": "own"})
+    assert "OpenBLAS" in host.manage("runscheduler", "--once", "--processes=1").stdout
+    assert [run["result"] for run in host.runs()] == [200, 200]
 
 
 @pytest.fixture(scope="module")

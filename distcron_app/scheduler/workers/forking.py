@@ -2,12 +2,11 @@
 
 Forked workers start in milliseconds and share memory. But a fork loses the project's threads
 and duplicates its sockets and exit handlers, so a node that has any of these starts its
-workers as new interpreters instead (see ``spawning``). Trial forks reveal the harmless ones:
+workers as new interpreters instead (see ``spawning``).
 
-- A native thread that its library stops before a fork, as OpenBLAS does, is started on demand.
-- A library's exit handler that has no effect outside a new fork has inherited nothing to deliver,
-  so every worker runs it. The project's own handlers get no trial: after a job has run, they may
-  delete something that all workers share.
+Trial forks reveal harmless exit handlers. A library's handler that has no effect outside a new
+fork has inherited nothing to deliver, so every worker runs it. The project's own handlers get no
+trial: after a job has run, they may delete something that all workers share.
 """
 
 from __future__ import annotations
@@ -36,7 +35,11 @@ from django.db import connections
 from distcron_app.clock import Clock
 from distcron_app.jobs.runner import is_library
 from distcron_app.private_apis import has_private, warn_missing
-from distcron_app.scheduler.workers.numpy_random import has_own_numpy_generator, reseed_numpy
+from distcron_app.scheduler.workers.random_state import (
+    has_own_numpy_generator,
+    has_repeating_generator,
+    reseed_numpy,
+)
 from distcron_app.scheduler.workers.renewal import (
     IdleLoop,
     InputFile,
@@ -85,8 +88,11 @@ def unsafe_to_fork() -> list[str]:
 def fork_hazards() -> list[str]:
     """Describe what a forked worker would lose or share with the node. This takes trial forks."""
     hazards = evident_hazards()
-    if sys.platform != "linux" or "gevent" in hazards or _lost_threads():
+    if sys.platform != "linux" or {"gevent", "OpenBLAS"}.intersection(hazards) or _lost_threads():
         return hazards  # a trial could hang, or repeat the work of a thread
+    # Before any trial: a library may stop its threads for a fork, yet fail to restart them.
+    if threads := _lasting_native_threads():
+        return hazards + [f"native thread {name!r}" for name in sorted(threads)]
     return hazards + _hazards_in_trials()
 
 
@@ -102,6 +108,9 @@ def evident_hazards() -> list[str]:
         hazards.append("open sockets")
     if has_own_numpy_generator():
         hazards.append("NumPy random generator")
+    # Some builds deadlock after a fork. It may have no threads yet, or none at the moment.
+    if b"openblas" in Path("/proc/self/maps").read_bytes():
+        hazards.append("OpenBLAS")
     if "gevent.monkey" in sys.modules:
         hazards.append("gevent")
     if not _exit_handlers():  # logging always registers one
@@ -181,8 +190,8 @@ def _hazards_in_trials() -> list[str]:
     restarted = _python_threads()
     if not holds_in_fork(lambda: _python_threads() == restarted):
         return [f"thread {name!r}" for name in restarted] or ["a thread that starts after a fork"]
-    if threads := _lasting_native_threads():
-        return [f"native thread {name!r}" for name in sorted(threads)]
+    if has_repeating_generator():
+        return ["random.Random() instance"]
     handlers = [each for each in _exit_handlers() if each not in _NODE_ONLY_HANDLERS]
     unknown = [each for each in handlers if not _runs_in_workers(each)]
     _harmless_handlers.extend(

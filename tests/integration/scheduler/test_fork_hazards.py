@@ -43,6 +43,7 @@ class Cleaner(library.Client):
 # Each case runs in its own fork of a new interpreter, which has none of pytest's threads.
 PROGRAM = """
 import asyncio, atexit, ctypes, gc, json, os, pathlib, shutil, socket, sys, threading
+import mmap, random, tempfile
 from functools import partial
 import library, shop
 from django.conf import settings
@@ -65,6 +66,10 @@ def stop_before_fork(thread):
             libc.pthread_cancel(thread)
             libc.pthread_join(running.pop(), None)
     os.register_at_fork(before=stop)
+
+def load(name):
+    with open(name, "w+b", 0) as file:
+        return mmap.mmap(file.fileno(), file.write(b"code"))
 
 def python_thread(name):
     threading.Thread(target=threading.Event().wait, name=name, daemon=True).start()
@@ -103,6 +108,7 @@ for key, code in json.loads(sys.argv[1]).items():
     print(json.dumps([key, forking.fork_hazards()]), flush=True)
     os._exit(0)
 """
+RANDOM = ["random.Random() instance"]
 OTEL = "python_thread('OtelBatchSpanRecordProcessor')"
 
 
@@ -151,7 +157,21 @@ CASES = {
         handler("library", "unlink"),
     ),
     "native thread": ("native_thread(b'pool')", ["native thread 'pool'"]),
-    "native thread that stops for a fork": ("stop_before_fork(native_thread(b'blas'))", []),
+    "native thread that stops for a fork": (
+        "stop_before_fork(native_thread(b'pool'))",
+        ["native thread 'pool'"],
+    ),
+    "OpenBLAS without threads": ("MAPPED = load('libscipy_openblas64_-56d6.so')", ["OpenBLAS"]),
+    "random generator": ("OWN = random.Random()", RANDOM),
+    "random generator in an object": (
+        "OWN = [type('Dice', (random.Random,), {})().choice]",
+        RANDOM,
+    ),
+    "random generator that is reseeded": (
+        "OWN = random.Random(); os.register_at_fork(after_in_child=OWN.seed)",
+        [],
+    ),
+    "generators of the standard library": ("OWN = random.SystemRandom(); tempfile.mktemp()", []),
     "jemalloc": ("native_thread(b'jemalloc_bg_thd')", []),
     "thread": ("python_thread('sender')", ["thread 'sender'"]),
     "OpenTelemetry": (f"{OTEL}; os.register_at_fork(after_in_child=lambda: {OTEL})", []),

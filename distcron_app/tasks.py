@@ -53,7 +53,8 @@ def _execute(task: Any, run_id: int, owner_token: str) -> str:
 
 def _return(task: Any, run_id: int, *, is_certain: bool) -> str:
     """Put a message back for the workers of another deployment, a limited number of times."""
-    returns, queue = task.request.retries, (task.request.delivery_info or {}).get("routing_key")
+    returns = task.request.retries
+    queue = _bound_queue(task) or (task.request.delivery_info or {}).get("routing_key")
     if is_certain and returns % _QUICK_RETURNS == 0:
         logger.warning("foreign_message run=%s queue=%s fix=%s", run_id, queue, _SHARED_QUEUE_FIX)
     is_quick = returns < _QUICK_RETURNS
@@ -70,7 +71,26 @@ def _retry(task: Any, error: Exception, seconds: float) -> str:
         return ""
     # A fixed delay can fall in step with the workers' polling and reach the same one every time.
     countdown = seconds * random.uniform(0.5, 1.5)  # noqa: S311
-    raise task.retry(exc=error, countdown=countdown) from error
+    if queue := _bound_queue(task):
+        # Celery's delayed delivery for quorum queues counts whole seconds, and would use the
+        # routing key of the default queue.
+        countdown = max(countdown, 1)
+    raise task.retry(exc=error, countdown=countdown, queue=queue) from error
+
+
+def _bound_queue(task: Any) -> str | None:
+    """Return the message's queue if an exchange routed it. Otherwise, Celery knows the queue."""
+    delivery = task.request.delivery_info or {}
+    if not (exchange := delivery.get("exchange")):
+        return None
+    # Delayed delivery puts the delay in front of the key, and uses an exchange of its own.
+    key = f".{delivery.get('routing_key')}"
+    matches = [
+        (queue.exchange.name == exchange, len(queue.routing_key), str(name))
+        for name, queue in task.app.amqp.queues.consume_from.items()
+        if queue.exchange is not None and key.endswith(f".{queue.routing_key}")
+    ]
+    return max(matches)[-1] if matches else None
 
 
 def _is_prefork_child() -> bool:

@@ -18,10 +18,17 @@ def named(cluster, name):
 
 @pytest.mark.parametrize(
     ("kind", "server"),
-    [("environment", redis_server), ("copy", redis_server), ("project", RabbitServer)],
+    [
+        ("environment", redis_server),
+        ("copy", redis_server),
+        ("project", RabbitServer),
+        ("quorum", RabbitServer),
+    ],
 )
 def test_runs_start_in_their_own_deployment(make_cluster, stack, default_lease, kind, server):
     options = settings_for(stack.enter_context(server()).url)
+    if kind == "quorum":
+        options["env"]["DISTCRON_SYSTEM_QUORUM_QUEUES"] = "1"
     own = make_cluster(**options)
     other = own if kind == "environment" else make_cluster(**options)
     names = ("", "") if kind == "project" else ("production", "staging")
@@ -42,12 +49,31 @@ def test_runs_start_in_their_own_deployment(make_cluster, stack, default_lease, 
     neighbour = stack.enter_context(workers(other))(**named(other, names[1]))
     wait_for(lambda: neighbour.text.count("foreign_message") >= 10, PATIENCE_SECONDS, "warnings")
     assert f"queue={QUEUE}" in neighbour.text
-    # The deployment's own worker reaches the database under another host name.
+    # The deployment's own worker reaches the database under another host name, and label.
     url = own.database.url.replace("127.0.0.1", "localhost")
     assert url != own.database.url
-    worker = stack.enter_context(workers(own))(**named(own, names[0]), DATABASE_URL=url)
+    label = names[0] if environments else "blue"
+    worker = stack.enter_context(workers(own))(**named(own, label), DATABASE_URL=url)
     own.wait_for_run(count=10, state="succeeded")
     assert {run["attempt"] for run in own.runs()} == {1}
     assert "'succeeded'" not in neighbour.text
     assert "foreign_message" not in worker.text
     assert other is own or other.marks() == []
+
+
+def test_a_retried_message_stays_in_its_quorum_queue(make_cluster, stack, default_lease):
+    options = settings_for(stack.enter_context(RabbitServer()).url)
+    options["config"]["CELERY_RESEND_SECONDS"] = 900
+    options["env"]["DISTCRON_SYSTEM_QUORUM_QUEUES"] = "1"
+    cluster = make_cluster(**options)
+    cluster.start_node()
+    cluster.add("job", "touch", every=DAY, queue=QUEUE)
+    wait_for(lambda: cluster.runs(state="claimed"), PATIENCE_SECONDS, "the dispatch")
+    # The worker lacks the job until its name is restored.
+    rename = "UPDATE distcron_run SET job = reverse(job) RETURNING id"
+    cluster.database.rows(rename)
+    worker = stack.enter_context(workers(cluster))()
+    wait_for(lambda: worker.text.count("Retry in") >= 4, PATIENCE_SECONDS, "four retries")
+    cluster.database.rows(rename)
+    cluster.wait_for_run(state="succeeded")
+    assert [run["attempt"] for run in cluster.runs()] == [1]

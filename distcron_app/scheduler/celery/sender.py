@@ -13,6 +13,7 @@ from uuid import UUID
 from django.db import connection
 
 from distcron_app.conf import current_environment
+from distcron_app.database.identity import database_identity
 from distcron_app.database.instants import database_now
 from distcron_app.models import Node, Schedule
 
@@ -20,24 +21,29 @@ _HEADER = "distcron_sender"
 
 
 class Sender(NamedTuple):
-    """The node that sent a message. ``database`` is a digest of the address that it connects to."""
+    """The node that sent a message.
+
+    ``database`` is a digest of the address that it connects to, which outlasts a failover.
+    ``identity`` is one of what answers there, which is the same through a pooler.
+    """
 
     environment: str
     database: str
     node_id: UUID
     sent_at: datetime
+    identity: str = ""  # 0.3.0 sends none
 
     @classmethod
     def of(cls, node_id: UUID) -> Sender:
-        """Return the sender of a message that this process sends now. One query."""
-        return cls(current_environment().name, _database(), node_id, database_now())
+        """Return the sender of a message that this process sends now. Two queries."""
+        return cls(current_environment().name, _database(), node_id, database_now(), _identity())
 
     @classmethod
     def from_headers(cls, headers: Any) -> Sender | None:
         """Return None for a message of an earlier release."""
         try:
-            environment, database, node_id, sent_at = headers[_HEADER].split(",")[:4]
-            return cls(environment, database, UUID(node_id), datetime.fromisoformat(sent_at))
+            environment, database, node_id, at, *more = headers[_HEADER].split(",")
+            return cls(environment, database, UUID(node_id), datetime.fromisoformat(at), *more[:1])
         except (AttributeError, KeyError, TypeError, ValueError):
             return None
 
@@ -54,7 +60,7 @@ class Sender(NamedTuple):
             return True
         # Where the name is only a label, the nodes and workers of one database may differ in it.
         is_binding = self.environment and name and Schedule.objects.are_restricted()
-        return self.database == _database() and not is_binding
+        return not is_binding and (self.database == _database() or self.identity == _identity())
 
     def is_in_this_database(self) -> bool:
         """Return whether the node held a lease here, under whatever address. One query."""
@@ -62,5 +68,12 @@ class Sender(NamedTuple):
 
 
 def _database() -> str:
-    address = [str(connection.settings_dict[name]) for name in ("HOST", "PORT", "NAME")]
-    return hashlib.sha256(repr(address).encode()).hexdigest()[:16]
+    return _digest([str(connection.settings_dict[name]) for name in ("HOST", "PORT", "NAME")])
+
+
+def _identity() -> str:
+    return _digest(database_identity())
+
+
+def _digest(values: list[str]) -> str:
+    return hashlib.sha256(repr(values).encode()).hexdigest()[:16]

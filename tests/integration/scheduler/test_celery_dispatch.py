@@ -522,6 +522,8 @@ def test_missing_transport_is_reported_as_a_broker_problem(monkeypatch: pytest.M
 
 # A queue that is shared with another deployment
 
+ORIGINAL = {"database": "original", "identity": "original"}
+
 
 @pytest.fixture
 def deliver(app: Celery, consumer: Consumer, monkeypatch: pytest.MonkeyPatch) -> Any:
@@ -554,6 +556,15 @@ def deliver(app: Celery, consumer: Consumer, monkeypatch: pytest.MonkeyPatch) ->
     return receive
 
 
+@pytest.mark.every_database
+def test_a_database_is_recognized_under_another_label_and_address() -> None:
+    sender = Sender.of(uuid4())._replace(environment="web", database="a pooler")
+    connection.close()
+    assert Sender.from_headers(sender.headers()).is_in_this_environment()
+    ((name, text),) = sender.headers().items()
+    assert Sender.from_headers({name: text.rpartition(",")[0]}) == sender._replace(identity="")
+
+
 def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
     publisher: CeleryPublisher, app: Celery
 ) -> None:
@@ -579,14 +590,17 @@ def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
         # The name is only a label.
         ("worker", "", {"environment": "web"}, "succeeded"),
         ("", "*", {"environment": "production"}, "succeeded"),
+        ("", "", {"environment": "production", "database": "a pooler"}, "succeeded"),
+        ("worker", "", {"environment": "web", "identity": "before a restart"}, "succeeded"),
         # Another environment on the same database.
         ("staging", "production", {"environment": "production"}, "returned"),
         ("staging", "*", {"environment": "production"}, "returned"),
         ("", "production", {"environment": "production"}, "returned"),
         # A restored copy that has the same claimed run.
-        ("staging", "", {"environment": "production", "database": "original"}, "returned"),
-        ("staging", "", {"environment": "", "database": "original"}, "returned"),
-        ("", "", {"environment": "production", "database": "original"}, "returned"),
+        ("staging", "", {"environment": "production", **ORIGINAL}, "returned"),
+        ("staging", "", {"environment": "", **ORIGINAL}, "returned"),
+        ("", "", {"environment": "production", **ORIGINAL}, "returned"),
+        ("", "", {"environment": "production", **ORIGINAL, "identity": ""}, "returned"),
     ],
 )
 def test_only_its_own_deployment_executes_a_message(

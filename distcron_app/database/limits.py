@@ -90,6 +90,8 @@ def _limit_transaction(
 
 def _apply(connection: Any, scope: str) -> None:
     statements = (f"SET {scope} {name} = '{value}'" for name, value in _POSTGRESQL_SETTINGS.items())
+    # Several statements cannot be prepared as one. psycopg2 prepares nothing.
+    options = {"prepare": False} if hasattr(connection.connection, "prepare_threshold") else {}
     # The driver's cursor, which does not go through the execute wrappers.
     with connection.wrap_database_errors, connection.connection.cursor() as cursor:
-        cursor.execute("; ".join(statements))
+        cursor.execute("; ".join(statements), **options)

@@ -108,6 +108,18 @@ def test_a_pool_of_one_connection_neither_leaks_nor_blocks_the_node(host):
     assert_only_the_node_has_timeouts(host)
 
 
+def test_every_statement_may_be_prepared(host):
+    options = "server_side_binding=True, prepare_threshold=0"
+    host.add_settings(f'DATABASES["default"]["OPTIONS"].update({options})')
+    assert_only_the_node_has_timeouts(host)
+    host.create_schedules(
+        critical={"job": "shop.timeout", "lock_level": "critical"},
+        atomic={"job": "shop.timeout", "delivery": "transactional"},
+    )
+    host.manage("runscheduler", "--once", "--processes=1")
+    assert [host.runs(key)[0]["state"] for key in ("critical", "atomic")] == ["succeeded"] * 2
+
+
 def test_a_lagging_replica_affects_neither_runs_nor_pages(primary, host):
     session = host.shell("""
         from django.contrib.auth.models import User

@@ -236,8 +236,10 @@ def test_a_skewed_host_clock_is_measured_and_corrected(frozen_clock: Any, minute
 
 
 @pytest.mark.databases("postgresql")
-def test_the_sessions_of_a_node_wait_for_nothing_long_and_compile_no_statement() -> None:
+@pytest.mark.parametrize("options", [{}, {"server_side_binding": True, "prepare_threshold": 0}])
+def test_the_sessions_of_a_node_wait_for_nothing_long_and_compile_no_statement(options) -> None:
     session = connection.copy()
+    session.settings_dict["OPTIONS"] |= options
     try:
         limits.prepare_session(connection=session)
         with session.cursor() as cursor:

@@ -265,6 +265,12 @@ class RunFilters(SharedFilters):
         """Return all matching runs, without a scan limit."""
         return self.search().matching()
 
+    def runs_to_cancel(self) -> RunQuerySet:
+        """Like ``runs()``, but a clean-up spares the runs that are only *for* an old time."""
+        search = self.search()
+        is_clean_up = search.until is not None and search.since is None
+        return self.runs().filter(due_at__lte=search.until) if is_clean_up else self.runs()
+
     def page(self, size: int | None = None) -> RunListPage:
         """Return the requested page, with its rows newest first."""
         before, after, top = (self.cleaned_data[name] for name in ("before", "after", "top"))

@@ -119,5 +119,8 @@ class CancelMatchingRuns(_MatchingRunsView):
     template = "distcron_app/actions/cancel_runs.html"
     is_destructive = True
 
+    def runs(self) -> QuerySet[Run]:
+        return Run.objects.none() if self.filter_errors() else self.filters.runs_to_cancel()
+
     def heading(self) -> str:
         return _("Cancel runs")

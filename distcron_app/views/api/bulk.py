@@ -83,7 +83,8 @@ class _RunsEndpoint(_BulkEndpoint):
     filters = RunFilters
 
     def select(self, form: RunFilters) -> tuple[Batch, dict[str, Any]]:
-        batch = selections.select_runs(self.action, form.runs())
+        runs = form.runs_to_cancel() if self.action is actions.CANCEL_RUN else form.runs()
+        batch = selections.select_runs(self.action, runs)
         period = {name: iso(form.cleaned_data[name]) for name in ("since", "until")}
         return batch, {"jobs": _counts("job", count_jobs(batch.ids, Run)), "period": period}
 

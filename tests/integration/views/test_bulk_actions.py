@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import re
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
-from tests.factories import make_past_run, make_schedule
+from tests.factories import make_past_run, make_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -236,3 +237,15 @@ def test_the_api_resumes_by_reason(api: Any, customers: list[Schedule]) -> None:
 )
 def test_the_api_refuses_a_bad_filter(api: Any, body: dict[str, Any]) -> None:
     assert api("bulk/pause", body | {"reason": "x"}, 400)["problems"]
+
+
+def test_a_clean_up_spares_a_new_run_for_an_old_time(api, admin_client, customers):
+    past = database_now() - timedelta(days=3)
+    old = make_run(customers[0], "queued", due_at=past)
+    new = operations.run_now(customers[1], nominal_at=past, actor="ops", via="cli")
+    until = {"state": ["queued"], "until": (past + timedelta(days=1)).isoformat()}
+    period = until | {"since": (past - timedelta(days=1)).isoformat()}
+    counts = [api("bulk/cancel", {"filter": x, "reason": "Old"})["total"] for x in (until, period)]
+    assert counts == [1, 2]
+    assert hidden(admin_client.get(CANCEL, until))["ids"] == str(old.pk)
+    assert f"/cron/runs/{new.pk}/" in admin_client.get("/cron/runs/", until).text

@@ -19,6 +19,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.models import Schedule
+from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant
 
@@ -133,6 +134,7 @@ class ArgumentsField(forms.CharField):
             return None
         try:
             arguments = registry.get(self.schedule.job).parse(text, self.stored)
+            check_run_arguments(self.schedule, arguments)
         except UnknownJob:
             return None  # the action reports the unknown job
         except InvalidArguments as error:

@@ -27,6 +27,7 @@ logger = logging.getLogger("distcron.jobs")
 
 _COMMON_OPTIONS = {"--help", *DjangoHelpFormatter.show_last}
 _MAX_MESSAGE_LENGTH = 300
+_OPTION_NAME = re.compile(r"--[\w-]*[= ]?|-[A-Za-z][= ]?|")
 
 
 def describe_command(name: str) -> tuple[str, str]:
@@ -57,7 +58,7 @@ def command_error(name: str, args: Sequence[str]) -> str:
     if not error:
         return ""
     arguments = {"command": name, "args": list(args)}
-    error = mask(error, arguments)
+    error = mask(_without_stray_values(error, args), arguments)
     for secret in set(find_secrets(arguments)):  # also those that are too short for mask()
         error = re.sub(rf"(?<![\w-]){re.escape(secret)}(?!\w)", MASK, error)
     problem = Truncator(error).chars(_MAX_MESSAGE_LENGTH)
@@ -67,6 +68,25 @@ def command_error(name: str, args: Sequence[str]) -> str:
         hint = _("Give an option and its value as separate items, or join them with “=”.")
         return f"{message}. {hint}"
     return message
+
+
+def _without_stray_values(error: str, args: Sequence[str]) -> str:
+    """Mask the values that no known option took, since they may belong to a mistyped secret."""
+    subject, colon, rest = error.partition(": ")
+    if subject.startswith("argument -"):
+        return re.sub("(?<=ignored explicit argument ).*", MASK, error)
+    if subject.endswith("required"):
+        return error
+    problem, choose, choices = rest.partition(" (choose from ") if colon else (error, "", "")
+    forms = {form for arg in args if arg.strip() for form in (arg, repr(arg)[1:-1])}
+    words = "|".join(map(re.escape, sorted(forms, key=len, reverse=True))) or "(?!)"
+
+    def name_only(word: re.Match[str]) -> str:
+        name: str = _OPTION_NAME.findall(word[0])[0]
+        return name if name == word[0] else name + MASK
+
+    problem = re.sub(rf"(?<![\w-])(?:{words})(?![\w-])", name_only, problem)
+    return f"{subject}: {problem}{choose}{choices}" if colon else problem
 
 
 def _load_parser(name: str) -> Any:

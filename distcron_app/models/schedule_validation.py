@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from django.db import Error
@@ -81,6 +82,18 @@ def invalid_reason(schedule: Schedule) -> str:
         or _invalid_value(schedule)
     )
     return problem[:500]
+
+
+def check_run_arguments(schedule: Schedule, arguments: Mapping[str, Any] | None) -> None:
+    """Raise UnknownJob or InvalidArguments if a run of the schedule could not start.
+
+    ``arguments`` replace the schedule's. A command line that differs is checked as on save.
+    """
+    job = registry.get(schedule.job)
+    checked = job.check(schedule.arguments if arguments is None else job.dump(arguments))
+    is_new_line = job.name == MANAGEMENT_COMMAND and arguments not in (None, schedule.arguments)
+    if is_new_line and (problem := command_error(checked["command"], checked.get("args") or [])):
+        raise InvalidArguments(job.name, {"args": problem})
 
 
 def _timing_errors(schedule: Schedule) -> dict[str, list[Any]]:

@@ -14,9 +14,9 @@ from django.utils.translation import ngettext
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill
-from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
+from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.queries.dropped_work import followers_that_may_skip
 from distcron_app.queries.serializers import iso
@@ -155,9 +155,7 @@ def backfill(
     key = audit_key("backfill", schedule.pk, idempotency_key)
 
     def insert() -> Backfill:
-        job = registry.get(schedule.job)
-        arguments = request.arguments
-        job.check(schedule.arguments if arguments is None else job.dump(arguments))
+        check_run_arguments(schedule, request.arguments)
         return _insert(schedule, request, author, expected, key)
 
     return idempotent(key, _backfill_from_audit, insert, BackfillMovedOn)

@@ -21,6 +21,7 @@ from distcron_app.lifecycle.manual_runs import queue_retries
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.schedule_batches import in_transaction
+from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
 
 if TYPE_CHECKING:
@@ -82,8 +83,7 @@ def run_now(
     key = audit_key("run_now", schedule.pk, idempotency_key)
 
     def queue() -> Run:
-        job = registry.get(schedule.job)
-        job.check(schedule.arguments if arguments is None else job.dump(arguments))
+        check_run_arguments(schedule, arguments)
         run = lifecycle.queue_manual(
             schedule, by=author.name, arguments=arguments, nominal_at=nominal_at, behind=behind
         )

@@ -4,9 +4,10 @@ import json
 import shlex
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.core.management import BaseCommand, CommandError, get_commands
 
-from distcron_app import operations
+from distcron_app import operations, schedules
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
@@ -14,9 +15,11 @@ from distcron_app.jobs.command_names import command_line
 from distcron_app.jobs.command_parser import command_error
 from distcron_app.jobs.masking import MASK
 from distcron_app.jobs.restoring import ExposedSecret
-from distcron_app.models import AuditEntry, Schedule
+from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries.command_search import is_job
 from tests.factories import make_schedule
+from tests.integration.api_client import client_for
+from tests.integration.schedulerctl import ctl
 from tests.unit.jobs.registered_jobs import run
 
 SECRET = "hunter2x"
@@ -99,6 +102,50 @@ def test_parser_errors_are_masked(line, secret):
     error = command_error("upload", arguments_of(line, secret)["args"])
     assert MASK in error
     assert secret not in error
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("--pasword X", "--pasword=X", "-P X", "-PX", "-qPX", "--api-keys=a X", "-w X login ana"),
+        *("show --pasword X", "show '--pasword X'", "show -P 'a\\X b'", "--pasword 'a\\X b'"),
+        *("--no-color=X", "--p=X"),
+    ],
+)
+def test_an_error_does_not_repeat_the_value_of_a_mistyped_option(line):
+    error = command_error("upload", arguments_of(line)["args"])
+    assert MASK in error
+    assert SECRET not in error
+
+
+@pytest.mark.django_db
+def test_a_run_with_an_invalid_command_line_is_not_stored(admin_user, admin_client):
+    schedule = make_schedule("up", job=MANAGEMENT_COMMAND, arguments=arguments_of("-q"))
+    wrong, api = arguments_of("show --pasword X"), client_for(admin_user)
+    period = {"first_at": "2026-01-01T00:00Z", "last_at": "2026-01-03T00:00Z", "reason": "Again"}
+    with pytest.raises(ValidationError) as refused:
+        schedules.run_now("up", arguments=wrong)
+    sent = {"ids": schedule.pk, "confirm": "yes", "idempotency_key": "a-key-of-it"}
+    page = admin_client.post(
+        "/admin/distcron/schedule/act/run/", sent | {"arguments": json.dumps(wrong)}
+    )
+    for answer in (
+        refused.value,
+        api("POST schedules/up/run", {"arguments": wrong}, 400),
+        api("POST schedules/up/backfill", {"arguments": wrong, **period}, 400),
+        ctl("run", "up", "--arguments", json.dumps(wrong)).error,
+        page.context["form"].errors["arguments"],
+    ):
+        assert f"--pasword {MASK}" in str(answer)
+        assert SECRET not in str(answer)
+    assert not Run.objects.exists()
+    assert SECRET not in str(list(AuditEntry.objects.values()))
+
+
+@pytest.mark.django_db
+def test_a_stored_command_line_is_left_for_the_node_to_check():
+    make_schedule("up", job=MANAGEMENT_COMMAND, arguments=arguments_of("--new"))
+    assert schedules.run_now("up", arguments=arguments_of("--new")).state == "queued"
 
 
 def test_a_line_in_a_text_is_masked():

@@ -156,8 +156,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         # Django builds this class for each request.
         form.user = cast("AbstractUser", request.user)
         form.is_preview = _is_preview(request)
-        # Unless the caller has chosen the fields, they are those of the fieldsets.
-        names = form.base_fields if "fields" in options else form._meta.fields or ()
+        # The fields are those of the fieldsets, unless the caller asks for all.
+        names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
         form.page_layout = layouts.Layout(frozenset(names).difference(form._meta.exclude or ()))
         if "calendar" in form.base_fields:
             # Only two of the four related-object buttons fit.

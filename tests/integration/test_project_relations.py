@@ -291,6 +291,25 @@ class TestSchedules:
         with pytest.raises(PermissionDenied):
             schedules.apply([], remove_others="close", dry_run=True, user=deleter())
 
+    @pytest.mark.tier("ci")
+    @pytest.mark.parametrize(
+        ("on_delete", "is_permitted"),
+        [(models.CASCADE, True), (models.CASCADE, False), (models.PROTECT, True)],
+    )
+    def test_a_relation_is_read_once_for_a_batch(self, project, on_delete, is_permitted):
+        invoice = type(project.invoice(make_schedule(), on_delete))
+        client, counts = browser(deleter(of=is_permitted and invoice)), []
+        url = "/admin/distcron/schedule/act/delete/"
+        for count in (2, 5):
+            selected = [make_schedule() for _ in range(count)]
+            invoice.objects.bulk_create(invoice(target=each) for each in selected)
+            with CaptureQueriesContext(connection) as queries:
+                client.get(url, {"ids": ",".join(str(each.pk) for each in selected)})
+                confirm(client, url, *selected)
+            counts.append(sum("tests_invoice" in each["sql"] for each in queries))
+            assert exists(selected[0]) != (is_permitted and on_delete is models.CASCADE)
+        assert counts[0] == counts[1] > 0
+
     def test_the_admin_of_a_related_model_can_refuse(self, project, settings):
         class ReadOnly(admin.ModelAdmin):
             def has_delete_permission(self, request, obj=None):

@@ -1,0 +1,124 @@
+"""Admin subclasses, each on a site of its own."""
+
+import json
+
+from django import forms
+from django.contrib import admin
+from django.contrib.admin.sites import all_sites
+from django.contrib.admin.utils import flatten
+
+from distcron_app import models
+from distcron_app.admin import ScheduleAdmin, register
+from distcron_app.forms import ScheduleForm
+from tests.compatibility import RELEASES
+
+
+def make_site(name, **classes):
+    site = admin.AdminSite(name=name)
+    site.index_template = "shop/index.html"
+    all_sites.discard(site)  # or the system checks of other tests would include it
+    for model, model_admin in classes.items():
+        site.register(getattr(models, model), model_admin)
+    register(site)
+    return site
+
+
+def copy_of(model, layout):
+    """Return a subclass with the columns and the fields that a release had."""
+
+    class Copied(type(admin.site.get_model_admin(getattr(models, model)))):
+        list_display = layout["list_display"]
+
+        def get_fieldsets(self, request, obj=None):
+            if model == "ApiToken" and obj:
+                return super().get_fieldsets(request, obj)
+            return [("Section", options) for options in layout["fieldsets"]]
+
+    return Copied
+
+
+class Trimmed(ScheduleAdmin):
+    """The current layout without some fields."""
+
+    hidden = ()
+
+    def get_fieldsets(self, request, obj=None):
+        return [
+            (title, each | {"fields": [x for x in flatten(each["fields"]) if x not in self.hidden]})
+            for title, each in super().get_fieldsets(request, obj)
+        ]
+
+
+class TicketForm(ScheduleForm):
+    ticket = forms.CharField(required=False)
+
+    def clean(self):
+        cleaned = super().clean()
+        if cleaned["ticket"]:
+            cleaned["notes"] += f" ({cleaned['ticket']})"
+        return cleaned
+
+
+class CronOnly(ScheduleAdmin):
+    form = TicketForm
+    list_display_links = ("state_listed", "name_listed")
+    list_filter = (*ScheduleAdmin.list_filter, "delivery")
+    linked_lookups = ("priority__gt",)
+
+    def get_fieldsets(self, request, obj=None):
+        return [(None, {"fields": ["name", "job", "cron", "notes", "ticket"]})]
+
+
+class Locked(ScheduleAdmin):
+    readonly_fields = (
+        *ScheduleAdmin.readonly_fields,
+        "key",
+        "job",
+        "arguments",
+        "timezone",
+        "cron",
+    )
+    exclude = ("queue", "lock_level")
+
+
+class Guarded(ScheduleAdmin):
+    """A schedule's tags list the actions that nobody may perform on it."""
+
+    def allows(self, verb, obj):
+        return obj is None or verb not in obj.tags
+
+    def has_add_permission(self, request):
+        return False
+
+    def has_view_permission(self, request, obj=None):
+        return self.allows("view", obj) and super().has_view_permission(request, obj)
+
+    def has_change_permission(self, request, obj=None):
+        return self.allows("change", obj) and super().has_change_permission(request, obj)
+
+    def has_delete_permission(self, request, obj=None):
+        return self.allows("delete", obj) and super().has_delete_permission(request, obj)
+
+    def has_run_permission(self, request, obj=None):
+        return self.allows("run", obj) and super().has_run_permission(request, obj)
+
+    def has_pause_permission(self, request, obj=None):
+        return self.allows("pause", obj) and super().has_pause_permission(request)
+
+    def has_backfill_permission(self, request):  # the signature up to 0.3.0
+        return False
+
+
+SITES = {
+    str(release): make_site(
+        str(release),
+        **{
+            model: copy_of(model, layout)
+            for model, layout in json.loads(release.read("admin.json")).items()
+        },
+    )
+    for release in RELEASES
+} | {
+    each.__name__: make_site(each.__name__, Schedule=each)
+    for each in (Trimmed, CronOnly, Locked, Guarded)
+}

@@ -1,0 +1,299 @@
+"""The project in ``tests/compatibility/shop`` keeps working."""
+
+import copy
+import re
+from datetime import UTC, date, datetime, time
+from html import unescape
+from pathlib import Path
+
+import pytest
+from django.conf import settings as project_settings
+from django.http import QueryDict
+from django.test import override_settings
+from django.utils.http import urlencode
+
+from distcron_app import operations
+from distcron_app.admin import actions
+from distcron_app.clock import Clock
+from distcron_app.conf import get_config
+from distcron_app.forms import ScheduleForm
+from distcron_app.forms.repeat.controls import CONTROLS
+from distcron_app.models import Attempt, Calendar, Dashboard, Run, Schedule
+from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.testing import run_due
+from tests.compatibility import RELEASES
+from tests.compatibility.shop import hooks
+from tests.compatibility.shop.admin import SITES, Trimmed
+from tests.factories import make_node, make_run, make_schedule, make_user
+from tests.integration.admin.form_data import inputs
+
+pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.urls")]
+ci, matrix = pytest.mark.tier("ci"), pytest.mark.tier("matrix")
+
+OLD = "90a155f3"
+START = datetime(2025, 1, 6, 2, 7, tzinfo=UTC)
+CYCLE = {
+    "kind": "calendar",
+    "cron": "",
+    "calendar_date": date(2025, 1, 6),
+    "calendar_time": time(9),
+}
+SECRET = {"job": "tests.call_api", "arguments": {"api_key": "hunter2x"}}
+TIMINGS = {
+    "daily": {"cron": "30 2 * * *"},
+    "weekly": {"cron": "0 9 * * 1,4"},
+    "monthly": {"cron": "0 9 1,15,L * *"},
+    "quarterly": {"cron": "0 9 1 1,4,7,10 *"},
+    "yearly": {"cron": "0 9 17 8 *"},
+    "nth": {"cron": "0 9 * * 2#2"},
+    "working": {"cron": "0 9 LW * *"},
+    "holidays": {"cron": "0 9 1 * *", "calendar_action": "next"},
+    "office": {"cron": "*/15 9-16 * * 1-5"},
+    "hourly": {"cron": "7 * * * *"},
+    "lines": {"cron": "0 2 * * *\n5 3 13 * 5"},
+    "interval": {"kind": "interval", "cron": "", "interval_seconds": 420, "interval_anchor": START},
+    "days": CYCLE | {"calendar_every": 10, "calendar_unit": "days"},
+    "weeks": CYCLE | {"calendar_every": 2, "calendar_unit": "weeks"},
+    "months": CYCLE | {"calendar_every": 3, "calendar_unit": "months"},
+    "once": {"kind": "once", "cron": "", "run_at": START.replace(year=2090)},
+    "manual": {"kind": "manual", "cron": ""},
+}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _templates():
+
+    templates = copy.deepcopy(project_settings.TEMPLATES)
+    templates[0]["DIRS"].insert(0, Path(hooks.__file__).with_name("templates"))
+    with override_settings(TEMPLATES=templates):
+        yield
+
+
+def timed(name, **values):
+    if name == "holidays":
+        values["calendar"] = Calendar.objects.create(
+            name="Weekends", weekdays="6,7", timezone="Asia/Jakarta"
+        )
+    return make_schedule(name, **TIMINGS[name], **values)
+
+
+def url(site, schedule=None):
+    return f"/{site}/distcron/schedule/" + (f"{schedule.pk}/change/" if schedule else "add/")
+
+
+def save(client, site, schedule=None, **values):
+    page = url(site, schedule)
+    answer = client.post(page, inputs(client.get(page).text) | values)
+    assert answer.status_code == 302, (schedule, answer.context["errors"])
+    return Schedule.objects.get(pk=schedule.pk) if schedule else Schedule.objects.latest("pk")
+
+
+def assert_only_notes_change(client, site, schedule):
+    before = Schedule.objects.values().get(pk=schedule.pk)
+    assert before["state"] == "active"
+    assert save(client, site, schedule, notes="Edited").upcoming(50) == schedule.upcoming(50)
+    after = Schedule.objects.values().get(pk=schedule.pk)
+    changed = {name for name in before if before[name] != after[name]}
+    assert changed == {"notes", "version", "updated_at"}, schedule.key
+
+
+class TestLayouts:
+    @pytest.mark.parametrize(
+        "site", [pytest.param(name, marks=ci if name == OLD else matrix) for name in SITES]
+    )
+    def test_each_form_of_schedule_keeps_its_next_runs(self, admin_client, site):
+        for name in TIMINGS:
+            assert_only_notes_change(admin_client, site, timed(name, **SECRET))
+
+    @pytest.mark.tier("scale")
+    @pytest.mark.parametrize(
+        "hidden", ["kind", *CONTROLS, "timezone", "calendar", "calendar_action"]
+    )
+    def test_any_timing_field_can_be_left_out(self, admin_client, monkeypatch, hidden):
+        monkeypatch.setattr(Trimmed, "hidden", [hidden])
+        for name in TIMINGS:
+            assert_only_notes_change(admin_client, "Trimmed", timed(name))
+
+    @pytest.mark.tier("scale")
+    @pytest.mark.parametrize("option", ["hidden", "exclude", "readonly_fields"])
+    def test_any_field_can_be_hidden_or_read_only(self, admin_client, monkeypatch, option):
+        usual = getattr(Trimmed, option) or ()
+        for name in sorted(ScheduleForm.base_fields.keys() - {"notes"}):
+            monkeypatch.setattr(Trimmed, option, (*usual, name))
+            schedule = make_schedule(name, **TIMINGS["quarterly"], **SECRET, notify_on="failed")
+            assert_only_notes_change(admin_client, "Trimmed", schedule)
+
+    @ci
+    def test_an_old_layout_offers_its_own_choices(self, admin_client):
+        kinds = re.findall(r'name="kind" value="(\w+)"', admin_client.get(url(OLD)).text)
+        assert set(kinds) == {"daily", "interval", "calendar", "once", "cron", "manual"}
+        new = {"name": "New", "job": "project.demo.heartbeat", "plain_at": "08:00", "plain_day": 3}
+        added = save(admin_client, OLD, **new)
+        assert save(admin_client, OLD, added, plain_at="10:15").cron == "15 10 3 * *"
+
+    @ci
+    def test_a_suggested_fix_uses_the_controls_of_the_page(self, admin_client):
+        page = url(OLD, make_schedule(cron="0 9 31 * *"))
+        text = admin_client.get(page).text
+        fix = unescape(re.search(r'name="_set" value="([^"]*kind=[^"]*)"', text)[1])
+        assert (QueryDict(fix)["kind"], QueryDict(fix)["plain_day"]) == ("daily", "0")
+
+    @ci
+    def test_a_small_form_of_the_project(self, admin_client):
+        new = {"name": "New", "job": "project.demo.heartbeat", "cron": "0 9 * * *"}
+        added = save(admin_client, "CronOnly", **new, notes="See", ticket="7")
+        assert (added.key, added.cron, added.notes) == ("new", "0 9 * * *", "See (7)")
+        forged = {"kind": "days", "plain_at": "01:00", "timezone": "Asia/Tokyo"}
+        assert save(admin_client, "CronOnly", added, **forged).upcoming(5) == added.upcoming(5)
+
+    def test_the_preview_uses_the_stored_values_of_missing_fields(self, admin_client):
+        schedule = timed("holidays", max_runs=3)
+        page = f"/CronOnly/distcron/schedule/preview/?schedule={schedule.pk}"
+        rows = admin_client.post(page, {"cron": schedule.cron}).context["preview"].rows
+        assert [datetime.fromisoformat(row.at) for row in rows] == schedule.upcoming(10)
+
+    @ci
+    def test_read_only_arguments_are_masked(self, client, admin_client):
+        schedule = timed("quarterly", **SECRET)
+        in_code = timed("daily", **SECRET, defined_in="shop.jobs")
+        client.force_login(make_user("view_schedule"))
+        for page in (
+            admin_client.get(url("Locked", schedule)),
+            admin_client.get(url(OLD, in_code)),
+            client.get(url(OLD, schedule)),
+        ):
+            assert "api_key" in page.text
+            assert "hunter2x" not in page.text
+        assert_only_notes_change(admin_client, "Locked", schedule)
+
+    @pytest.mark.parametrize("name", ["quarterly", "yearly", "nth", "office", "days"])
+    def test_a_template_with_only_the_old_controls(self, name):
+        schedule = timed(name)
+        before, opened = schedule.upcoming(50), ScheduleForm(instance=schedule)
+        shown = [
+            *ScheduleForm.Meta.fields,
+            "plain_at",
+            "plain_weekdays",
+            "plain_day",
+            "seen_version",
+        ]
+        values = {each: opened[each].value() for each in shown if opened[each].value() is not None}
+        form = ScheduleForm(QueryDict(urlencode(values, doseq=True)), instance=schedule)
+        assert form.is_valid(), form.errors
+        assert form.save().upcoming(50) == before
+
+    def test_the_system_checks_pass(self):
+        assert [problem for site in SITES.values() for problem in site.check(None)] == []
+
+    def test_a_list_can_link_a_former_column(self, admin_client):
+        timed("daily", priority=1)
+        page = admin_client.get("/CronOnly/distcron/schedule/?priority__gt=0")
+        assert re.search(r'class="field-state_listed[^>]*><a ', page.text)
+
+    @matrix
+    @pytest.mark.parametrize("site", [str(each) for each in RELEASES])
+    def test_every_page_opens_with_the_layout_of_a_release(self, admin_client, site):
+        run = make_run(timed("holidays"), "failed", node=make_node())
+        Attempt.objects.create(run=run, number=1, fencing_token=1, ended_at=run.due_at)
+        operations.create_token(make_user(), "test", actor="ops", via="cli")
+        for model in SITES[site]._registry.keys() - {Dashboard}:
+            listed = f"/{site}/distcron/{model._meta.model_name}/"
+            for page in (listed, f"{listed}{model.objects.first().pk}/change/"):
+                assert admin_client.get(page).status_code == 200
+
+
+class TestPermissions:
+    def act(self, client, name, *selected, **more):
+        data = {
+            "ids": ",".join(str(each.pk) for each in selected),
+            "confirm": "yes",
+            "reason": "Tidying up",
+            "idempotency_key": "a-key-of-it",
+            "timezone": "Asia/Tokyo",
+            "agreed": "Asia/Tokyo",
+        }
+        return client.post(f"/Guarded/distcron/schedule/act/{name}/", data | more)
+
+    def state(self, schedule):
+        stored = Schedule.objects.filter(pk=schedule.pk).values().first()
+        return stored, Run.objects.filter(schedule=schedule).count()
+
+    @pytest.mark.parametrize(
+        ("name", "tags"),
+        [
+            *((name, name) for name in ("run", "pause", "delete")),
+            *(("resume", "pause"), ("zone", "change"), ("run", "view change")),
+        ],
+    )
+    def test_an_action_skips_the_schedules_that_the_class_refuses(self, admin_client, name, tags):
+        state = "paused" if name == "resume" else "active"
+        kept, other = make_schedule(tags=tags, state=state), make_schedule(state=state)
+        before = self.state(kept), self.state(other)
+        assert self.act(admin_client, name, kept).status_code == 403
+        assert self.act(admin_client, name, kept, other).status_code == 302
+        assert self.state(kept) == before[0]
+        assert self.state(other) != before[1]
+
+    @pytest.mark.parametrize("name", ["backfill", "duplicate"])
+    def test_a_method_without_an_object_refuses_all(self, admin_client, name):
+        assert self.act(admin_client, name, make_schedule(), make_schedule()).status_code == 403
+
+    def test_each_request_of_a_large_selection_is_checked(self, admin_client, monkeypatch):
+        monkeypatch.setattr(actions, "_MAX_PER_REQUEST", 1)
+        selected = [make_schedule(key, tags="" if key == "b" else "delete") for key in "abc"]
+        answer = self.act(admin_client, "delete", *selected)
+        while answer.status_code == 200:
+            answer = self.act(admin_client, "delete", **answer.context["next_form"])
+        assert sorted(Schedule.objects.values_list("key", flat=True)) == ["a", "c"]
+
+    def test_export_needs_the_view_permission_for_each(self, admin_client):
+        for tags, status in (("change", 200), ("view change", 403)):
+            data = {"action": "export_selected", "_selected_action": make_schedule(tags=tags).pk}
+            assert admin_client.post("/Guarded/distcron/schedule/", data).status_code == status
+
+    @ci
+    def test_pages_have_no_way_to_a_refused_action(self, admin_client):
+        kept = make_schedule(tags="run change delete")
+        for page in ("/Guarded/distcron/schedule/", url("Guarded", kept)):
+            assert set(re.findall(r"/act/(\w+)/", admin_client.get(page).text)) == {"pause"}
+        parent = save(admin_client, "Guarded", make_schedule(tags="run"), _runonce="1")
+        assert not Run.objects.exists()
+        link = {"links-0-event": "succeeded", "links-0-follower": kept.key}
+        page = url("Guarded", parent)
+        answer = admin_client.post(page, inputs(admin_client.get(page).text) | link)
+        assert "permission to run" in answer.text
+
+
+@ci
+def test_templates(admin_client):
+    timed("daily")
+    assert re.search(r'id="shop-tile">\s*<\w', admin_client.get(f"/{OLD}/").text)
+    assert re.search("<title>Shop: .*Daily", admin_client.get("/cron/schedules/").text, re.DOTALL)
+
+
+@pytest.fixture
+def events(monkeypatch):
+    monkeypatch.setattr(hooks, "EVENTS", [])
+    for signal, receiver in hooks.RECEIVERS.items():
+        signal.connect(receiver)
+    yield hooks.EVENTS
+    for signal, receiver in hooks.RECEIVERS.items():
+        signal.disconnect(receiver)
+
+
+def test_middleware_and_signals(settings, events, django_capture_on_commit_callbacks):
+    names = [f"{hooks.__name__}.{name}" for name in ("function_middleware", "ClassMiddleware")]
+    settings.DISTCRON = settings.DISTCRON | {"JOB_MIDDLEWARE": names}
+    schedule = timed("daily", job="tests.fail", auto_pause_after=1)
+    with django_capture_on_commit_callbacks(execute=True):
+        (run,) = run_due(schedule.next_run_at)
+    assert events[:2] == [("before", {}), ("after", "failed", True)]
+    assert set(events[2:]) == {("finished", run.pk, "failed"), ("paused", schedule.pk)}
+
+
+def test_signals_of_a_dead_node(events, django_capture_on_commit_callbacks):
+    node = make_node(heartbeat_age_seconds=600)
+    run = make_run(state="running", node=node)
+    with django_capture_on_commit_callbacks(execute=True):
+        Sweeper(config=get_config(), clock=Clock()).sweep(make_node().pk, (), 600)
+    assert set(events) == {("dead", node.pk), ("lost", run.pk)}

@@ -248,13 +248,15 @@ class Dispatcher:
         self, due: Sequence[DueSchedule], capacity: int, reserved: int, shard: Shard
     ) -> list[DueSchedule]:
         held, blocked = self._leases.names(), self._locked_schedules.writes.waiting()
+        delays = self._leases.start_delays() if self._config.trigger_interval_seconds else {}
         free: list[DueSchedule] = []
         overlapping: list[DueSchedule] = []
         for row in due:
             if row.pk in blocked:
                 continue
             if row.lock_name in held:
-                if not _waits_for_predecessor(row, held[row.lock_name], self._config):
+                delay = delays.get(row.lock_name, 0.0)
+                if not _waits_for_predecessor(row, held[row.lock_name], delay, self._config):
                     overlapping.append(row)
             elif not self.gate.is_backing_off(row):
                 free.append(row)
@@ -449,18 +451,25 @@ class Dispatcher:
         self._leases.hold(
             [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],
             since=self._database_time,
+            due_at={run.run_id: run.due_at for run in runs},
         )
         self._leases.release(grants.values())
         return dataclasses.replace(claimed, runs=runs)
 
 
-def _waits_for_predecessor(row: DueSchedule, running_since: datetime, config: Config) -> bool:
+def _waits_for_predecessor(
+    row: DueSchedule, running_since: datetime, delay_seconds: float, config: Config
+) -> bool:
     """Return True if the schedule was already due when its active run began a moment ago.
 
     That is a backlog and not an overlap: after a stall, the runs of a short job execute
     sequentially. A longer run does count as overlapping, or a slow job would never catch up.
-    Runs that have waited for a trigger get its interval to catch up.
+
+    Runs that have waited for a trigger get its interval to catch up. A later run also waits for
+    as long as the trigger delayed the active one, which overlaps only if it would have anyway.
     """
+    if row.late_seconds < min(delay_seconds, config.trigger_interval_seconds):
+        return True
     active_seconds = (row.now - running_since).total_seconds()
     limit = OVERLAP_GRACE_SECONDS + config.trigger_interval_seconds
     return row.next_run_at <= running_since and active_seconds <= limit

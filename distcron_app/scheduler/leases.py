@@ -45,6 +45,7 @@ class _RunLock:
     schedule_id: int
     grant: Grant
     since: datetime
+    due_at: datetime | None = None
     lost: bool = False
 
 
@@ -60,11 +61,21 @@ class LeaseRegistry:
         self._lock = threading.Lock()
         self._entries: dict[int, _RunLock] = {}
 
-    def hold(self, runs: Iterable[tuple[int, int, Grant]], *, since: datetime) -> None:
-        """Register (run id, schedule id, grant) entries, claimed at the database time ``since``."""
+    def hold(
+        self,
+        runs: Iterable[tuple[int, int, Grant]],
+        *,
+        since: datetime,
+        due_at: Mapping[int, datetime] | None = None,
+    ) -> None:
+        """Register (run id, schedule id, grant) entries, claimed at the database time ``since``.
+
+        ``due_at`` has the due times by run id, for ``start_delays()``.
+        """
         with self._lock:
             for run_id, schedule_id, grant in runs:
-                self._entries[run_id] = _RunLock(schedule_id, grant, since)
+                due = due_at[run_id] if due_at else None
+                self._entries[run_id] = _RunLock(schedule_id, grant, since, due)
 
     def names(self) -> dict[str, datetime]:
         """Return the names of the exclusive locks, each with the time of its latest claim."""
@@ -73,6 +84,15 @@ class LeaseRegistry:
                 entry.grant.name: entry.since
                 for entry in self._entries.values()
                 if entry.grant.is_exclusive
+            }
+
+    def start_delays(self) -> dict[str, float]:
+        """Return the seconds from each run's due time to its claim, by the name of its lock."""
+        with self._lock:
+            return {
+                entry.grant.name: (entry.since - entry.due_at).total_seconds()
+                for entry in self._entries.values()
+                if entry.due_at
             }
 
     def names_of(self, run_ids: Iterable[int]) -> set[str]:

@@ -137,6 +137,20 @@ def test_occurrences_between_triggers_run_one_after_the_other(cluster):
     assert outcomes(cluster, "often") == [("succeeded", "")] * 3
 
 
+def test_waiting_for_the_trigger_costs_no_run(cluster):
+    arguments = {"gate": str(cluster.gate())}
+    pk = cluster.add("late", "hold", every=HOUR, first=ago(300), arguments=arguments)
+    node = launch(cluster)
+    wait_for_begin(cluster, pk)
+    make_due(cluster, "late", -2)
+    cluster.add("later", "touch", every=HOUR, first=ago(-4))
+    cluster.wait_for_run("later", state="succeeded")
+    assert outcomes(cluster, "late") == [("running", "")]
+    cluster.gate().touch()
+    assert node.wait() == 0
+    assert outcomes(cluster, "late") == [("succeeded", "")] * 2
+
+
 def test_without_the_setting_late_runs_are_missed_and_the_log_says_so(make_cluster):
     cluster = make_cluster()
     cluster.add("late", "touch", every=HOUR, first=ago(300), misfire="skip")

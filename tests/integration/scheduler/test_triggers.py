@@ -12,6 +12,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes, totals
+from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.health import read_health
 from distcron_app.queries.metrics import gauge_families
@@ -20,6 +21,8 @@ from distcron_app.scheduler.console import JsonConsole
 from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
 from distcron_app.scheduler.pruner import Pruner
 from tests.factories import make_node, make_run, make_schedule
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Member
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -58,6 +61,19 @@ def count_a_run(node_id, *, continued=False):
 
 def failed_checks():
     return {name for name, count in read_health(read_membership()).checks.items() if count}
+
+
+@pytest.mark.parametrize(("seconds", "second"), [(27, ""), (59, ""), (61, "overlap")])
+def test_only_a_job_longer_than_its_period_overlaps(config, frozen_clock, seconds, second):
+    member = Member(MemoryLockBackend(), replace(config, trigger_interval_seconds=60))
+    due_schedule(ago=35, interval_seconds=60)
+    (first,) = member.tick().claimed.runs
+    frozen_clock.advance(seconds)
+    Node.objects.update(expires_at=database_now() + timedelta(hours=1))
+    assert not member.tick().claimed.runs
+    member.finish(first)
+    assert len(member.tick().claimed.runs) == (not second)
+    assert Run.objects.exclude(pk=first.run_id).get().reason == second
 
 
 class TestNodeRows:

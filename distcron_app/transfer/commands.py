@@ -19,6 +19,7 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.shell_environment import HOME
 from distcron_app.timetable.crontab import CrontabLine
+from distcron_app.transfer.entry_points import manage_call, may_call_manage
 from distcron_app.transfer.shell_syntax import (
     MAX_WORD_LENGTH,
     UNKNOWN,
@@ -49,8 +50,6 @@ _MAX_WRAPPERS = 40
 _CRON_VARIABLES = frozenset({"SHELL", "MAILTO", "MAILFROM", "CRON_TZ", "RANDOM_DELAY"})
 # These find and start the project, which a node has already done.
 _STARTUP_VARIABLES = frozenset({"PATH", "HOME", "VIRTUAL_ENV", "PYTHONUNBUFFERED"})
-_PYTHON = re.compile(r"(python|pypy)[\d.]*|\0")
-_MANAGE = frozenset({"manage.py", "django-admin", "django-admin.py"})
 _LOG_FILTERS = frozenset({"logger", "tee", "ts", "cat", "systemd-cat", "cronolog", "rotatelogs"})
 _LOG_FILE = re.compile(r"^/dev/|^/proc/|(?<![a-z])log|\.(out|err)$", re.IGNORECASE)
 _DATA_FILE = re.compile(r"\.(jsonl?|csv|tsv|xml|sql|html?|ya?ml|gz|dump|ics|pdf|prom)$")
@@ -275,7 +274,7 @@ class _ManagementReader:
     ) -> None:
         assigned, words = _split_assignments(words)
         self._assigned |= assigned
-        if call := _manage_call(words):
+        if call := manage_call(words):
             self.manage_path = posixpath.normpath(posixpath.join(self._state.directory, call[0]))
             arguments = self._arguments(call[1:], command)
             operator = command.operator
@@ -287,7 +286,7 @@ class _ManagementReader:
                     policies=policies,
                 )
             )
-        elif _mentions_django(words) and (wrapped := unwrap(words)):
+        elif may_call_manage(words) and (wrapped := unwrap(words)):
             policies |= self._wrapper_policies(wrapped)
             if wrapped.script:
                 self.read(wrapped.script, command.operator, policies)
@@ -377,21 +376,6 @@ class _ManagementReader:
 def _split_assignments(words: Sequence[str]) -> tuple[dict[str, str], Sequence[str]]:
     count = next((i for i, word in enumerate(words) if not ASSIGNMENT.match(word)), len(words))
     return dict(word.split("=", 1) for word in words[:count]), words[count:]
-
-
-def _mentions_django(words: Sequence[str]) -> bool:
-    return any("manage" in word or "django" in word or "$" in word for word in words)
-
-
-def _manage_call(words: Sequence[str]) -> Sequence[str]:
-    """Return the words from ``manage.py`` on, or nothing if they start another program."""
-    if words and _PYTHON.fullmatch(posixpath.basename(words[0])):
-        words = words[1:]
-        while words and words[0].startswith("-") and words[0] != "-c":
-            if words[0] == "-m":
-                return words[1:] if list(words[1:2]) in (["django"], ["manage"]) else ()
-            words = words[2:] if words[0] in ("-W", "-X") else words[1:]
-    return words if words and posixpath.basename(words[0]).lstrip(UNKNOWN) in _MANAGE else ()
 
 
 def _settings_notes(module: str | None) -> list[str]:

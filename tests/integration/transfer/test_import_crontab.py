@@ -44,6 +44,33 @@ def load(tmp_path, allow):
 
 
 class TestManagementCommands:
+    @pytest.mark.parametrize(
+        ("command", "is_own"),
+        [
+            ("/v/bin/python -m shop check", True),
+            ("flock -n /run/x.lock sh -c 'cd /app && python -m shop.manage check'", True),
+            ("/v/bin/shop check", True),
+            ("nice /v/bin/storectl check", True),
+            ("python /app/manage-shop.py check", True),
+            ("python -m shop export", False),
+            ("python -m pip check", False),
+            ("python manage_backups.py check", False),
+            ("python -m", False),
+        ],
+    )
+    def test_the_projects_own_entry_point(
+        self, load, settings, monkeypatch, tmp_path, command, is_own
+    ):
+        settings.BASE_DIR, settings.SETTINGS_MODULE = tmp_path, "shop.settings"
+        monkeypatch.setattr("__main__.__spec__", None)
+        monkeypatch.setattr("sys.argv", ["/v/bin/storectl"])
+        (tmp_path / "manage-shop.py").write_text("execute_from_command_line(sys.argv)")
+        (tmp_path / "manage_backups.py").write_text("print(sys.argv)")
+        load(f"0 3 * * * {command}")
+        assert [each.arguments for each in Schedule.objects.all()] == [
+            {"command": "check"}
+        ] * is_own
+
     @pytest.mark.tier("ci")
     @pytest.mark.parametrize(
         ("command", "note"),

@@ -81,7 +81,7 @@ def check_lock_settings(app_configs: object, **kwargs: object) -> list[CheckMess
     if config.quorum_aliases:
         messages.extend(_check_quorum(config.quorum_aliases))
     if config.effective_lock_backend == "file":
-        messages.extend(_check_directory(config.lock_path))
+        messages.extend(_check_directory(config))
     return messages
 
 
@@ -155,10 +155,11 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
         )
 
 
-def _check_directory(path: str) -> Iterator[CheckMessage]:
-    problem = directory_problem(path)
-    if problem:
-        yield Error(
+def _check_directory(config: Config) -> Iterator[CheckMessage]:
+    if problem := directory_problem(config.lock_path):
+        # A directory that the project did not choose must not block its other commands.
+        level = Error if config.lock_directory else Warning
+        yield level(
             _("DISTCRON['LOCK_DIRECTORY']: %(problem)s. File locks will not work.")
             % {"problem": problem},
             hint=_(

@@ -154,7 +154,11 @@ class Config:
         """Return the file backend's directory. By default, each system user has their own."""
         if self.lock_directory:
             return self.lock_directory
-        return os.path.join(tempfile.gettempdir(), f"{self.namespace}-locks-{user_id()}")
+        try:
+            parent = tempfile.gettempdir()
+        except OSError:  # None is writable, which matters only when a lock is taken.
+            parent = os.environ.get("TMPDIR") or "/tmp"  # noqa: S108
+        return os.path.join(parent, f"{self.namespace}-locks-{user_id()}")
 
     @property
     def effective_lock_backend(self) -> str:

@@ -47,6 +47,7 @@ _OPEN_FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW if IS_POSIX else os.O_RDW
 # A retry is needed only if another process releases and deletes the file in between.
 _ATTEMPTS = 5
 _MAX_RECORD_BYTES = 16_384  # bytes
+_UNWRITABLE = {errno.EACCES, errno.EDQUOT, errno.ENOENT, errno.ENOSPC, errno.ENOTDIR, errno.EROFS}
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
@@ -294,7 +295,11 @@ class FileLockBackend(LockBackend):
                 self._drop_expired()
                 yield
         except OSError as error:
-            raise LockUnavailable(self.name, str(error)) from error
+            cause = str(error)
+            if error.errno in _UNWRITABLE:
+                fix = _("set DISTCRON['LOCK_DIRECTORY'] to a writable directory, or set REDIS_URL")
+                cause = f"{cause}; {fix}"
+            raise LockUnavailable(self.name, cause) from error
 
 
 _instances: weakref.WeakSet[FileLockBackend] = weakref.WeakSet()

@@ -26,12 +26,12 @@ _NETWORK_FILESYSTEMS = ("nfs", "cifs", "smb", "9p", "afs", "ceph", "glusterfs", 
 
 
 def directory_problem(path: str) -> str | None:
-    """Return why a directory cannot hold locks, or None. A missing directory is fine."""
+    """Return why a directory cannot hold locks, or None if it can or is out of reach."""
     if not IS_POSIX:
         return None  # Must not fail the system checks of a project that takes no lock on Windows.
     try:
         stats = os.lstat(path)
-    except FileNotFoundError:
+    except OSError:
         return None
     params = {
         "path": path,

@@ -44,7 +44,7 @@ def check_disk(config: Config) -> list[Finding]:
     if config.effective_lock_backend != "file" or not IS_POSIX:
         return []
     path = config.lock_path
-    existing = next(part for part in (Path(path), *Path(path).parents) if part.exists())
+    existing = next(part for part in (Path(path), *Path(path).parents) if os.path.exists(part))
     files = os.statvfs(existing)
     # A file system without a fixed inode table reports 0 for both.
     free_files = files.f_favail if files.f_files else None

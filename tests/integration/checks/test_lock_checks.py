@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import copy
 import socket
+from pathlib import Path
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -11,7 +12,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from distcron_app.checks.locks import caches_sharing_database, check_lock_settings
+from distcron_app.conf import get_config
+from distcron_app.errors import LockUnavailable
 from distcron_app.locks import level_names
+from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from project.service_urls import cache_settings, database_settings
 from tests.factories import make_schedule
@@ -311,6 +315,23 @@ def test_unsuitable_lock_folder(check, settings, tmp_path):
     settings.DISTCRON = {"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}
     message = check()["distcron.E018"]
     assert "mode 777" in message.msg
+
+
+def test_an_unsuitable_default_folder_blocks_no_command(check, settings, tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    settings.DISTCRON = {"LOCK_BACKEND": "file"}
+    Path(get_config().lock_path).touch()
+    assert not check()["distcron.E018"].is_serious()
+
+
+def test_only_a_lock_needs_a_writable_temporary_directory(check, settings, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", None)
+    monkeypatch.setattr("tempfile._candidate_tempdir_list", list)
+    monkeypatch.setenv("TMPDIR", "/dev/null/tmp")
+    settings.DISTCRON = {"LOCK_BACKEND": "file"}
+    assert check() == {}
+    with pytest.raises(LockUnavailable, match="LOCK_DIRECTORY"):
+        FileLockBackend(get_config().lock_path).ping()
 
 
 def test_invalid_settings_have_separate_checks(check, settings):

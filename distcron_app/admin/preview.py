@@ -147,7 +147,11 @@ def _describe(
     planned: datetime | None = None,
 ) -> Preview:
     second_zone = _second_zone(data, schedule)
-    times = _next_times(schedule, now)
+    try:
+        schedule.timetable()
+        times = _next_times(schedule, now)
+    except TimetableError as error:  # in a stored value
+        return Preview(errors=[("", str(error))], notes=[], rows=[])
     rows = _rows(schedule, times, second_zone, layout)
     return Preview(
         errors=[],
@@ -174,10 +178,7 @@ def render(request: HttpRequest, instance: Schedule | None, layout: Layout) -> S
 def render_stored(request: HttpRequest, schedule: Schedule, layout: Layout) -> SafeString:
     """Return the preview of a schedule as it is stored."""
     data = {"kind": schedule.kind, "cron": schedule.cron}
-    try:
-        content = _describe(schedule, data, utc_now(), layout)
-    except TimetableError as error:
-        content = Preview(errors=[("", str(error))], notes=[], rows=[])
+    content = _describe(schedule, data, utc_now(), layout)
     return render_to_string(_TEMPLATE, {"preview": content}, request)
 
 

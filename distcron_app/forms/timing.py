@@ -180,14 +180,16 @@ class TimingForm(RepeatForm):
     @property
     def is_blank(self) -> bool:
         """Return whether the selected schedule type needs input and has none yet."""
-        return controls.is_blank(self.data)
+        kept = {name: getattr(self.instance, name) for name in TIMING_FIELDS - self.fields.keys()}
+        return controls.is_blank(dict(self.data.items()) | kept)
 
     def full_clean(self) -> None:
         with timezone.override(self._zone(self.data.get("timezone"))):
             super().full_clean()
         for name in self._own_fields().keys() & self.errors.keys():
             if name not in self.page_layout:
-                self.add_error(None, ValidationError(self.errors.pop(name).as_data()))
+                for message in self.errors.pop(name):
+                    self.add_error(None, f"{self[name].label}: {message}")
 
     def clean(self) -> dict[str, Any]:
         cleaned = self.cleaned_data

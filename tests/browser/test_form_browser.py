@@ -123,6 +123,22 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
         assert shown == set(controls_of(selected)), selected
 
 
+@pytest.mark.urls("tests.compatibility.shop.urls")
+def test_a_layout_of_an_earlier_release(page: Page) -> None:
+    schedule = make_schedule(cron="0 9 31 * *")
+    page.goto(f"/90a155f3/distcron/schedule/{schedule.pk}/change/")
+    visible = "all => all.filter((each) => each.checkVisibility()).map((each) => each.name)"
+    for kind in ("interval", "calendar", "once", "cron", "manual", "daily"):
+        page.check(f"[name=kind][value={kind}]")
+        shown = set(page.locator("#schedule_form [name]").evaluate_all(visible)) & set(CONTROLS)
+        assert shown == set(controls_of({"kind": kind})) - {"interval_frequency"}
+    preview(page).locator("[name=_set]").first.click()
+    expect(preview(page)).to_contain_text("0 9 L * *")
+    save(page)
+    expect(page.locator(".messagelist .success")).to_be_visible()
+    assert Schedule.objects.get().cron == "0 9 L * *"
+
+
 BAD_RULES = [
     ("0 25 * * *", "Hour '25': must be from 0 to 23"),
     ("61 * * * *", "Minute '61': must be from 0 to 59"),

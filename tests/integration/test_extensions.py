@@ -146,10 +146,12 @@ class TestLayouts:
         forged = {"kind": "days", "plain_at": "01:00", "timezone": "Asia/Tokyo"}
         assert save(admin_client, "CronOnly", added, **forged).upcoming(5) == added.upcoming(5)
 
-    def test_the_preview_uses_the_stored_values_of_missing_fields(self, admin_client):
+    @pytest.mark.parametrize("site", ["CronOnly", "Locked"])
+    def test_the_preview_uses_the_stored_values_of_missing_fields(self, admin_client, site):
         schedule = timed("holidays", max_runs=3)
-        page = f"/CronOnly/distcron/schedule/preview/?schedule={schedule.pk}"
-        rows = admin_client.post(page, {"cron": schedule.cron}).context["preview"].rows
+        page = f"/{site}/distcron/schedule/preview/?schedule={schedule.pk}"
+        data = inputs(admin_client.get(url(site, schedule)).text)
+        rows = admin_client.post(page, data).context["preview"].rows
         assert [datetime.fromisoformat(row.at) for row in rows] == schedule.upcoming(10)
 
     @ci

@@ -42,10 +42,8 @@ class Layout:
         """Return whether the page offers this choice for every schedule."""
         if not self.can_save({"kind": kind}):
             return False
-        if kind == controls.DAILY:
+        if kind in (controls.DAILY, controls.CALENDAR):
             return not self.lists(controls.DAYS)
-        if kind == controls.CALENDAR:
-            return not self._is_recent
         return self._is_recent or kind not in _UNITS
 
     def fit(self, values: Mapping[str, Any]) -> dict[str, Any]:

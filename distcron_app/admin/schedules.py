@@ -131,8 +131,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if self._may_override(request, obj):
             return {}
         found = super().get_prepopulated_fields(request, obj)
-        inputs = set(flatten_fieldsets(self.get_fieldsets(request, obj)))
-        inputs -= {*self.get_readonly_fields(request, obj), *(self.get_exclude(request, obj) or ())}
+        inputs = self._inputs(request, obj)
         return {name: sources for name, sources in found.items() if {name, *sources} <= inputs}
 
     def get_inline_instances(self, request: HttpRequest, obj: Schedule | None = None) -> list[Any]:
@@ -152,8 +151,16 @@ class ScheduleAdmin(ScheduleListAdmin):
     ) -> type[forms.ScheduleForm]:
         if self._may_override(request, obj):
             options["form"] = forms.OverrideForm
+        source = self._copied(request)
+        if obj is None and source is not None and self._may_edit(request, source):
+            # The post comes from the original's page, which may have fewer inputs.
+            unposted = self._inputs(request, None) - self._inputs(request, source)
+            if own := unposted & forms.ScheduleForm.base_fields.keys() - {"name", "key"}:
+                usual = super().get_form(request, obj, change, **options)._meta.exclude
+                options["exclude"] = [*(usual or ()), *own]
         form = cast("type[forms.ScheduleForm]", super().get_form(request, obj, change, **options))
         # Django builds this class for each request.
+        form.source = source
         form.user = cast("AbstractUser", request.user)
         form.is_preview = _is_preview(request)
         # The fields are those of the fieldsets, unless the caller asks for all.
@@ -163,11 +170,18 @@ class ScheduleAdmin(ScheduleListAdmin):
             # Only two of the four related-object buttons fit.
             calendar: Any = form.base_fields["calendar"].widget
             calendar.can_delete_related = calendar.can_view_related = False
-        if "_saveasnew" in request.POST and request.resolver_match is not None:
-            source = request.resolver_match.kwargs.get("object_id", "")
-            found = super().get_object(request, source)
-            form.source = found if self.has_view_or_change_permission(request, found) else None
         return form
+
+    def _copied(self, request: HttpRequest) -> Schedule | None:
+        """Return the original of "Save as new", if the user may view it."""
+        if "_saveasnew" not in request.POST or request.resolver_match is None:
+            return None
+        found = super().get_object(request, request.resolver_match.kwargs.get("object_id", ""))
+        return found if self.has_view_or_change_permission(request, found) else None
+
+    def _inputs(self, request: HttpRequest, obj: Schedule | None) -> set[str]:
+        fixed = {*self.get_readonly_fields(request, obj), *(self.get_exclude(request, obj) or ())}
+        return set(flatten_fieldsets(self.get_fieldsets(request, obj))) - fixed
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, schedule: Schedule) -> SafeString:

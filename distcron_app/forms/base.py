@@ -119,10 +119,10 @@ class BaseScheduleForm(_ModelForm):
 
     def clean(self) -> dict[str, Any]:
         cleaned: dict[str, Any] = super().clean() or self.cleaned_data
+        if (self.instance.pk or self.instance.arguments) and "arguments" not in cleaned:
+            # Another job must not validate the stored arguments: its errors could quote them.
+            cleaned.pop("job", None)
         if self.instance.pk:
-            if "arguments" not in cleaned:
-                # Another job must not validate the stored arguments: its errors could quote them.
-                cleaned.pop("job", None)
             seen = cleaned.get("seen_version")
             if self.instance.version not in (seen, cleaned.get("overwrite")):
                 raise ValidationError(self._conflict_message(), code="stale")

@@ -22,6 +22,7 @@ from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
 from distcron_app.forms.help_texts import CHOICE_HELP
 from distcron_app.forms.repeat.layout import Layout
+from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
 from distcron_app.forms.values import SpaceSeparatedChoiceField
 from distcron_app.forms.widgets import (
@@ -34,7 +35,7 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.celery_tasks import CELERY_TASK
 from distcron_app.jobs.command_names import allowed_commands
 from distcron_app.locks import level_names
-from distcron_app.models import POLICY_FIELDS, Notification, Schedule, one_off_skips
+from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 
 if TYPE_CHECKING:
     from django.db import models
@@ -109,6 +110,17 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             forms.Script("distcron_app/admin/schedule.js", type="module"),
             forms.Script("distcron_app/admin/dependent_fields.js", type="module"),
         ]
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        if self.source is not None and options.get("instance") is None:
+            # A copy keeps the values that the page has no input for, or only a disabled one.
+            names = [name for name in DEFINED_FIELDS if name != "key"]
+            kept = (name for name in names if name not in self.page_layout)
+            options["instance"] = Schedule(**{name: getattr(self.source, name) for name in kept})
+            opened = self.page_layout.fit(stored_controls(self.source))
+            values = forms.model_to_dict(self.source, names, ["interval_anchor", "arguments"])
+            options["initial"] = values | opened | (options.get("initial") or {})
+        super().__init__(*args, **options)
 
     @classmethod
     def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:

@@ -26,6 +26,7 @@ from tests.compatibility.shop import hooks
 from tests.compatibility.shop.admin import SITES, Trimmed
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
+from tests.sizes import sample
 
 pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.urls")]
 ci, matrix = pytest.mark.tier("ci"), pytest.mark.tier("matrix")
@@ -122,6 +123,17 @@ class TestLayouts:
             monkeypatch.setattr(Trimmed, option, (*usual, name))
             schedule = make_schedule(name, **TIMINGS["quarterly"], **SECRET, notify_on="failed")
             assert_only_notes_change(admin_client, "Trimmed", schedule)
+
+    @ci
+    @pytest.mark.parametrize("name", sample(1, ["quarterly", "holidays", "days", "once"]))
+    @pytest.mark.parametrize("site", ["CronOnly", "Locked", "FixedOnceAdded", "Disabled"])
+    def test_save_as_new_copies_what_the_page_cannot_post(self, admin_client, settings, site, name):
+        settings.TIME_ZONE = "UTC"
+        schedule = timed(name, **SECRET, queue="reports")
+        save(admin_client, site, schedule, _saveasnew="1")
+        new = Schedule.objects.exclude(pk=schedule.pk).get()
+        assert (new.arguments, new.queue) == (schedule.arguments, "reports")
+        assert new.upcoming(50) == schedule.upcoming(50)
 
     @ci
     def test_an_old_layout_offers_its_own_choices(self, admin_client):

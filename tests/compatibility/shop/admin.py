@@ -81,6 +81,21 @@ class Locked(ScheduleAdmin):
     exclude = ("queue", "lock_level")
 
 
+class FixedOnceAdded(ScheduleAdmin):
+    def get_readonly_fields(self, request, obj=None):
+        fixed = ("key", "job", "cron", "timezone") if obj else ()
+        return (*super().get_readonly_fields(request, obj), *fixed)
+
+
+class Disabled(ScheduleAdmin):
+    class Form(ScheduleForm):
+        def __init__(self, *args, **options):
+            super().__init__(*args, **options)
+            self.fields["kind"].disabled = self.fields["timezone"].disabled = True
+
+    form = Form
+
+
 class Guarded(ScheduleAdmin):
     """A schedule's tags list the actions that nobody may perform on it."""
 
@@ -120,5 +135,5 @@ SITES = {
     for release in RELEASES
 } | {
     each.__name__: make_site(each.__name__, Schedule=each)
-    for each in (Trimmed, CronOnly, Locked, Guarded)
+    for each in (Trimmed, CronOnly, Locked, FixedOnceAdded, Disabled, Guarded)
 }

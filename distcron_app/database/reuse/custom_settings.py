@@ -12,14 +12,15 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
-_GAP = r"(?:\s|/\*.{0,200}?\*/|--[^\n]*+)"
+# Atomic groups, because Python 3.11.2 mismatches a group that has a possessive quantifier.
+_GAP = r"(?>(?:\s|/\*.{0,200}?\*/|--[^\n]*+)+)"
 _PART = r'(?:"[\w$.]++"|[\w$]++)'
 # For lowercase text. Starting with a literal keeps the search fast in long statements.
 _ASSIGNMENT = re.compile(
     rf"""set(?:
         (?<!\wset)_config\b(?:"?\s*\(\s*'(?P<argument>[\w$.]+)'(?:::\w+)?\s*,)?
-      | (?:(?<!\wset)|(?<=reset))(?:{_GAP}++(?:local|session)\b)?+
-        (?:{_GAP}++|(?="\w))(?P<name>{_PART}(?:\s*\.\s*{_PART})*+)?+(?P<computed>[%'.])?
+      | (?:(?<!\wset)|(?<=reset))(?>(?:{_GAP}(?:local|session)\b)?)
+        (?:{_GAP}|(?="\w))(?>(?P<name>{_PART}(?:\s*\.\s*{_PART})*)?)(?P<computed>[%'.])?
     )""",
     re.VERBOSE | re.DOTALL,
 )

@@ -168,7 +168,8 @@ def detach_connections() -> None:
     """In a process that a job has forked, make Django open new database connections."""
     for connection in connections.all():
         _detached.append((connection, _detach_pool(connection)))
-        del connections[connection.alias]
+        # Not deleted: libraries such as Haystack delete it themselves, and expect it to exist.
+        connections[connection.alias] = connections.create_connection(connection.alias)
 
 
 def _open_connections() -> list[str]:

@@ -15,6 +15,7 @@ from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
 from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
+from distcron_app.jobs import finished_threads
 from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
@@ -32,8 +33,9 @@ class _Opened(threading.local):
 _opened = _Opened()
 
 
-def _note_connection(**_kwargs: Any) -> None:
+def _note_connection(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
     _opened.maybe = True
+    finished_threads.track(connection)
 
 
 connection_created.connect(_note_connection)
@@ -52,7 +54,7 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
     def create_with_hooks(alias: str) -> BaseDatabaseWrapper:
         connection = create_connection(alias)
         ConnectionHooks(connection, idle).install()
-        _note_connection()
+        _opened.maybe = True
         return connection
 
     connections.create_connection = create_with_hooks  # type: ignore[method-assign]
@@ -60,12 +62,15 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
         ConnectionHooks(connection, idle).install()
     # A child that inherits an open SQLite connection does not take its own file locks.
     os.register_at_fork(before=idle.clear)
-    threading.Thread(target=idle.watch, name="connections", daemon=True).start()
+    # A thread may end after its run, long before this process has another.
+    release = finished_threads.release_in_background
+    threading.Thread(target=idle.watch, args=[release], name="connections", daemon=True).start()
     return idle
 
 
 def prepare_connections() -> set[str]:
     """Close connections that died while idle; return the aliases inside a transaction."""
+    finished_threads.release_connections()
     outer: set[str] = set()
     if not _opened.maybe:
         return outer
@@ -81,7 +86,9 @@ def clean_up_connections(outer_transactions: set[str]) -> None:
     """Close broken and expired connections, and those with a transaction left open.
 
     After ``reuse_connections``, reset the others and make them available to every thread.
+    The connections of finished threads are released too.
     """
+    finished_threads.release_connections()
     if not _opened.maybe:
         return
     _opened.maybe = False

@@ -7,7 +7,7 @@ import math
 import os
 import threading
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from distcron_app.clock import Clock
@@ -67,12 +67,16 @@ class IdleSessions:
             with self._mutex:
                 del self._deadlines[session]
 
-    def watch(self) -> None:
-        """Close expired sessions and enforce deadlines. Blocks until ``close`` is called."""
+    def watch(self, on_round: Callable[[], None]) -> None:
+        """Close expired sessions and enforce deadlines. Blocks until ``close`` is called.
+
+        ``on_round`` is called about once a second, and must not block.
+        """
         while not self._closed.is_set():
             self.clock.wait(self._closed, _WATCH_SECONDS)
             self._interrupt_overdue()
             self._close_idle_for(self._idle_seconds)
+            on_round()
 
     def clear(self) -> None:
         """Close the sessions that are idle now."""

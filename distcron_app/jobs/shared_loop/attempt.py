@@ -13,7 +13,7 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 
 from distcron_app.conf import get_config
 from distcron_app.errors import RunStopped, UnknownJob
-from distcron_app.jobs import registry, runner
+from distcron_app.jobs import finished_threads, registry, runner
 from distcron_app.jobs.capture import captured
 from distcron_app.jobs.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.context import JobContext, use_context
@@ -51,6 +51,10 @@ class LoopAttempt:
                 )(paths)
             else:
                 fields = await self._run_with_shared_threads()
+        if finished_threads.have_connections():
+            # This pool has no limit, so the run does not wait for the calls of others.
+            released = threads.middleware.submit(finished_threads.release_connections)
+            await asyncio.wrap_future(released)
         seconds = context.clock.monotonic() - started
         exception = fields.pop("exception", None)
         if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:

@@ -16,8 +16,11 @@ from distcron_app import private_apis
 from distcron_app.clock import Clock
 from distcron_app.database.reuse import hooks
 from distcron_app.jobs import connections as job_connections
+from distcron_app.jobs.context import use_context
+from distcron_app.scheduler.workers import forking
 from tests import services
 from tests.services import wait_for
+from tests.unit.jobs.registered_jobs import assignment
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 postgresql = pytest.mark.databases("postgresql")
@@ -88,7 +91,7 @@ def start(monkeypatch):
 
     with contextlib.ExitStack() as stack:
         yield start
-    job_connections._note_connection()  # the test's connection is still open
+    job_connections._opened.maybe = True  # the test's connection is still open
 
 
 POOL = {"pool": {"min_size": 1, "max_size": 1, "name": "reuse-pool"}}
@@ -545,3 +548,105 @@ def test_shared_session_behind_pgbouncer_is_not_reset(start):
         worker.query("SET work_mem = '77MB'")
         assert worker.session().closed
         assert worker.query("SHOW work_mem") == "77MB"
+
+
+def connect_in_job(worker, alias="default"):
+    with use_context(assignment("any", {}).context()):
+        db = worker.connections[alias]
+        db.ensure_connection()
+    return db
+
+
+def in_finished_thread(function, *args):
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(function, *args).result()
+
+
+@pytest.mark.parametrize("max_age", [0, None])
+def test_finished_thread_is_disconnected_from_every_alias_by_the_end_of_its_run(start, max_age):
+    worker = start(idle_seconds=0, CONN_MAX_AGE=max_age)
+    with worker.run():
+        raws = in_finished_thread(
+            lambda: [connect_in_job(worker, alias).connection for alias in worker.connections]
+        )
+    assert [is_closed(raw) for raw in raws] == [True, True]
+
+
+@postgresql
+@pytest.mark.parametrize("idle_seconds", [0, 10])
+def test_finished_thread_is_rolled_back_and_returns_its_connection_to_the_pool(start, idle_seconds):
+    worker = start(idle_seconds, options=POOL)
+
+    def leave_transaction():
+        db = connect_in_job(worker)
+        db.set_autocommit(False)
+        query(db, "CREATE TEMP TABLE unfinished (id int)")
+
+    with worker.run():
+        in_finished_thread(leave_transaction)
+    assert worker.query("SELECT to_regclass('unfinished')") is None
+
+
+def test_finished_threads_do_not_accumulate_connections_during_a_run(start):
+    worker = start(idle_seconds=0)
+    with worker.run():
+        opened = [in_finished_thread(connect_in_job, worker) for _ in range(3)]
+        assert [db.connection for db in opened[:2]] == [None, None]
+
+
+def test_thread_that_outlives_its_run_keeps_its_connection_until_it_ends(start):
+    worker = start()
+    with ThreadPoolExecutor(1) as thread:
+        with worker.run():
+            db = thread.submit(connect_in_job, worker).result()
+            raw = db.connection
+        assert worker.session() is not raw
+        assert not is_closed(raw)
+    wait_for(lambda: db.connection is None, what="the idle worker to close the connection")
+
+
+def test_connection_that_a_finished_thread_has_shared_stays_open(start):
+    worker = start(idle_seconds=0)
+
+    def hand_over():
+        db = connect_in_job(worker)
+        db.inc_thread_sharing()
+        return db
+
+    with worker.run():
+        db = in_finished_thread(hand_over)
+    with contextlib.closing(db):
+        assert not is_closed(db.connection)
+
+
+def test_connection_that_a_finished_thread_has_borrowed_stays_open(start):
+    worker = start(idle_seconds=0, CONN_MAX_AGE=None)
+
+    def borrow(db):
+        worker.connections["default"] = db
+        connect_in_job(worker)
+
+    with worker.run() as db:
+        db.inc_thread_sharing()
+        in_finished_thread(borrow, db)
+        db.dec_thread_sharing()
+    assert not is_closed(db.connection)
+
+
+@postgresql
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_forked_child_can_discard_its_connections_and_spares_those_of_threads(start, monkeypatch):
+    worker = start(idle_seconds=0)
+    monkeypatch.setattr(forking, "connections", worker.connections)
+    with worker.run(), ThreadPoolExecutor(1) as thread:
+        raw = thread.submit(connect_in_job, worker).result().connection
+        if (pid := os.fork()) == 0:
+            try:
+                forking.detach_connections()
+                del worker.connections["default"]
+                connect_in_job(worker).close()
+                os._exit(0)
+            finally:
+                os._exit(2)
+        assert os.waitpid(pid, 0)[1] == 0
+        assert not is_closed(raw)

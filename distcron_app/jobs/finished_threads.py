@@ -1,0 +1,104 @@
+"""Release the database connections of the threads that jobs have started, once they end.
+
+Django leaves such a connection to the garbage collector, which never returns it to a pool.
+Python drops a thread's local data before ``join()`` returns. That queues the thread's connections,
+so a run only has to look at the queue, and the connections of a live thread are never in it.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import logging
+import os
+import threading
+import weakref
+from typing import Any
+
+from django.db import DatabaseError
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from distcron_app.errors import RunStopped
+from distcron_app.jobs.context import current_context
+
+logger = logging.getLogger("distcron.runner")
+
+# With the id of the process that opened each.
+_abandoned: collections.deque[tuple[int, BaseDatabaseWrapper]] = collections.deque()
+# A fork ends the other threads, but closing or finalizing these would end the parent's sessions.
+_inherited: list[BaseDatabaseWrapper] = []
+
+
+class _ThreadConnections:
+    _queue = _abandoned  # the global is gone when the interpreter exits
+
+    def __init__(self) -> None:
+        self.pids: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        # Only one for each alias is kept alive, because a lasting thread may discard many.
+        self.latest: dict[str, BaseDatabaseWrapper] = {}
+
+    def __del__(self) -> None:
+        # A thread that is being torn down must not block or log, so another one closes them.
+        self._queue.extend([(pid, each) for each, pid in self.pids.items()])
+
+
+class _Local(threading.local):
+    def __init__(self) -> None:
+        self.connections = _ThreadConnections()
+
+
+_local = _Local()
+
+
+def track(connection: BaseDatabaseWrapper) -> None:
+    """Note a connection that the calling thread has opened, if the thread belongs to a job."""
+    own = _local.connections
+    if own.latest.get(connection.alias) is connection:
+        return
+    if current_context() is not None and _is_exclusive(connection):
+        own.latest[connection.alias] = connection
+        own.pids[connection] = os.getpid()
+        release_connections()  # a single run may start thousands of threads
+
+
+def have_connections() -> bool:
+    """Return whether ``release_connections`` has anything to do."""
+    return bool(_abandoned)
+
+
+def release_connections() -> None:
+    """Close the connections, or return them to their pool. Open transactions are rolled back."""
+    while _abandoned:
+        try:
+            pid, connection = _abandoned.popleft()
+        except IndexError:  # another thread took the last one
+            return
+        if pid != os.getpid():
+            _inherited.append(connection)
+        elif not connection.allow_thread_sharing:  # or it was handed to another thread
+            _close(connection)
+
+
+def release_in_background() -> None:
+    """Release the connections without waiting for the database."""
+    if _abandoned:
+        with contextlib.suppress(RuntimeError):  # no thread can be started at the moment
+            threading.Thread(target=release_connections, name="connections", daemon=True).start()
+
+
+def _is_exclusive(connection: BaseDatabaseWrapper) -> bool:
+    try:
+        connection.validate_thread_sharing()
+    except DatabaseError:
+        return False
+    return not connection.allow_thread_sharing
+
+
+def _close(connection: BaseDatabaseWrapper) -> None:
+    connection.inc_thread_sharing()
+    try:
+        connection.close()
+    except RunStopped:
+        raise  # from a signal that arrived just now
+    except Exception:
+        logger.exception("connection_not_closed alias=%s", connection.alias)

@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import utc_now
 from distcron_app.conf import routes
 from distcron_app.formatting import format_relative, state_icon
+from distcron_app.jobs.redraws import apply_redraws
 from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
@@ -141,5 +142,5 @@ def text_block(text: str) -> str:
     # tabindex makes the block scrollable by keyboard.
     return format_html(
         '<pre class="distcron-output" tabindex="0">{}</pre>',
-        run_explanations.escape_control_characters(text),
+        run_explanations.escape_control_characters(apply_redraws(text)),
     )

@@ -29,6 +29,7 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import capture
 from distcron_app.jobs.command_line import reads_command_line, run_command_line
 from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.descriptors import UNBUFFERED
 from distcron_app.jobs.leftovers import DETACH_SECONDS, kill_note
 from distcron_app.jobs.registry import job
 from distcron_app.jobs.shell_environment import environment_problems, in_directory
@@ -271,7 +272,7 @@ def _spawn(argv: list[str], env: dict[str, str], output: int) -> int:
         os.posix_spawn,
         argv[0],
         argv,
-        os.environ | env,
+        UNBUFFERED | os.environ | env,
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_DUP2, output, 1),

@@ -14,6 +14,8 @@ from collections.abc import Callable
 
 # The reader needs the GIL, so a C function that holds it can write this much before it blocks.
 PIPE_BYTES = 1024 * 1024
+# Python buffers its output to a pipe, so it would arrive late, and be lost if the run is stopped.
+UNBUFFERED = {"PYTHONUNBUFFERED": "1"}
 _READ_BYTES = 65_536
 # The pipe does not block, and has a second reader until the worker exits.
 _SINK = """
@@ -44,6 +46,8 @@ class DescriptorCapture:
         os.dup2(write_end, 1)
         os.dup2(write_end, 2)
         os.close(write_end)
+        for name, value in UNBUFFERED.items():
+            os.environ.setdefault(name, value)
         threading.Thread(target=self._read_forever, name="output", daemon=True).start()
 
     def drain(self) -> bool:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 
 from distcron_app.jobs.capture import TRUNCATION_MARKER
+from distcron_app.jobs.redraws import apply_redraws
 
 LEVELS = ("debug", "info", "warning", "error", "critical")  # in ascending order
 # Per page; more lines slow down the browser.
@@ -90,8 +91,8 @@ class _NumberedLines:
     """The lines of a possibly truncated text, with their original numbers."""
 
     def __init__(self, text: str, since: int) -> None:
-        self.texts = text.split("\n")
-        if not self.texts[-1]:
+        self.texts = apply_redraws(text).split("\n")
+        if not text or text.endswith("\n"):
             self.texts.pop()
         cut = TRUNCATION_MARKER.search(text)
         self._cut_at = text.count("\n", 0, cut.start()) if cut else len(self.texts)

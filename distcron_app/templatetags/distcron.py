@@ -33,6 +33,7 @@ from distcron_app.formatting import (
     state_icon,
 )
 from distcron_app.jobs import command_names, registry
+from distcron_app.jobs.redraws import apply_redraws
 from distcron_app.lazy import deferred
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
@@ -423,6 +424,7 @@ def node_label(row: Any) -> str:
 register.simple_tag(page_url, name="address")
 register.simple_tag(period_query)
 register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
+register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
 register.filter("grouped", group_digits)
 register.filter("data_size", data_size)

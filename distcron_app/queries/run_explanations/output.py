@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
+from distcron_app.jobs.redraws import ANSI_SEQUENCE
 from distcron_app.jobs.runner import is_library
 
 _FRAME = re.compile(r'^  File "(?P<path>[^"]*)", line ')
-_ANSI = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")
 # Control characters, including bidirectional overrides.
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 
@@ -29,5 +29,5 @@ def app_frames(text: str) -> str:
 
 def escape_control_characters(text: str) -> str:
     """Strip ANSI escape sequences from untrusted text, and make control characters visible."""
-    plain = _ANSI.sub("", text).replace("\r\n", "\n")
+    plain = ANSI_SEQUENCE.sub("", text).replace("\r\n", "\n")
     return _CONTROLS.sub(lambda match: f"\\x{ord(match[0]):02x}", plain)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import doctest
+import itertools
 import json
 import threading
 
 import pytest
+from django.core.management.base import OutputWrapper
 from django.db import connection, transaction
 
 from distcron_app.management.cli import run_display
@@ -108,7 +110,7 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
     answer = ctl("output", str(run.pk), "--follow")
     thread.join()
 
-    assert (answer.code, answer.out, answer.error) == (0, "one\ntwoagain\n", "attempt 2\n")
+    assert (answer.code, answer.out, answer.error) == (0, "one\ntwo\nagain\n", "attempt 2\n")
 
 
 def test_the_examples_of_the_docstrings_pass() -> None:
@@ -118,3 +120,39 @@ def test_the_examples_of_the_docstrings_pass() -> None:
 
 def test_a_text_of_which_nothing_is_left_is_shown_as_a_whole() -> None:
     assert appended_text("one\n", "[... 4 bytes cut ...]\nnine\n") is None
+
+
+@pytest.mark.parametrize("verb", ["logs", "tail"])
+def test_a_redrawn_line_shows_its_last_state_except_in_json(verb: str) -> None:
+    run = make_past_run(make_invoice_schedule(), "succeeded", attempt=1)
+    written(run, "\r 10%\r100%\n")
+
+    assert "100%" in map(str.strip, ctl(verb, str(run.pk)).lines)
+    assert "\\r 10%\\r100%" in ctl(verb, str(run.pk), "--json").out
+
+
+@pytest.mark.parametrize(
+    ("is_tty", "pieces", "printed"),
+    [
+        (False, ["a\n\r10%", "\r20%", "\r30%\nb"], "a\n30%\nb\n"),
+        (False, ["10%", "\r20%", "\r30%"], "10%\n30%\n"),
+        (False, ["a", "b\r", "\nc"], "ab\nc\n"),
+        (True, ["a\n\r10%", "", "\r20%\nb"], "a\n10%\r   \r20%\nb\n"),
+    ],
+)
+def test_follows_a_line_that_is_redrawn_between_polls(
+    monkeypatch: pytest.MonkeyPatch, is_tty: bool, pieces: list[str], printed: str
+) -> None:
+    run = make_past_run(make_invoice_schedule(), "running", attempt=1)
+    outputs = list(itertools.accumulate(pieces))
+
+    class JobClock(logs.Clock):
+        def wait(self, event: threading.Event, seconds: float) -> None:
+            written(run, outputs.pop(0))
+            if not outputs:
+                Run.objects.filter(pk=run.pk).update(state="succeeded")
+
+    monkeypatch.setattr(logs, "Clock", JobClock)
+    monkeypatch.setattr(OutputWrapper, "isatty", lambda self: is_tty)
+
+    assert ctl("logs", str(run.pk), "--follow").out == printed

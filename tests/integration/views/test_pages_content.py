@@ -461,6 +461,23 @@ def test_control_characters_of_the_output_are_made_visible(admin_client: Client)
     assert "red \\x202egnp.exe\\x07" in html
 
 
+def test_redrawn_line_shows_its_last_state_except_in_the_download(admin_client: Client) -> None:
+    own, output = make_past_run(make_schedule("close"), attempt=2), "\rstep one\rstep two\n"
+    RunOutput.objects.create(run=own, output=output)
+    attempt = own.attempts.create(
+        number=1, fencing_token=1, ended_at=own.finished_at, output=output
+    )
+    for path in (
+        own.get_absolute_url(),
+        reverse("admin:distcron_run_change", args=[own.pk]),
+        reverse("admin:distcron_attempt_change", args=[attempt.pk]),
+    ):
+        html = admin_client.get(path).text
+        assert "step two" in html, path
+        assert "step one" not in html, path
+    assert admin_client.get(reverse("distcron:run_output", args=[own.pk])).text == output
+
+
 def test_locks_page_shows_holder_and_time_left(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-5"}
     own = make_schedule("close", name="Close invoices")

@@ -236,7 +236,7 @@ def test_no_descriptor_is_left_open():
 
 
 @allow_python
-def test_program_is_terminated_on_timeout(tmp_path, monkeypatch):
+def test_program_is_terminated_on_timeout_and_keeps_its_output(tmp_path, monkeypatch):
     started = tmp_path / "started"
 
     class StartedClock(Clock):
@@ -244,7 +244,8 @@ def test_program_is_terminated_on_timeout(tmp_path, monkeypatch):
             return 3.5 if started.exists() else 0.0
 
     monkeypatch.setattr(builtin_jobs, "Clock", StartedClock)
-    code = "import sys, time; print('on', flush=True); open(sys.argv[1], 'w'); time.sleep(600)"
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    code = "import sys, time; print('on'); open(sys.argv[1], 'w'); time.sleep(600)"
     with hang_guard():
         outcome = python(code, str(started), timeout_seconds=3)
     assert outcome.error.startswith("TimeoutError:")

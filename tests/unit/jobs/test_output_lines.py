@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from distcron_app.jobs import output_lines
 from distcron_app.jobs.capture import OutputBuffer
 
@@ -71,3 +73,21 @@ def test_a_line_of_a_megabyte_is_shown_in_part():
     (line,) = output_lines.read("x" * 1_000_000).lines
     assert (len(line.text), line.hidden) == (5000, 995_000)
     assert output_lines.read("").lines == []
+
+
+@pytest.mark.parametrize(
+    ("written", "shown"),
+    [
+        ("\r 10%\r100%\ndone\n", ["100%", "done"]),
+        ("10%\r20%\r", ["20%"]),
+        ("one \r\ntwo\r\r\n", ["one ", "two"]),
+        ("[    ] backup\r[ \x1b[32mok\x1b[0m ]", ["[ ok ] backup"]),
+        ("loading\r       \rdone", ["done"]),
+        ("loading\r       \r", [""]),
+        ("loading\rdone\x1b[K", ["done"]),
+        ("loading\x1b[2K\rdone", ["done"]),
+        pytest.param("\r 10%" * 2000 + "\r100%", ["100%"], id="beyond the length limit"),
+    ],
+)
+def test_redrawn_line_shows_its_last_state(written, shown):
+    assert texts(output_lines.read(written)) == shown

@@ -10,11 +10,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
+from distcron_app.jobs.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between, object_id
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_run
 from distcron_app.management.cli.run_display import appended_text, outcome_message
+from distcron_app.management.cli.width import display_width
 from distcron_app.models import Run, RunOutput
 from distcron_app.queries.attempts import attempt_output
 from distcron_app.queries.json_schema import RUN, STRING, Schemas, record
@@ -59,7 +61,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         run = _Follower(console, run).wait_until_finished()
     else:
         text = _selected_text(run, options["attempt"])
-        _print(console, _with_final_newline(text))
+        _print(console, _readable(_with_final_newline(text)))
         if not text:
             params = {"run": run.pk, "state": run.get_state_display()}
             console.info(_("run %(run)d (%(state)s) has no output") % params)
@@ -77,6 +79,8 @@ class _Follower:
         self._clock = Clock()
         self._attempt = run.attempt
         self._printed = ""
+        # The unfinished last line, as the job wrote it and as it has been printed.
+        self._line = self._shown = ""
 
     def wait_until_finished(self) -> Run:
         never_set = threading.Event()
@@ -85,25 +89,51 @@ class _Follower:
             if not self._is_silent:
                 self._print_new_output(run)
             if run.is_final:
-                _print(self._console, _with_final_newline(self._printed)[len(self._printed) :])
+                self._end_line()
                 return run
             self._clock.wait(never_set, _POLL_SECONDS)
 
     def _print_new_output(self, run: Run) -> None:
         if run.attempt != self._attempt:
+            self._end_line()
             self._console.info(_("attempt %d") % run.attempt)
             self._attempt, self._printed = run.attempt, ""
         text = _stored_output(run)
         new = appended_text(self._printed, text)
         if new is None:
+            self._end_line()
             self._console.info(_("some output was truncated before it could be shown"))
             new = text
         self._printed = text
-        _print(self._console, new)
+        self._append(new)
+
+    def _end_line(self) -> None:
+        if self._line:
+            self._append("\n")
+
+    def _append(self, new: str) -> None:
+        text, is_tty = self._line + new, self._console.out.is_tty
+        self._line = text.rpartition("\n")[2]
+        if "\r" in self._line and not is_tty:
+            # A pipe cannot take text back, so it gets a redrawn line once that is complete.
+            text = text.removesuffix(self._line)
+        if not text:
+            return
+        text = _readable(text)
+        if text.startswith(self._shown):
+            _print(self._console, text.removeprefix(self._shown))
+        else:
+            restart = f"\r{' ' * display_width(self._shown)}\r" if is_tty else "\n"
+            _print(self._console, restart + text)
+        self._shown = text.rpartition("\n")[2]
+
+
+def _readable(text: str) -> str:
+    return escape_control_characters(apply_redraws(text))
 
 
 def _print(console: Console, text: str) -> None:
-    console.out.write(escape_control_characters(text), end="")
+    console.out.write(text, end="")
     console.out.flush()
 
 

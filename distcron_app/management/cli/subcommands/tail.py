@@ -16,6 +16,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_duration
 from distcron_app.jobs.output_lines import LEVELS, level_of
+from distcron_app.jobs.redraws import apply_redraws
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
 from distcron_app.management.cli.console import Console
@@ -241,7 +242,7 @@ class _Tail:
             return
         # Output of several runs is interleaved, so label each line.
         prefix = "  " if self._is_single_run else f"  {schedule_key(run)} #{run.pk} | "
-        self._console.out.write(prefix + escape_control_characters(line))
+        self._console.out.write(prefix + escape_control_characters(apply_redraws(line)))
 
     def _emit_json(self, event: dict[str, Any]) -> None:
         if self._console.options.is_jsonl:
@@ -278,7 +279,7 @@ class _RunCursor:
 
     def _passes_level(self, line: str) -> bool:
         """Apply ``--level``. A line without a level inherits that of the previous line."""
-        level = level_of(line)
+        level = level_of(apply_redraws(line))
         if level:
             self._is_shown = LEVELS.index(level) >= self._min_level
         return self._is_shown

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 
 from distcron_app.jobs.capture import TRUNCATION_MARKER
-from distcron_app.jobs.redraws import apply_redraws
+from distcron_app.jobs.redraws import last_states
 
 LEVELS = ("debug", "info", "warning", "error", "critical")  # in ascending order
 # Per page; more lines slow down the browser.
@@ -82,7 +82,7 @@ def read(
     lines = list(rows.lines(selected[::-1]))
     return OutputPage(
         lines=lines,
-        total=rows.number(len(rows.texts) - 1) if rows.texts else 0,
+        total=rows.number(max(rows.texts)) if rows.texts else 0,
         earlier=lines[0].number if has_earlier else None,
     )
 
@@ -91,11 +91,12 @@ class _NumberedLines:
     """The lines of a possibly truncated text, with their original numbers."""
 
     def __init__(self, text: str, since: int) -> None:
-        self.texts = apply_redraws(text).split("\n")
-        if not text or text.endswith("\n"):
-            self.texts.pop()
+        lines = text.split("\n")
+        if not lines[-1]:
+            lines.pop()
+        self.texts = last_states(lines)
         cut = TRUNCATION_MARKER.search(text)
-        self._cut_at = text.count("\n", 0, cut.start()) if cut else len(self.texts)
+        self._cut_at = text.count("\n", 0, cut.start()) if cut else len(lines)
         self._tail_start = int(cut["line"]) if cut else 0
         # A client that polls from within the truncated part must receive the marker.
         first = min(self._cut_at + 1, self._tail_start)
@@ -111,10 +112,10 @@ class _NumberedLines:
     def matching(self, level: str, find: str) -> Sequence[int]:
         """Return the indexes of the lines that match the filters."""
         if not level and not find:
-            return range(len(self.texts))
+            return list(self.texts)
         min_level, needle = LEVELS.index(level) if level else 0, find.casefold()
         indexes, is_shown = [], not level
-        for index, text in enumerate(self.texts):
+        for index, text in self.texts.items():
             if level and (line_level := level_of(text)):
                 is_shown = LEVELS.index(line_level) >= min_level
             if is_shown and needle in text.casefold():

@@ -5,16 +5,30 @@ from __future__ import annotations
 import re
 
 ANSI_SEQUENCE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")
+_CURSOR_UP = "\x1b[A"
 # A carriage return, or the sequence that erases the rest of the line (0) or all of it (2).
 _COMMAND = re.compile(r"(\r|\x1b\[[02]?K)")
 
 
 def apply_redraws(text: str) -> str:
-    """Return the last state of each line that has carriage returns. No line is added or removed."""
-    if "\r" not in text:
-        return text
-    lines = (line.rstrip("\r") for line in text.split("\n"))
-    return "\n".join(_last_state(line) if "\r" in line else line for line in lines)
+    """Return the text with only the last state of each line."""
+    return "\n".join(last_states(text.split("\n")).values()) if "\r" in text else text
+
+
+def last_states(lines: list[str]) -> dict[int, str]:
+    """Return the last state of each line by its index, without those that a later one replaces."""
+    states: dict[int, str] = {}
+    previous = 0
+    for index, line in enumerate(lines):
+        # tqdm moves down, draws and moves up again if the process has another bar, in any run.
+        if line.startswith("\r") and lines[previous].endswith(_CURSOR_UP):
+            for replaced in range(previous, index):
+                del states[replaced]
+        if line:
+            previous = index
+        text = line.rstrip("\r")
+        states[index] = _last_state(text) if "\r" in text else text
+    return states
 
 
 def _last_state(line: str) -> str:

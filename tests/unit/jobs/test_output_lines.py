@@ -86,6 +86,8 @@ def test_a_line_of_a_megabyte_is_shown_in_part():
         ("loading\r       \r", [""]),
         ("loading\rdone\x1b[K", ["done"]),
         ("loading\x1b[2K\rdone", ["done"]),
+        ("\n\r0\x1b[A\n\r1\x1b[A\n\r2\x1b[A\r2\n", ["", "2"]),
+        ("\n\n\r0\x1b[A\x1b[A\n\n\r1\x1b[A\x1b[A", ["", "", "1"]),
         pytest.param("\r 10%" * 2000 + "\r100%", ["100%"], id="beyond the length limit"),
     ],
 )

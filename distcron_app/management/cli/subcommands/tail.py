@@ -16,7 +16,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_duration
 from distcron_app.jobs.output_lines import LEVELS, level_of
-from distcron_app.jobs.redraws import apply_redraws
+from distcron_app.jobs.redraws import last_states
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
 from distcron_app.management.cli.console import Console
@@ -192,6 +192,8 @@ class _Tail:
         cursor = self._open.setdefault(run.pk, _RunCursor(self._level))
         if not self._only_failed or run.state in Run.BROKEN_STATES:
             lines = cursor.new_lines(run, output)
+            if not self._console.options.as_json:
+                lines = list(last_states(lines).values())
             phase = _phase(run)
             started = ("started", run.attempt)
             if lines and run.started_at and cursor.last_event != started:
@@ -242,7 +244,7 @@ class _Tail:
             return
         # Output of several runs is interleaved, so label each line.
         prefix = "  " if self._is_single_run else f"  {schedule_key(run)} #{run.pk} | "
-        self._console.out.write(prefix + escape_control_characters(apply_redraws(line)))
+        self._console.out.write(prefix + escape_control_characters(line))
 
     def _emit_json(self, event: dict[str, Any]) -> None:
         if self._console.options.is_jsonl:
@@ -279,7 +281,7 @@ class _RunCursor:
 
     def _passes_level(self, line: str) -> bool:
         """Apply ``--level``. A line without a level inherits that of the previous line."""
-        level = level_of(apply_redraws(line))
+        level = level_of(line)
         if level:
             self._is_shown = LEVELS.index(level) >= self._min_level
         return self._is_shown

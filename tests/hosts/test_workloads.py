@@ -55,8 +55,12 @@ STORAGES = {
 }
 MEDIA_ROOT = "out/thumbnails"
 STATIC_ROOT = "out/static_files"
-POST_OFFICE = {"BACKENDS": {"default": "django.core.mail.backends.filebased.EmailBackend"}}
-EMAIL_FILE_PATH = "out/mail_queue"
+mailer = "django.core.mail.backends.filebased.EmailBackend"
+if "MAILERS" in globals():  # from Django 6.1
+    MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": "out/mail_queue"}}}
+else:
+    POST_OFFICE = {"BACKENDS": {"default": mailer}}
+    EMAIL_FILE_PATH = "out/mail_queue"
 """
 SOURCES = Path(__file__).parent / "sources"
 FILES = {

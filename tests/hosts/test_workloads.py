@@ -250,7 +250,7 @@ def test_outcome_output_and_effect_are_those_of_a_shell(host, node, from_shell):
 def test_last_run_is_like_the_first_and_usage_levels_off(host, node, from_shell):
     usage = []
     for batch in range(BATCHES):
-        if batch == BATCHES - 1:
+        if 0 < batch == BATCHES - 1:  # so that the effects are those of the last batch
             for key in from_shell:
                 take_effect(host, key)
         usage += play(host, node, [list(from_shell), *[FUNCTIONS] * 9])

@@ -10,7 +10,7 @@ import copy
 from datetime import date, datetime, timedelta
 
 from django.db import transaction
-from django.db.models import Exists, F, OuterRef, Q, Subquery
+from django.db.models import F, OuterRef, Q
 
 from distcron_app import timetable
 from distcron_app.database.instants import database_now
@@ -33,14 +33,11 @@ def last_occurrence(run: Run) -> datetime:
 def schedules_ahead(now: datetime) -> ScheduleQuerySet:
     """Return the schedules that were planned or decided at a time that is still to come."""
     limit = now + CLOCK_TOLERANCE
-    # The first condition uses the unique key; the second finds a skipped span that began earlier.
-    runs = Run.objects.filter(schedule=OuterRef("pk")).exclude(scheduled_at=None)
-    decided_at = runs.order_by("-scheduled_at").values("finished_at")[:1]
-    return Schedule.objects.alias(decided_at=Subquery(decided_at)).filter(
-        Exists(runs.filter(scheduled_at__gt=limit))
-        | Q(decided_at__gt=limit)
-        | Q(planned_from__gt=limit)
-    )
+    # The second condition finds a skipped span that began earlier.
+    runs = Run.objects.filter(schedule=OuterRef("pk"))
+    return Schedule.objects.alias(
+        last_at=runs.last_scheduled("scheduled_at"), decided_at=runs.last_scheduled("finished_at")
+    ).filter(Q(last_at__gt=limit) | Q(decided_at__gt=limit) | Q(planned_from__gt=limit))
 
 
 def rewind(schedule: Schedule, *, force: bool = False) -> bool:

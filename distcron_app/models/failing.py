@@ -12,9 +12,10 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from django.db.models import Exists, OuterRef, Q, Subquery
+from django.db.models import Exists, F, OuterRef, Q, Subquery
 
 from distcron_app.database.instants import DatabaseNow, UtcDay
+from distcron_app.database.plans import IndexCondition
 
 # A finished schedule has no next run to recover with.
 _FINISHED_PERIOD = timedelta(hours=24)
@@ -27,8 +28,8 @@ def outcomes(run_model: Any) -> Any:
 
 def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subquery:
     """Return an expression for the id of a schedule's latest outcome."""
-    runs = outcomes(run_model).filter(*conditions, schedule=schedule)
-    return Subquery(runs.order_by("-id").values("id")[:1])
+    latest: Subquery = outcomes(run_model).filter(*conditions).of_schedule(schedule).newest()
+    return latest
 
 
 def is_failing(schedule_model: Any) -> Exists:
@@ -45,7 +46,8 @@ def open_failures(latest: Any) -> Any:
     pruned_success = days.objects.filter(
         schedule=OuterRef("schedule"), day__gt=UtcDay(OuterRef("finished_at")), succeeded__gt=0
     )
-    return latest.monitored().filter(~Exists(pruned_success), state__in=latest.model.BROKEN_STATES)
+    is_broken = IndexCondition(F("state"), latest.model.BROKEN_STATES)
+    return latest.monitored().filter(is_broken, ~Exists(pruned_success))
 
 
 def unacknowledged_failures(latest: Any) -> Any:

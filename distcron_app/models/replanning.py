@@ -81,10 +81,8 @@ class History:
     def _newest(self) -> dict[int, datetime | None]:
         stored = [each for each in self._schedules if each.pk is not None]
         model: Any = type(stored[0])
-        runs = model.runs.rel.related_model.objects.filter(
-            schedule=models.OuterRef("pk"), scheduled_at__isnull=False
-        )
-        newest = models.Subquery(runs.order_by("-scheduled_at").values("scheduled_at")[:1])
+        runs = model.runs.rel.related_model.objects.filter(schedule=models.OuterRef("pk"))
+        newest = runs.last_scheduled("scheduled_at")
         rows: Any = models.QuerySet(model, using=router.db_for_write(model, instance=stored[0]))
         rows = rows.filter(pk__in=[each.pk for each in stored]).order_by()
         return dict(rows.values_list("pk", newest))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -17,6 +18,7 @@ from distcron_app.conf.routes import page_url
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.database.plans import ByIndex, Derived, IndexCondition, SortedExact, rarely
 from distcron_app.models.backfills import Backfill
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import (
@@ -51,6 +53,43 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def own(self, environment: Environment | None = None) -> RunQuerySet:
         """Exclude the runs of other environments, unless their names are only labels."""
         return self.filter(unless_label(is_own_run(environment), Run, environment))
+
+    def of_schedule(self, schedule: int | models.OuterRef) -> RunQuerySet:
+        """Return a schedule's runs, newest first, even if it was deleted.
+
+        Ordered by id alone, the database may search all runs for those of an idle schedule.
+        """
+        runs = self.filter(SortedExact(models.F("schedule_id"), schedule))
+        return runs.order_by("schedule_id", "-id")
+
+    def newest(self, column: str = "id", *, skip: int = 0) -> models.Subquery:
+        """After ``of_schedule()``, return a subquery for a column of the newest run."""
+        return ByIndex(self.values(column)[skip : skip + 1], "distcron_run_history")
+
+    def newest_few(self, count: int) -> RunQuerySet:
+        """After ``of_schedule()``, return the newest ``count`` runs."""
+        return Run.objects.filter(pk__in=Derived(self.values("pk")[:count], "distcron_run_history"))
+
+    def last_scheduled(self, column: str) -> models.Subquery:
+        """Of one schedule's runs, return a subquery for a column of the last scheduled one."""
+        ordered = self.filter(scheduled_at__isnull=False).order_by("-schedule_id", "-scheduled_at")
+        return ByIndex(ordered.values(column)[:1], "distcron_run_occurrence")
+
+    def last_finished(self, column: str) -> models.Subquery:
+        """Of one schedule's runs in one state, return a subquery for a column of the last."""
+        ended = self.filter(finished_at__isnull=False)
+        ordered = ended.order_by("-schedule_id", "-state", "-finished_at")
+        return ByIndex(ordered.values(column)[:1], "distcron_run_ended")
+
+    def in_states(self, states: Collection[str]) -> RunQuerySet:
+        """Filter a list by state. The index of states would have all successes read and sorted."""
+        condition = Q(state__in=states)
+        return self.filter(unindexed(condition) if Run.State.SUCCEEDED in states else condition)
+
+    def broken_since(self, at: datetime | DatabaseNow) -> RunQuerySet:
+        """Return the runs that failed or were lost at or after a time, in no order."""
+        is_broken = IndexCondition(models.F("state"), Run.BROKEN_STATES)
+        return self.filter(is_broken, rarely(Q(finished_at__gte=at), self.db)).order_by()
 
     def open(self) -> RunQuerySet:
         """Return runs that are not final."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Coalesce, Concat
+from django.db.models.lookups import IsNull
 
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
@@ -109,8 +110,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def with_last_run(self) -> ScheduleQuerySet:
         """Annotate ``last_run_id``, the newest run of each schedule."""
         runs: Any = self.model.runs.rel.related_model
-        newest = runs.objects.filter(schedule=models.OuterRef("pk")).order_by("-id")
-        return self.annotate(last_run_id=models.Subquery(newest.values("id")[:1]))
+        return self.annotate(last_run_id=runs.objects.of_schedule(models.OuterRef("pk")).newest())
 
     def last_ran_on(self, node: str) -> ScheduleQuerySet:
         """Return schedules whose newest run was on a node of this name."""
@@ -134,8 +134,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def never_ran(self) -> ScheduleQuerySet:
         """Return schedules that have no started run in the retained history."""
         runs: Any = self.model.runs.rel.related_model
-        started = runs.objects.filter(schedule=models.OuterRef("pk"), started_at__isnull=False)
-        return self.filter(~models.Exists(started))
+        started = runs.objects.of_schedule(models.OuterRef("pk")).filter(started_at__isnull=False)
+        # Not NOT EXISTS, which a database may turn into a scan of all runs.
+        return self.filter(IsNull(started.newest(), True))
 
     def mark_invalid(self, reason: str) -> int:
         """Mark schedules as invalid and return their number.

@@ -125,7 +125,7 @@ def error_of(run: Run) -> FailureKey:
 
 
 def _failures(since: datetime, schedule_id: int | None = None) -> RunQuerySet:
-    runs = Run.objects.filter(state__in=Run.BROKEN_STATES, finished_at__gte=since).order_by()
+    runs = Run.objects.broken_since(since)
     return runs if schedule_id is None else runs.filter(schedule=schedule_id)
 
 

@@ -26,8 +26,6 @@ from distcron_app.queries.statistics import RECENT_PERIOD
 # Bounds the search for undelivered notifications.
 _NOTIFICATIONS_READ = 10_000
 _RECENT = timedelta(hours=24)
-# Count only among the newest runs, to bound the cost on a history of millions.
-_RECENT_RUNS = 500_000
 _MESSAGES = {
     "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
     "no_nodes": gettext_lazy("no node is alive"),
@@ -112,13 +110,8 @@ def ping_locks() -> tuple[float | None, str]:
 
 def count_recent_failures() -> Counter[str]:
     """Count the lost and the failed runs of the last 24 hours, by state."""
-    newest = Run.objects.aggregate(newest=Max("pk"))["newest"] or 0
-    runs = Run.objects.monitored().filter(
-        pk__gt=newest - _RECENT_RUNS,
-        state__in=Run.BROKEN_STATES,
-        finished_at__gte=DatabaseNow(-_RECENT),
-    )
-    return Counter(dict(runs.order_by().values_list("state").annotate(count=Count("pk"))))
+    runs = Run.objects.broken_since(DatabaseNow(-_RECENT)).monitored()
+    return Counter(dict(runs.values_list("state").annotate(count=Count("pk"))))
 
 
 def failing_runs() -> dict[int, int]:
@@ -132,7 +125,7 @@ def failing_outcomes() -> Any:
 
 
 def _latest_failures() -> Any:
-    """Return the failed and lost runs that are the latest outcome of their schedule."""
+    """Return latest outcomes of schedules, among which are all the failed and lost ones."""
     failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
     if connections[failures.db].vendor == "postgresql":
         # A partial index holds just the failures, so healthy schedules cost nothing.
@@ -140,7 +133,7 @@ def _latest_failures() -> Any:
         later = outcomes(Run).filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
         return failures.filter(~Exists(later), pk__in=latest)
     newest = latest_outcome(Run, OuterRef("pk"))
-    return failures.filter(pk__in=Schedule.objects.order_by().values(latest=newest))
+    return Run.objects.filter(pk__in=Schedule.objects.order_by().values(latest=newest)).order_by()
 
 
 def _undelivered() -> Any:

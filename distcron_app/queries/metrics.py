@@ -15,7 +15,7 @@ from datetime import datetime
 from itertools import accumulate, islice
 from typing import Any
 
-from django.db.models import Count, OuterRef, Q, Subquery, Sum
+from django.db.models import Count, OuterRef, Q, Sum
 
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.nodes import computed_state
@@ -273,11 +273,10 @@ def _schedules(now: datetime) -> Iterator[Family]:
 
 def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
     """Yield per-schedule gauges. Those beyond ``limit`` share one series with the worst value."""
-    runs = Run.objects.filter(schedule=OuterRef("pk"))
-    succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__isnull=False)
+    succeeded = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).select_related("calendar")
     rows = active.annotate(
-        succeeded_at=Subquery(succeeded.order_by("-finished_at").values("finished_at")[:1]),
+        succeeded_at=succeeded.last_finished("finished_at"),
         last_outcome_id=latest_outcome(Run, OuterRef("pk")),
     )
     schedules: list[Any] = list(rows.order_by("-priority", "pk")[:_MAX_SCHEDULES])

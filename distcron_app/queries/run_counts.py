@@ -22,7 +22,9 @@ from django.db import transaction
 from django.db.models import Case, Count, Max, Q, Sum, Value, When
 
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, database_now
+from distcron_app.database.plans import rarely
 from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts
+from distcron_app.models.runs import unindexed
 
 OUTCOMES = ("succeeded", "failed", "cancelled", "lost", "skipped")
 # Histogram buckets, in seconds.
@@ -112,8 +114,8 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     # Read first and left out of this count, so that a run ending meanwhile is counted once.
     last_id = Run.objects.aggregate(last=Max("pk"))["last"] or 0
     active = list(runs.filter(state__in=Run.ACTIVE_STATES).values_list("pk", flat=True))
-    ended = runs.filter(state__in=OUTCOMES, pk__lte=last_id).exclude(pk__in=active)
-    fresh, new_durations = _tally(names, _uncounted(ended, row, until))
+    is_ended = Q(schedule__in=list(names), state__in=OUTCOMES, pk__lte=last_id) & ~Q(pk__in=active)
+    fresh, new_durations = _tally(names, _uncounted(is_ended, row, until))
     lost = runs.filter(state=Run.State.LOST, finished_at__gt=until - _LATE_REPORT)
     durations = sum(new_durations.values(), DurationHistogram(**row.counts.get("durations", {})))
     seconds: Mapping[str, float] = row.counts.get("seconds", {})
@@ -141,16 +143,17 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     }
 
 
-def _uncounted(ended: RunQuerySet, row: ScheduleCounts, until: datetime) -> Iterator[RunQuerySet]:
+def _uncounted(is_ended: Q, row: ScheduleCounts, until: datetime) -> Iterator[RunQuerySet]:
     """Yield the runs that ended since the last count, then earlier ones stored since then."""
-    yield ended.filter(finished_at__gt=row.until, finished_at__lte=until)
+    runs = Run.objects.order_by()
+    yield runs.filter(is_ended, finished_at__gt=row.until, finished_at__lte=until)
     if "last_id" in row.counts:
         was_pending = (
-            Q(pk__gt=row.counts["last_id"])
+            rarely(Q(pk__gt=row.counts["last_id"]), runs.db)
             | Q(pk__in=row.counts["active"])
             | Q(pk__in=row.counts["lost"], late=True)
         )
-        yield ended.filter(was_pending, finished_at__lte=row.until)
+        yield runs.filter(was_pending, unindexed(is_ended & Q(finished_at__lte=row.until)))
 
 
 def _ranked(limit: int) -> list[str]:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from django.db.models import BooleanField, Exists, F, Func, OuterRef, QuerySet, Subquery
+from django.db.models import Exists, F, Lookup, OuterRef, QuerySet
 from django.db.models.functions import Coalesce, Left, Right
 from django.db.models.lookups import Exact
 
@@ -21,7 +21,7 @@ from distcron_app.models import (
     RunQuerySet,
     Schedule,
 )
-from distcron_app.queries.run_search import PAGE_SIZE, runs_matching, with_schedule_and_node
+from distcron_app.queries.run_search import PAGE_SIZE, with_schedule_and_node
 
 TIMED_STATES = ("succeeded", "failed")  # the states that duration statistics include
 
@@ -125,13 +125,13 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
     Schedules without runs and runs waiting in a backfill are left out.
     """
     # Find each schedule's lowest id with one index lookup, however long its history is.
-    history = Run.objects.begun_or_due().filter(schedule=OuterRef("pk")).order_by("-id")
-    first = Subquery(history.values("id")[count - 1 : count])
+    history = Run.objects.begun_or_due().of_schedule(OuterRef("pk"))
+    first = history.newest(skip=count - 1)
     starts = Schedule.objects.filter(pk__in=schedule_ids).order_by().values_list("pk", first)
     by_schedule: dict[int, list[BriefRun]] = {}
     if not starts:
         return by_schedule
-    in_range = Run.objects.begun_or_due().filter(_InIdRanges(*starts))
+    in_range = Run.objects.begun_or_due().filter(_InIdRanges(list(starts)))
     duration = SecondsBetween("started_at", "finished_at")
     runs = in_range.order_by().values_list("pk", "state", duration, "schedule")
     # Sort here: there are few rows, and no database merges many ranges cheaply.
@@ -153,40 +153,38 @@ def runs_by_id(run_ids: Iterable[int]) -> dict[int, Run]:
     return Run.objects.only(*columns).in_bulk(list(run_ids))
 
 
-def recent_runs(schedule_id: int, states: Iterable[str]) -> RunQuerySet:
-    """Return the runs in these states among a schedule's newest 10,000.
+def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
+    """Return a schedule's runs or, given states, those in them among its newest 10,000.
 
     Without the limit, a rare state would scan the schedule's whole history.
     """
-    newest = Run.objects.filter(schedule=schedule_id).order_by("-id").values("id")
-    first = Coalesce(Subquery(newest[_MAX_RECENT_RUNS : _MAX_RECENT_RUNS + 1]), 0)
-    return runs_matching(schedule_id=schedule_id, states=states).filter(id__gte=first)
+    runs = Run.objects.of_schedule(schedule_id)
+    if not states:
+        return runs
+    return runs.filter(state__in=states, id__gte=Coalesce(runs.newest(skip=_MAX_RECENT_RUNS), 0))
 
 
 def timed_runs(schedule_id: int, count: int = 200) -> list[Run]:
     """Return a schedule's newest succeeded and failed runs, for duration statistics."""
-    runs = Run.objects.filter(
-        schedule=schedule_id, state__in=TIMED_STATES, started_at__isnull=False
+    runs = Run.objects.of_schedule(schedule_id).filter(
+        state__in=TIMED_STATES, started_at__isnull=False
     )
     columns = ("schedule_id", "state", "due_at", "started_at", "finished_at")
-    return list(runs.order_by("-id").only(*columns)[:count])
+    return list(runs.newest_few(count).only(*columns))
 
 
-class _InIdRanges(Func):
+class _InIdRanges(Lookup):
     """Match runs against (schedule id, minimum run id) pairs.
 
-    Building a Q object per pair would take longer than the query.
+    Building a Q object per pair would take longer than the query. On MySQL, Django compares any
+    condition but a lookup with true, which hides it from the index.
     """
 
-    output_field: Any = BooleanField()
-
-    def __init__(self, *starts: tuple[int, int | None]) -> None:
+    def __init__(self, starts: Iterable[tuple[int, int | None]]) -> None:
         super().__init__(F("schedule"), F("id"))
-        self._starts = starts
+        self._starts = tuple(starts)
 
-    def as_sql(  # type: ignore[override]
-        self, compiler: Any, connection: Any, **options: Any
-    ) -> tuple[str, list[Any]]:
+    def as_sql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         (schedule, _), (key, _) = map(compiler.compile, self.get_source_expressions())
         parts = (f"({schedule} = {pk:d} AND {key} >= {start or 0:d})" for pk, start in self._starts)
-        return f"({' OR '.join(parts)})", []
+        return f"({' OR '.join(parts)})", ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from django.db.models import Exists, Subquery
+from django.db.models import Exists
 
 from distcron_app.models import Run, Schedule
 
@@ -30,11 +30,11 @@ class LastOutcomes:
 
 def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     """Return the schedule's last outcomes in one query."""
-    finished = Run.objects.filter(schedule=schedule_id, finished_at__isnull=False).values("pk")
+    own = Run.objects.filter(schedule=schedule_id)
     # One subquery per state, so that each is a single index lookup.
-    latest = [finished.filter(state=state).order_by("-finished_at") for state in _OUTCOME_STATES]
+    latest: Any = [own.filter(state=state).last_finished("pk") for state in _OUTCOME_STATES]
     runs: list[Any] = list(
-        Run.objects.filter(pk__in=[Subquery(query[:1]) for query in latest])
+        Run.objects.filter(pk__in=latest)
         .only("state", "reason", "error", "started_at", "finished_at")
         .annotate(is_failing=Exists(Schedule.objects.filter(pk=schedule_id).failing()))
         .order_by("-finished_at", "-pk")

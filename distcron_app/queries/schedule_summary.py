@@ -114,7 +114,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
 
 def summarize_failures(now: datetime) -> list[ScheduleFailures]:
     """Return the unsilenced failures of the last day."""
-    runs = Run.objects.filter(state__in=Run.BROKEN_STATES, finished_at__gte=now - RECENT_PERIOD)
+    runs = Run.objects.broken_since(now - RECENT_PERIOD)
     return count_failures(runs.monitored().not_silenced())
 
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from datetime import UTC, date, datetime, time, tzinfo
 from typing import Any
 
-from django.db.models import OuterRef, Subquery
+from django.db.models import OuterRef
 
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.command_names import command_line
@@ -106,8 +106,8 @@ class ScheduleStatus:
 
 def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     """Return the status of each schedule, in the queryset's order. Seven queries."""
-    newest = Run.objects.filter(schedule=OuterRef("pk"), state__in=_OUTCOMES).order_by("-id")
-    annotated: Any = schedules.with_failing().annotate(outcome_id=Subquery(newest.values("id")[:1]))
+    newest = Run.objects.of_schedule(OuterRef("pk")).filter(state__in=_OUTCOMES).newest()
+    annotated: Any = schedules.with_failing().annotate(outcome_id=newest)
     rows = list(annotated.values_list("pk", "outcome_id", "is_failing"))
     ids = {pk: outcome_id for pk, outcome_id, _is_failing in rows}
     failing = {pk for pk, _outcome_id, is_failing in rows if is_failing}

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, Exists, F, OuterRef, Q, Subquery, Value
+from django.db.models import BigIntegerField, Exists, F, OuterRef, Q, Value
 from django.db.models.functions import Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -253,14 +253,14 @@ def _unclaimed(runs: Any, late: datetime) -> Any:
 
 def _history(column: str) -> Any:
     """Return the runs of the outer query's schedule that started or were held up, newest first."""
-    runs = Run.objects.filter(schedule=OuterRef(column), trigger__in=Run.AUTOMATIC_TRIGGERS)
+    runs = Run.objects.of_schedule(OuterRef(column)).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
     # Other skips, such as holidays, neither extend nor end a streak.
     held_up = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.EXPIRED])
-    return runs.filter(Q(attempt__gt=0) | held_up).order_by("-id")
+    return runs.filter(Q(attempt__gt=0) | held_up)
 
 
 def _last_held_up(queryset: Any, column: str) -> Any:
-    last_attempt = Subquery(_history(column).values("attempt")[:1])
+    last_attempt = _history(column).newest("attempt")
     return queryset.alias(last_attempt=last_attempt).filter(last_attempt=0)
 
 
@@ -271,7 +271,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     """
     if not (suspects and limit):
         return {}
-    ids = _history("pk").values("id")
+    runs = _history("pk")
     # A run within its timeout takes as long as was allowed for.
     has_timeout = Q(run_timeout_seconds__isnull=False) | Q(total_timeout_seconds__isnull=False)
     is_running = Exists(Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.RUNNING))
@@ -282,15 +282,15 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     return dict(
         active.exclude(has_timeout & Q(is_running) & ~Q(pk__in=overdue))
         .alias(
-            by_count=Subquery(ids[limit - 1 : limit]),
-            by_age=Subquery(ids.filter(due_at__lt=since)[:1]),
+            by_count=runs.newest(skip=limit - 1),
+            by_age=runs.filter(due_at__lt=since).newest(),
         )
         .annotate(first=Least("by_count", "by_age"))
         # Not NOT EXISTS, which PostgreSQL turns into a scan of all runs.
-        .alias(started=Subquery(ids.filter(attempt__gt=0, id__gte=OuterRef("first"))[:1]))
+        .alias(started=runs.filter(attempt__gt=0, id__gte=OuterRef("first")).newest())
         .filter(by_count__isnull=False, by_age__isnull=False, started__isnull=True)
         .order_by("pk")
-        .values_list("pk", Subquery(ids[:1]))
+        .values_list("pk", runs.newest())
     )
 
 

@@ -9,10 +9,10 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 
-from django.db.models import Case, Count, Max, OuterRef, Q, Subquery, Sum, Value, When
+from django.db.models import Case, Count, Max, Q, Sum, Value, When
 
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, UtcDay, database_now
-from distcron_app.models import Run, RunDay, Schedule
+from distcron_app.models import Run, RunDay
 from distcron_app.queries.runs import TIMED_STATES, BriefRun
 
 # How long a failure counts as recent.
@@ -40,10 +40,8 @@ class DayCounts:
 
 def recent_failures(schedule_ids: Sequence[int]) -> dict[int, int]:
     """Return how many runs failed or were lost in the last 24 hours, by schedule id."""
-    # A correlated subquery: with one GROUP BY, PostgreSQL would read every failure.
-    count = Subquery(_recent_failure_counts(schedule=OuterRef("pk")).values("count"))
-    counted = Schedule.objects.filter(pk__in=schedule_ids).order_by().values_list("pk", count)
-    return {pk: total for pk, total in counted if total}
+    counted = _recent_failure_counts(schedule__in=schedule_ids)
+    return dict(counted.values_list("schedule", "count"))
 
 
 def by_recent_failures() -> Case:
@@ -61,8 +59,7 @@ def by_recent_failures() -> Case:
 
 
 def _recent_failure_counts(**filters: Any) -> Any:
-    failed = Run.objects.filter(state__in=Run.BROKEN_STATES, **filters)
-    recent = failed.filter(finished_at__gte=DatabaseNow(-RECENT_PERIOD)).order_by()
+    recent = Run.objects.broken_since(DatabaseNow(-RECENT_PERIOD)).filter(**filters)
     return recent.values("schedule").annotate(count=Count("pk"))
 
 

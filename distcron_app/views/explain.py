@@ -70,7 +70,7 @@ class ExplainPage(Page):
             return {}
         skipped = recent_runs(schedule.pk, [Run.State.SKIPPED])
         planned = with_schedule_and_node(skipped.filter(scheduled_at__isnull=False))
-        return {"recent_skips": planned.order_by("-id")[:_MAX_RECENT_SKIPS]}
+        return {"recent_skips": planned[:_MAX_RECENT_SKIPS]}
 
     def _candidates(self, name: str) -> dict[str, Any]:
         """Return the schedules that match ``name``."""

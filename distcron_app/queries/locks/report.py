@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from datetime import datetime
 from typing import Protocol, runtime_checkable
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from distcron_app.conf import STANDARD
 from distcron_app.errors import ConfigurationError, LockUnavailable
@@ -24,6 +24,7 @@ from distcron_app.locks import (
 )
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.models import Run, Schedule
+from distcron_app.models.runs import unindexed
 from distcron_app.queries.locks.owners import LockOwners, lock_name_for_run
 from distcron_app.queries.locks.types import (
     EXPIRES,
@@ -134,7 +135,11 @@ def lock_for_run(run: Run, now: datetime) -> LockReport:
 
 
 def _schedule_report(schedule: Schedule, name: str, now: datetime) -> LockReport:
-    runs = _keyed_runs() if is_scope_lock(name) else Run.objects.filter(schedule=schedule)
+    runs = (
+        _keyed_runs()
+        if is_scope_lock(name)
+        else Run.objects.filter(unindexed(Q(schedule=schedule)))
+    )
     active = [run for run in _active_runs(runs) if lock_name_for_run(run) == name]
     report = _report_at_levels([schedule.lock_level], name, active, now)
     if report.locks or not active:
@@ -313,7 +318,7 @@ def _active_runs(runs: QuerySet[Run]) -> list[Run]:
     active = active.exclude(state=Run.State.CLAIMED, node=None)
     # Neither does a run that waits for a task's outcome.
     active = active.exclude(node=None, result__isnull=False)
-    return list(active.defer("checkpoint").order_by("id"))
+    return sorted(active.defer("checkpoint").order_by(), key=lambda run: run.pk)
 
 
 def _missing_lock(name: str, run: Run, now: datetime) -> HeldLock:

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from django.db.models import Q, Subquery
 from django.utils.translation import gettext as _
 
+from distcron_app.database.plans import Derived
 from distcron_app.models import (
     TIMETABLE_FIELDS,
     AuditEntry,
@@ -17,6 +18,7 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
+from distcron_app.models.runs import unindexed
 from distcron_app.models.zones import zone_or_default
 from distcron_app.timetable import Timetable, WallTimetable, clock_change, parts
 from distcron_app.timetable.calendars import Excluding
@@ -70,9 +72,15 @@ class Inquiry:
         own = Q(schedule=self.schedule.pk)
         # A chained run inherits its time from the schedule that triggered it.
         started = ChainStart.objects.filter(own & within("scheduled_at")).order_by("pk")
-        wanted = own & within("scheduled_at") | own & within("nominal_at")
-        wanted |= own & within("effective_at")
-        runs = Run.objects.filter(wanted | Q(pk=Subquery(started.values("pk")[:1])))
+        conditions = (
+            own & within("scheduled_at"),
+            own & within("nominal_at"),
+            within("effective_at") & Q(unindexed(own)),
+            Q(pk=Subquery(started.values("pk")[:1])),
+        )
+        # With OR, the database would read all runs of the schedule.
+        first, *others = (Run.objects.filter(each).order_by().values("pk") for each in conditions)
+        runs = Run.objects.filter(pk__in=Derived(first.union(*others, all=True).order_by()))
         return list(runs.select_related("node", "schedule").order_by("-id"))
 
     @property

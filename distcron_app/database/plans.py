@@ -1,0 +1,66 @@
+"""Expressions that steer the query planners without changing a result."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from django.db import connections
+from django.db.models import BooleanField, Func, Q, QuerySet, Subquery
+from django.db.models.lookups import Exact, In
+
+# The first table of a subquery, and its alias.
+_TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")
+
+
+class ByIndex(Subquery):
+    """A subquery of plain columns for which MySQL and MariaDB must use the index, if one is named.
+
+    Order it by all the columns of the index. MySQL sorts otherwise, even if the leading ones are
+    compared with the outer row.
+    """
+
+    def __init__(self, queryset: QuerySet[Any, Any], index: str = "") -> None:
+        super().__init__(queryset)
+        self._index = index
+
+    def as_mysql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        sql, params = self.as_sql(compiler, connection)
+        hint = f" FORCE INDEX ({self._index})" if self._index else ""
+        return _TABLE.sub(rf"\g<0>{hint}", sql, count=1), params
+
+
+class Derived(ByIndex):
+    """A slice or union for an ``in`` lookup. MySQL needs both as a derived table."""
+
+    template = "(SELECT * FROM (%(subquery)s) derived)"
+
+
+class SortedExact(Exact):
+    """An equality whose column PostgreSQL keeps in ORDER BY, so only its indexes give the order."""
+
+    def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        column, column_params = self.process_lhs(compiler, connection)
+        value, params = self.process_rhs(compiler, connection)
+        return f"{column} = ANY(ARRAY[{value}]::bigint[])", (*column_params, *params)
+
+
+class IndexCondition(In):
+    """The condition of a partial index, given as a column and constants in the index's order.
+
+    SQLite matches it only with literals. It has no statistics by default, so it would also prefer
+    any full index on the column.
+    """
+
+    def as_sqlite(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        column, params = self.process_lhs(compiler, connection)
+        values = ", ".join(f"'{value}'" for value in self.rhs)
+        return f"likely({column} IN ({values}))", params
+
+
+def rarely(comparison: Q, using: str) -> Q:
+    """Tell SQLite that few rows are in a range. It would expect much of the table to be."""
+    if connections[using].vendor != "sqlite":
+        return comparison
+    template = "likelihood(%(expressions)s, 0.000001)"
+    return Q(Func(comparison, template=template, output_field=BooleanField()))

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from django.db import transaction
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import OuterRef, QuerySet
 from django.utils.translation import gettext_noop
 
 from distcron_app import lifecycle
@@ -178,8 +178,7 @@ def _delay(reason: str) -> float:
 
 def _with_last_occurrence(schedules: ScheduleQuerySet) -> dict[int, tuple[Schedule, datetime]]:
     """Return each schedule by id, with the time up to which every occurrence has been decided."""
-    runs = Run.objects.filter(schedule=OuterRef("pk"), scheduled_at__isnull=False)
-    newest_id = Subquery(runs.order_by("-scheduled_at").values("pk")[:1])
+    newest_id = Run.objects.filter(schedule=OuterRef("pk")).last_scheduled("pk")
     rows: list[Any] = list(schedules.annotate(newest_id=newest_id).prefetch_related("calendar"))
     newest = Run.objects.in_bulk([row.newest_id for row in rows if row.newest_id])
     found = {}

@@ -13,7 +13,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection, models
-from django.db.models import OuterRef, Subquery
+from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -273,17 +273,16 @@ def _planned_before(zones: str, environment: Environment) -> ScheduleQuerySet:
 @compiled
 def _failing(environment: Environment) -> models.QuerySet[Any]:
     """Return the schedules with automatic pausing whose latest outcome is a failure."""
-    outcomes = Run.objects.filter(
-        schedule=OuterRef("pk"),
+    outcomes = Run.objects.of_schedule(OuterRef("pk")).filter(
         trigger__in=Run.AUTOMATIC_TRIGGERS,
         state__in=[Run.State.SUCCEEDED, *Run.BROKEN_STATES],
-    ).order_by("-id")
+    )
     watched: models.QuerySet[Any] = (
         Schedule.objects.watched()
         .here(environment)
         .annotate(
-            outcome_id=Subquery(outcomes.values("id")[:1]),
-            outcome_state=Subquery(outcomes.values("state")[:1]),
+            outcome_id=outcomes.newest(),
+            outcome_state=outcomes.newest("state"),
         )
     )
     return watched.filter(outcome_state__in=Run.BROKEN_STATES)

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet, Subquery
+from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
 
 from distcron_app.conf import NOBODY, Config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
@@ -23,6 +23,7 @@ from distcron_app.database.instants import DatabaseNow, SecondsBetween
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
+from distcron_app.models.runs import unindexed
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
 Event = Notification.Event
@@ -81,10 +82,11 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
     """Return the unreported events after ``since``. Read-only."""
     stored = _Search(Schedule.objects.here(), config, since, now)
     events = [*stored.run_events(), *stored.pauses()]
-    deleted = DeletedSchedule.objects.here().filter(
-        ~Exists(Schedule.objects.filter(pk=OuterRef("pk")))
-    )
+    deleted = DeletedSchedule.objects.here()
     if deleted.exists():
+        # Read apart: with outdated statistics, PostgreSQL would loop over all three tables at once.
+        restored = Schedule.objects.filter(pk__in=deleted.values("pk")).order_by()
+        deleted = deleted.exclude(pk__in=list(restored.values_list("pk", flat=True)))
         events += _Search(deleted, config, since, now).run_events()
     return events
 
@@ -201,7 +203,8 @@ class _Search:
             Exists(paused), trigger=Run.Trigger.BACKFILL, state__in=Run.BROKEN_STATES
         )
         one_offs = self._ended_runs(Q(kind=Schedule.Kind.ONCE), triggers=Run.Trigger.values).filter(
-            is_dropped | is_failed_stand_in, state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES)
+            unindexed(is_dropped | is_failed_stand_in),
+            state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES),
         )
         ids = failed.values_list("pk").union(one_offs.values_list("pk"), all=True).order_by()
         return [pk for (pk,) in ids]
@@ -245,14 +248,13 @@ class _Search:
             return
         runs = Run.objects.filter(is_own_run(), schedule=OuterRef("pk"), finished_at__lte=_PRESENT)
         succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=self._since)
-        newest = succeeded.order_by("-finished_at")
         failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
         latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk")), is_own_run()))
         schedules = (
             self._schedules.filter(pk__in=inline_ids(spans))
             .annotate(
-                success_at=Subquery(newest.values("finished_at")[:1]),
-                success=Subquery(newest.values("pk")[:1]),
+                success_at=succeeded.last_finished("finished_at"),
+                success=succeeded.last_finished("pk"),
             )
             .filter(success_at__isnull=False)
             .annotate(

@@ -17,9 +17,10 @@ from typing import Any, Literal
 from django.db import connections
 from django.db.models import F, Q, QuerySet, Subquery
 from django.db.models.functions import Coalesce
-from django.db.models.lookups import Exact, In
+from django.db.models.lookups import In
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.database.plans import Derived
 from distcron_app.database.text_search import contains
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
@@ -105,12 +106,12 @@ class RunSearch:
 
     def _unbounded(self) -> RunQuerySet:
         """Apply all conditions except ``since`` and ``until``."""
-        exact = {
-            "state__in": self.states,
-            "trigger": self.trigger,
-            "queue": self.queue,
-        }
+        exact = {"trigger": self.trigger, "queue": self.queue}
         runs = self._in_scope().filter(**{name: value for name, value in exact.items() if value})
+        if self.states and self.schedule_id:
+            runs = runs.filter(state__in=self.states)
+        elif self.states:
+            runs = runs.in_states(self.states)
         if self.nodes is not None:
             runs = runs.filter(In(F("node_id"), list(self.nodes)))
         if self.of_schedules is not None:
@@ -224,11 +225,11 @@ class RunSearch:
     def _in_scope(self) -> RunQuerySet:
         """Apply the conditions, other than the period, that an index supports on every database."""
         runs = Run.objects.all()
+        if self.schedule_id is not None:
+            runs = runs.of_schedule(self.schedule_id)
         if self.since or self.until:
             # In id order, every newer run would be read before the requested period.
             runs = runs.order_by(*_BY_DUE)
-        if self.schedule_id is not None:
-            runs = runs.filter(Exact(F("schedule_id"), self.schedule_id))
         return runs if self.backfill_id is None else runs.filter(backfill=self.backfill_id)
 
     def _scan_limit(self) -> int | None:
@@ -254,9 +255,9 @@ class RunSearch:
             beyond = ids[limit - 1 :]
         # Counting rows would cost as much as the other filters do, so they scan a range of ids.
         elif cursor.get("after") is not None or cursor.get("is_last"):
-            beyond = ids.filter(id__gte=Subquery(ids[:1]) + (limit - 1))
+            beyond = ids.filter(id__gte=(ids.first() or 0) + (limit - 1))
         else:
-            beyond = ids.filter(id__lte=Subquery(ids[:1]) - (limit - 1))
+            beyond = ids.filter(id__lte=(ids.first() or 0) - (limit - 1))
         boundary = list(beyond[:2])
         return boundary[0] if len(boundary) == 2 else None
 
@@ -282,10 +283,14 @@ def run_page(
     """
     size = size or PAGE_SIZE
     ordered = _from_cursor(runs, before=before, after=after, top=top, is_last=is_last)
-    rows = list(with_schedule_and_node(ordered)[: size + 1])
+    # The ids come first, because MySQL would join and sort all runs before it applies the limit.
+    listed = Run.objects.filter(pk__in=Derived(ordered.values("pk")[: size + 1]))
+    listed = listed.order_by(*runs.query.order_by or ["-id"])
+    is_upward = after is not None or is_last
+    rows = list(with_schedule_and_node(listed.reverse() if is_upward else listed))
     onward = rows[size - 1].pk if len(rows) > size else None
     back = rows[0].pk if rows else None
-    if after is not None or is_last:
+    if is_upward:
         return RunListPage(rows=rows[:size][::-1], older=None if is_last else back, newer=onward)
     return RunListPage(rows=rows[:size], older=onward, newer=None if before is None else back)
 

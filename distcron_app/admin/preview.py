@@ -281,8 +281,8 @@ def _notes(
 ) -> list[Note]:
     """Return the notes that apply to the whole schedule."""
     timetable = schedule.timetable()
-    runs = Run.objects.filter(schedule_id=schedule.pk).order_by("-id") if schedule.pk else None
-    p95 = None if runs is None else p95_duration(runs[:_SAMPLE_SIZE])
+    runs = Run.objects.of_schedule(schedule.pk) if schedule.pk else None
+    p95 = None if runs is None else p95_duration(runs.newest_few(_SAMPLE_SIZE))
     warnings = timetable_warnings(timetable, after=now, p95=p95)
     notes = [_note(mark, timetable, layout) for mark in warnings]
     if schedule.kind == Schedule.Kind.CRON:

@@ -50,6 +50,15 @@ else:
     _AttemptInline = base.TabularInline
 
 
+class StateFilter(admin.ChoicesFieldListFilter):
+    """Filters by state, without sorting all runs for the most common one."""
+
+    def queryset(self, request: HttpRequest, queryset: Any) -> Any:
+        if self.used_parameters.keys() == {self.lookup_kwarg}:
+            return queryset.in_states(self.used_parameters[self.lookup_kwarg])
+        return super().queryset(request, queryset)
+
+
 class ReasonFilter(admin.ChoicesFieldListFilter):
     """Filters by reason, without the empty choice, which would be an invisible link."""
 
@@ -62,6 +71,11 @@ class ReasonFilter(admin.ChoicesFieldListFilter):
     def choices(self, changelist: Any) -> Iterator[Any]:
         found = super().choices(changelist)
         return (choice for choice in found if str(choice["display"]) not in self._labels)
+
+    def queryset(self, request: HttpRequest, queryset: Any) -> Any:
+        rows: Any = super().queryset(request, queryset)
+        # SQLite uses the index of reasons only if the query repeats its condition.
+        return rows.exclude(reason="") if self.lookup_val and all(self.lookup_val) else rows
 
 
 class AttemptReasonFilter(ReasonFilter):
@@ -107,7 +121,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         "reason_shown",
     )
     list_display_links = ("number_shown", "state_shown")
-    list_filter = ("state", "trigger", ("reason", ReasonFilter))
+    list_filter = (("state", StateFilter), "trigger", ("reason", ReasonFilter))
     # The schedule list links to a schedule's failures.
     linked_lookups = ("schedule__id__exact", "state__in")
     # Only enables the search box; get_search_results() does the search.

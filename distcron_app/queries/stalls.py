@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.db.models import BigIntegerField, Exists, F, OuterRef, Q, Value
-from django.db.models.functions import Least
+from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -242,13 +242,13 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
 def _unclaimed(runs: Any, late: datetime) -> Any:
     """Return queued runs that are overdue although no other run is in their way."""
     # A run that waited for its predecessor gets the grace period from when that ended.
-    just_ended = Run.objects.filter(
-        schedule=OuterRef("schedule"),
-        state__in=[Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES],
-        finished_at__gte=late,
-    )
     overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()
-    return overdue.startable().filter(~Exists(just_ended))
+    own = Run.objects.filter(schedule=OuterRef("schedule"))
+    # One lookup for each state. For NOT EXISTS, MySQL may read the whole table.
+    for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
+        ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
+        overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
+    return overdue.startable()
 
 
 def _history(column: str) -> Any:

@@ -44,6 +44,9 @@ class History:
         self._stopped = self._newest.get(schedule_name="Stopped").schedule_id
         Run.objects.filter(schedule=self._stopped).delete()
         make_run(stuck.schedule, "running", id=run.pk + 1, attempt=1, node=nodes[0], started_at=at)
+        # Overdue runs, for which pages and alerts look for a cause.
+        for number, each in enumerate(self._newest.filter(schedule_name__startswith="Usual"), 2):
+            make_run(each.schedule, "queued", id=run.pk + number, due_at=at - timedelta(hours=1))
         Attempt.objects.create(id=_NEWEST_ID, run=run, number=1, fencing_token=0, ended_at=at)
 
     def extend(self, length):

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import models
+from django.db import connections, models
 from django.db.models import Exists, Q
 from django.db.models.functions import Coalesce
 from django.utils.translation import gettext
@@ -188,7 +188,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         # Compare keys exactly, as Python does. A collation may treat different keys as equal.
         exact_key = ExactText("concurrency_key")
         executing = Run.objects.filter(state__in=Run.ACTIVE_STATES)
-        schedule_runs = executing.filter(schedule=models.OuterRef("schedule"))
+        schedule_runs = _executing_in_schedule()
         scope_runs = (
             executing.exclude(concurrency_key="")
             .filter(concurrency_key=models.OuterRef("concurrency_key"))
@@ -227,9 +227,7 @@ def next_backfill_runs(environment: Environment | None = None) -> models.QuerySe
     """
     waiting = Run.objects.filter(unindexed(_waits_in_backfill()), backfill=models.OuterRef("pk"))
     first = models.Subquery(waiting.order_by("nominal_at").values("pk")[:1])
-    active = Run.objects.filter(
-        schedule=models.OuterRef("schedule"), state__in=Run.ACTIVE_STATES
-    ).order_by()
+    active = _executing_in_schedule()
     own_count = Coalesce(_count(active.filter(backfill=models.OuterRef("pk")), "backfill"), 0)
     sequential = Q(overlap=Backfill.Overlap.ONE_BY_ONE) & Q(~Exists(active))
     concurrent = Q(overlap=Backfill.Overlap.SIDE_BY_SIDE) & (
@@ -246,6 +244,15 @@ def unindexed(condition: Q) -> models.Case:
     whole index of open runs for each outer row.
     """
     return models.Case(models.When(condition, then=True), default=False)
+
+
+def _executing_in_schedule() -> RunQuerySet:
+    """Return the claimed and running runs of the outer row's schedule."""
+    runs = Run.objects.filter(state__in=Run.ACTIVE_STATES, schedule=models.OuterRef("schedule"))
+    if connections[runs.db].vendor == "sqlite":
+        # Only SQLite cannot infer that the index of open runs has them all.
+        runs = runs.filter(IndexCondition(models.F("state"), Run.OPEN_STATES))
+    return runs.order_by()
 
 
 def _at_limit(runs: Any, column: str, limit: models.Case) -> Any:

@@ -36,7 +36,7 @@ BENCHMARKS: Mapping[str, int] = {
     "timetable": 1,
     "contention": 3,
     "memory": 4,
-    "pages": 3,
+    "pages": 20,
     "failover": 6,
     "latency": 8,
     "scale": 10,

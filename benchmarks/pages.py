@@ -1,11 +1,11 @@
 """Benchmark the dashboard and admin with a large history.
 
-    python -m benchmarks.pages [--quick] [--rounds 5] [--runs 1000000]
+    python -m benchmarks.pages [--quick] [--rounds 5] [--runs 1000000] [PostgreSQL] [MySQL] …
 
-Prints one JSON line. The database has 1,000 schedules, their runs (some with long output), nodes,
-totals and audit entries. A superuser requests each page through Django's test client with cold
-caches. Reports the median times and any unbounded COUNT queries on runs. The pages of everyday
-tasks are then requested with 2,000 schedules.
+Prints one JSON line. Each database in turn gets 1,000 schedules, their runs (some with long
+output), nodes, totals and audit entries. A superuser requests each page through Django's test
+client with cold caches. Reports the median times and any unbounded COUNT queries on runs. The pages
+of everyday tasks are then requested with 2,000 schedules.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import psycopg
-
+from benchmarks import mysql
+from benchmarks.databases import BASELINE, DATABASES
 from benchmarks.figures import Target, machine, summary, target
 from benchmarks.nodes import Nodes
 from benchmarks.reporting import progress, read_options, report, show
-from benchmarks.servers import server_versions, until
+from benchmarks.servers import mariadb_and_sqlite_versions, server_versions, until
 
 MAX_SECONDS = 0.3
 SCHEDULES = 1_000
@@ -29,93 +29,15 @@ TASK_MAX_SECONDS = 1.0
 TASK_SCHEDULES = 2_000
 LEAD_SECONDS = 12
 TIMEOUT_SECONDS = 60.0
-# Every nth run has long output.
-LONG_EVERY = 50
-OUTPUT_LENGTH = 20_000
-NODES = 60
-# Full retention for minutes and hours, and a year of days.
-TOTALS = {"minute": 2_880, "hour": 336, "day": 371}
-_COUNT = re.compile(r'COUNT\(.* FROM "distcron_run"', re.DOTALL)
-
-# Copies one row; n counts down to 1.
-_COPY = """
-INSERT INTO {table} ({columns})
-SELECT {values} FROM {table} r CROSS JOIN generate_series(%s, 1, -1) AS n {others}
-WHERE r.id = %s ORDER BY n DESC
-"""
-_SCHEDULE = """
-JOIN LATERAL (SELECT id, name FROM distcron_schedule ORDER BY id OFFSET n %% 100 LIMIT 1) s ON true
-"""
-_RUN = {
-    "schedule_id": "s.id",
-    "schedule_name": "s.name",
-    "scheduled_at": "r.scheduled_at - n * interval '1 second'",
-    "due_at": "r.scheduled_at - n * interval '1 second'",
-    "claimed_at": "r.scheduled_at - n * interval '1 second'",
-    "started_at": "r.scheduled_at - n * interval '1 second'",
-    "finished_at": "r.scheduled_at - n * interval '1 second' + interval '50 ms'",
-    "state": "CASE WHEN n %% 1000 < 20 THEN 'failed' WHEN n %% 1000 = 20 THEN 'lost'"
-    " WHEN n %% 1000 < 51 THEN 'skipped' ELSE 'succeeded' END",
-    "reason": "CASE WHEN n %% 1000 < 20 THEN 'error' WHEN n %% 1000 = 20 THEN 'node_died'"
-    " WHEN n %% 1000 < 51 THEN 'overlap' ELSE '' END",
-    "error": "CASE WHEN n %% 1000 < 20 THEN 'OSError: The mail server answered 451.' ELSE '' END",
-    "fingerprint": "CASE WHEN n %% 1000 < 20 THEN 'OSError in shop.send_' || n %% 3"
-    " WHEN n %% 1000 = 20 THEN 'node_died' END",
+# These must load within LIST_MAX_SECONDS on every database. The other targets are for PostgreSQL.
+LISTS = {
+    "Run history": "/cron/runs/",
+    "Dashboard's schedule list": "/cron/schedules/",
+    "Admin's schedule list": "/admin/distcron/schedule/",
 }
-_OUTPUT = """
-INSERT INTO distcron_runoutput (run_id, output, traceback)
-SELECT id, repeat(md5(id::text), %s), '' FROM distcron_run WHERE id %% %s = 0 AND id <> %s
-"""
-# Some running and some queued runs, as in a busy minute.
-_OPEN = """
-UPDATE distcron_run SET finished_at = NULL, reason = '', fingerprint = NULL, owner_token = 'x',
-  node_id = (SELECT id FROM distcron_node WHERE state = 'active' ORDER BY id LIMIT 1),
-  state = CASE WHEN id % 3 = 0 THEN 'running' ELSE 'queued' END
-WHERE id > (SELECT max(id) FROM distcron_run) - 60
-"""
-_RULES = """
-UPDATE distcron_schedule SET kind = 'cron', interval_seconds = NULL, interval_anchor = NULL,
-  next_run_at = now() + id * interval '1 minute',
-  timezone = (ARRAY['UTC', 'Asia/Jakarta', 'Europe/Berlin'])[1 + id % 3],
-  state = CASE WHEN id % 100 = 0 THEN 'paused' ELSE 'active' END,
-  cron = CASE id % 10 WHEN 0 THEN '*/5 * * * *' WHEN 1 THEN id % 60 || ' * * * *'
-    ELSE id % 60 || ' ' || id % 24 || ' * * *' END
-"""
-_NODE = {
-    "id": "gen_random_uuid()",
-    "name": "'web-' || n",
-    "state": "CASE WHEN n <= 3 THEN 'active' ELSE 'left' END",
-    "heartbeat_at": "now() - n * interval '1 second'",
-    "expires_at": "now() + interval '1 day'",
-}
-_TOTAL = {
-    "node_id": "m.id",
-    "period": "'{period}'",
-    "start": "date_trunc('{period}', now(), 'UTC') - n * interval '1 {period}'",
-}
-_AUDIT = """
-INSERT INTO distcron_auditentry
-  (at, actor, via, verb, object_type, object_id, object_label, reason, before, after)
-SELECT now() - n * interval '1 minute', 'siti', 'admin', 'change', 'schedule', s.id, s.name, 'x',
-  '{"cron": "0 * * * *"}', '{"cron": "5 * * * *"}'
-FROM generate_series(20000, 1, -1) AS n
-JOIN distcron_schedule s ON s.id = (SELECT min(id) FROM distcron_schedule) + n % 1000
-"""
-# Two schedules for each customer. Some are frequent, have start jitter or are paused for a while.
-_SHOPS = """
-UPDATE distcron_schedule SET
-  name = (ARRAY['Export', 'Digest'])[1 + id % 2] || ' for Shop ' || id / 2,
-  tags = 'customer-' || id / 2,
-  job = (ARRAY['benchmarks.noop', 'benchmarks.count'])[1 + id % 2],
-  kind = CASE WHEN id % 100 = 2 THEN 'interval' ELSE kind END,
-  interval_seconds = CASE WHEN id % 100 = 2 THEN 5 END,
-  interval_anchor = CASE WHEN id % 100 = 2 THEN now() - id * interval '1 second' END,
-  spread_seconds = CASE WHEN id % 10 IN (1, 3) THEN 120 ELSE 0 END,
-  spread_by = CASE WHEN id % 10 = 3 THEN 'random' ELSE 'hashed' END,
-  state = CASE WHEN id % 20 = 4 THEN 'paused' ELSE state END,
-  next_run_at = CASE WHEN id % 20 <> 4 THEN next_run_at END,
-  paused_until = CASE WHEN id % 20 = 4 THEN now() + id * interval '1 minute' END
-"""
+LIST_MAX_SECONDS = 1.0
+MAIN_PAGES = {**LISTS, "Overview": "/cron/", "Metrics": "/cron/metrics"}
+_COUNT = re.compile(r'COUNT\(.* FROM ["`]distcron_run["`]', re.DOTALL)
 _PREVIEW = "/admin/distcron/schedule/preview/"
 # The pages that are requested with POST, and their data.
 _POSTS = {_PREVIEW: {"kind": "cron", "cron": "0 18 LW * *", "timezone": "Asia/Jakarta"}}
@@ -123,46 +45,52 @@ _POSTS = {_PREVIEW: {"kind": "cron", "cron": "0 18 LW * *", "timezone": "Asia/Ja
 
 def main() -> None:
     options = read_options(
-        __doc__, {"rounds": 5, "runs": 1_000_000}, {"rounds": 3, "runs": 100_000}
+        __doc__, {"rounds": 5, "runs": 1_000_000}, {"rounds": 3, "runs": 100_000}, list(DATABASES)
     )
-    environment = machine(**server_versions())
-    with Nodes(1) as nodes:
-        progress("creating a template run")
-        template = first_run(nodes)
-        progress(f"{options.runs:,} runs")
-        with nodes.postgres.connect() as connection:
-            fill(connection, template, options.runs)
-            add_related_rows(connection)
-        progress("timing the pages")
-        at = datetime.now(UTC) - timedelta(seconds=options.runs // 2)
-        schedule = nodes.postgres.value("SELECT id FROM distcron_schedule WHERE key = 's-7'")
-        pages = dashboard_urls(schedule, template + options.runs // 2, at)
-        urls = list(pages.values())
-        urls += run_list_urls(template, options.runs, f"{at:%Y-%m-%d}")
-        results = nodes.call("pages.time_pages", options.rounds, urls)
-        progress(f"timing the tasks with {TASK_SCHEDULES:,} schedules")
-        tasks = task_urls(schedule, *add_shops(nodes, schedule), at)
-        task_seconds = nodes.call("pages.time_pages", options.rounds, [*tasks.values()])["seconds"]
-    seconds = {page: summary(each).median for page, each in results["seconds"].items()}
-    show("seconds", {page: {"median": each} for page, each in seconds.items()})
-    task_medians = {url: round(summary(each).median, 4) for url, each in task_seconds.items()}
-    report(
-        "pages",
-        options,
-        environment,
-        {
-            **results,
-            "seconds": {page: round(each, 4) for page, each in seconds.items()},
-            "task_seconds": task_medians,
-        },
-        [
-            *targets(pages, results["seconds"], results["counting"]),
-            *(
-                target(f"task: {page}", task_seconds[url], TASK_MAX_SECONDS, unit="s")
-                for page, url in tasks.items()
-            ),
-        ],
-    )
+    versions = {**server_versions(), **mariadb_and_sqlite_versions(), "mysql": mysql.VERSION}
+    environment = machine("pymysql", **versions)
+    results, all_targets = {}, []
+    for name in options.targets:
+        with Nodes(1, database=DATABASES[name]()) as nodes:
+            results[name], own_targets = measure(name, nodes, options.runs, options.rounds)
+        all_targets += own_targets
+        show(name, {url: {"seconds": each} for url, each in results[name]["seconds"].items()})
+    report("pages", options, environment, {"databases": results}, all_targets)
+
+
+def measure(name: str, nodes: Nodes, runs: int, rounds: int) -> tuple[dict[str, Any], list[Target]]:
+    """Fill one database, and return its results and targets."""
+    progress(f"{name}: {runs:,} runs")
+    template = first_run(nodes)
+    nodes.call("page_seeding.fill", template, runs)
+    nodes.call("page_seeding.add_related_rows")
+    progress(f"{name}: timing the pages")
+    at = datetime.now(UTC) - timedelta(seconds=runs // 2)
+    schedule = nodes.database.value("""SELECT id FROM distcron_schedule WHERE "key" = 's-7'""")
+    pages = dashboard_urls(schedule, template + runs // 2, at)
+    lists = run_list_urls(template, runs, f"{at:%Y-%m-%d}")
+    urls = list(dict.fromkeys([*pages.values(), *MAIN_PAGES.values(), *lists]))
+    found = nodes.call("pages.time_pages", rounds, urls)
+    seconds, counting = found["seconds"], found["counting"]
+    progress(f"{name}: timing the tasks with {TASK_SCHEDULES:,} schedules")
+    tasks = task_urls(schedule, *add_shops(nodes, schedule), at)
+    task_seconds = nodes.call("pages.time_pages", rounds, [*tasks.values()])["seconds"]
+    own_targets = [
+        target(f"{page} on {name}", seconds[url], LIST_MAX_SECONDS, unit="s")
+        for page, url in LISTS.items()
+    ]
+    if name == BASELINE:
+        own_targets += targets(pages, lists, seconds, counting)
+        own_targets += (
+            target(f"task: {page}", task_seconds[url], TASK_MAX_SECONDS, unit="s")
+            for page, url in tasks.items()
+        )
+    medians = {"seconds": _medians(seconds), "task_seconds": _medians(task_seconds)}
+    return {**medians, "counting": counting}, own_targets
+
+
+def _medians(seconds: Mapping[str, Sequence[float]]) -> dict[str, float]:
+    return {url: round(summary(each).median, 4) for url, each in seconds.items()}
 
 
 def first_run(nodes: Nodes) -> int:
@@ -173,68 +101,19 @@ def first_run(nodes: Nodes) -> int:
     nodes.add_schedules("s", SCHEDULES - 1, **fields, interval_anchor=at + timedelta(days=1))
     nodes.start()
     query = "SELECT id FROM distcron_run WHERE state = 'succeeded'"
-    until(lambda: nodes.postgres.value(query), TIMEOUT_SECONDS, "the first run")
+    until(lambda: nodes.database.value(query), TIMEOUT_SECONDS, "the first run")
     nodes.drain()
-    return int(nodes.postgres.value(query))
-
-
-def fill(connection: psycopg.Connection[Any], template: int, runs: int) -> None:
-    """Insert ``runs`` copies of a run, one second apart, across 100 schedules.
-
-    2% are failed, 0.1% lost and 3% skipped.
-    """
-    _copy(connection, "distcron_run", template, runs, _RUN, _SCHEDULE)
-    connection.execute(_OUTPUT, [OUTPUT_LENGTH // 32, LONG_EVERY, template])
-    connection.execute("VACUUM ANALYZE distcron_run, distcron_runoutput")
-
-
-def add_related_rows(connection: psycopg.Connection[Any]) -> None:
-    """Add nodes, totals, cron expressions, unfinished runs and audit entries."""
-    node = connection.execute("SELECT id FROM distcron_node").fetchall()[0][0]
-    total = connection.execute("SELECT id FROM distcron_runtotal").fetchall()[0][0]
-    _copy(connection, "distcron_node", node, NODES, _NODE)
-    for period, count in TOTALS.items():
-        members = "JOIN distcron_node m ON m.state = 'active'"
-        overrides = {name: value.format(period=period) for name, value in _TOTAL.items()}
-        _copy(connection, "distcron_runtotal", total, count, overrides, members)
-    connection.execute(_RULES)
-    connection.execute(_OPEN)
-    connection.execute(_AUDIT)
-    connection.execute("VACUUM ANALYZE")
+    return int(nodes.database.value(query))
 
 
 def add_shops(nodes: Nodes, schedule: int) -> tuple[int, int]:
     """Grow to TASK_SCHEDULES, and return the ids of a failed run and of an edit of ``schedule``."""
     nodes.copy_schedule("first", TASK_SCHEDULES - SCHEDULES + 1)
-    with nodes.postgres.connect() as connection:
-        connection.execute(_RULES)
-        connection.execute(_SHOPS)
-        connection.execute("VACUUM ANALYZE distcron_schedule")
-    assert nodes.postgres.value("SELECT count(*) FROM distcron_schedule") == TASK_SCHEDULES
+    nodes.call("page_seeding.make_shops")
+    assert nodes.database.value("SELECT count(*) FROM distcron_schedule") == TASK_SCHEDULES
     failed = "SELECT max(id) FROM distcron_run WHERE state = 'failed'"
     edit = f"SELECT max(id) FROM distcron_auditentry WHERE object_id = '{schedule:d}'"
-    return nodes.postgres.value(failed), nodes.postgres.value(edit)
-
-
-def _copy(
-    connection: psycopg.Connection[Any],
-    table: str,
-    template: Any,
-    count: int,
-    overrides: Mapping[str, str],
-    joins: str = "",
-) -> None:
-    rows = connection.execute(
-        "SELECT column_name FROM information_schema.columns WHERE is_generated = 'NEVER' "
-        "AND table_name = %s AND is_identity = 'NO'",
-        [table],
-    ).fetchall()
-    values = {name: overrides.get(name, f'r."{name}"') for (name,) in rows}
-    columns = ", ".join(f'"{name}"' for name in values)
-    copy = _COPY.format(
-        table=table, columns=columns, values=", ".join(values.values()), others=joins
-    )
-    connection.execute(copy, [count, template])
+    return nodes.database.value(failed), nodes.database.value(edit)
 
 
 def dashboard_urls(schedule: int, run: int, at: datetime) -> dict[str, str]:
@@ -382,17 +261,17 @@ def counts_all_runs(sql: str) -> bool:
 
 def targets(
     pages: Mapping[str, str],
+    lists: Sequence[str],
     seconds: Mapping[str, Sequence[float]],
     counting: Sequence[str],
 ) -> list[Target]:
     """Evaluate the targets for each page, the slowest run list and unbounded counts."""
-    lists = seconds.keys() - set(pages.values())
     slowest = max((seconds[each] for each in lists), key=lambda each: summary(each).median)
     return [
         *(target(page, seconds[url], MAX_SECONDS, unit="s") for page, url in pages.items()),
         target("slowest filtered or paginated run list", slowest, MAX_SECONDS, unit="s"),
         # Other pages count only indexed subsets, such as queued runs or one schedule's runs.
-        Target(what="lists that count runs", value=len(lists.intersection(counting)), limit=0),
+        Target(what="lists that count runs", value=len({*lists} & {*counting}), limit=0),
     ]
 
 

@@ -27,6 +27,7 @@ CACHES = {**CACHES, **_QUORUM}  # noqa: F405
 DISTCRON = {
     **DISTCRON,  # noqa: F405
     "SYNC_ON_MIGRATE": False,
+    "METRICS_CLIENTS": ["127.0.0.1"],
     "QUORUM_ALIASES": list(_QUORUM),
     # Used when Redis is not configured.
     "LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"],

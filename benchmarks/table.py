@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.chart import Bar, alt_text, bar_chart
+from benchmarks.pages import MAIN_PAGES
 from benchmarks.verdicts import format_number
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -283,9 +284,12 @@ def _scale(result: Result) -> str:
 
 
 def _pages(result: Result) -> str:
-    times = [1000 * seconds for seconds in result["seconds"].values()]
-    rows = [("Median page", statistics.median(times)), ("Slowest page", max(times))]
-    return _table(["Page", "Response time (ms)"], rows)
+    columns = [each["seconds"] for each in result["databases"].values()]
+    seconds = {page: [each[url] for each in columns] for page, url in MAIN_PAGES.items()}
+    seconds["Median of all pages"] = [statistics.median(each.values()) for each in columns]
+    seconds["Slowest page"] = [max(each.values()) for each in columns]
+    rows = ((page, *(1000 * each for each in row)) for page, row in seconds.items())
+    return _table(["Response time (ms)", *result["databases"]], rows)
 
 
 def _errors(results: Results) -> str:

@@ -10,11 +10,9 @@ import json
 import os
 from datetime import datetime, timedelta
 
-import psycopg
 import pytest
 
 from benchmarks.figures import percentile
-from benchmarks.pages import fill
 from distcron_app.lifecycle import TRANSITIONS
 from tests.services import wait_for
 from tests.sizes import IS_FULL
@@ -48,8 +46,8 @@ def test_pages_of_a_long_history_answer_quickly(make_cluster: MakeCluster) -> No
     ids = [cluster.add(f"s-{number:02}", "touch", every=3600) for number in range(999)]
     (template,) = cluster.runs("first")
     cluster.database.rows("ALTER TABLE distcron_run DISABLE TRIGGER system_watch")
-    with psycopg.connect(cluster.database.url, autocommit=True) as connection:
-        fill(connection, template["id"], RUNS)
+    fill = f"from benchmarks.page_seeding import fill; fill({template['id']}, {RUNS})"
+    manage(cluster.env, "shell", "-v", "0", "-c", fill, seconds=600)
     total = cluster.database.value("SELECT count(*) FROM distcron_run")
     old = (template["scheduled_at"] - timedelta(seconds=total // 2)).date()
     long = cluster.database.value("SELECT max(run_id) FROM distcron_runoutput")

@@ -93,6 +93,9 @@ def test_no_route_reads_the_history():
 
 @pytest.mark.databases("postgresql")
 def test_failures_of_deleted_schedules_are_found_without_a_cubic_plan():
+    # The count must not depend on the statistics and index entries of earlier tests.
+    execute("TRUNCATE distcron_run, distcron_schedule, distcron_deletedschedule CASCADE")
+    execute("DELETE FROM pg_statistic WHERE starelid::regclass::text LIKE 'distcron%'")
     count, now = 100, database_now()
     schedule = make_schedule(notify="ops@example.com")
     make_past_run(schedule, "failed")

@@ -47,6 +47,16 @@ def response_deadline(seconds: float = RESPONSE_SECONDS) -> Iterator[None]:
         monitor.finished.set()
 
 
+def interrupt(connection: Any, driver: Any) -> None:
+    """Make the current and later calls on a PostgreSQL connection fail. Safe from any thread."""
+    if connection.vendor == "postgresql" and connection.connection is driver:
+        with (
+            contextlib.suppress(OSError, connection.Database.Error),
+            socket.socket(fileno=os.dup(driver.fileno())) as duplicate,
+        ):
+            duplicate.shutdown(socket.SHUT_RDWR)
+
+
 class _Monitor(threading.Thread):
     def __init__(self, connection: Any, seconds: float) -> None:
         super().__init__(name=f"{threading.current_thread().name}-deadline", daemon=True)
@@ -73,6 +83,5 @@ class _Monitor(threading.Thread):
         self._silent_checks += 1
         if self._silent_checks > _CHECKS:
             self._silent_checks = 0
-            with socket.socket(fileno=os.dup(driver.fileno())) as duplicate:
-                duplicate.shutdown(socket.SHUT_RDWR)
+            interrupt(self._connection, driver)
             logger.warning("connection_silent thread=%s seconds=%g", self.name, self._seconds)

@@ -19,8 +19,9 @@ _POSTGRESQL_OUTAGE = ("08", "28", "3D", "53300", "57P", "25P03", "25P04")
 # Serialization failure, deadlock, lock timeout, statement timeout.
 _POSTGRESQL_CONTENTION = ("40001", "40P01", "55P03", "57014")
 _POSTGRESQL_UNDEFINED = ("42P01", "42703")  # table, column
-# Read-only, out of disk space or memory, I/O error.
-_POSTGRESQL_UNWRITABLE = ("25006", "53", "58")
+_POSTGRESQL_READ_ONLY = "25006"
+# The others are for no disk space or memory, and I/O errors.
+_POSTGRESQL_UNWRITABLE = (_POSTGRESQL_READ_ONLY, "53", "58")
 # The session's transaction or prepared statements are broken; a new session helps.
 _POSTGRESQL_SESSION = ("25", "26", "42P05", "XX000")
 
@@ -34,8 +35,9 @@ _MYSQL_OUTAGE = {
 # Lock timeout, deadlock, statement timeout (MariaDB, MySQL), NOWAIT.
 _MYSQL_CONTENTION = {1205, 1213, 1969, 3024, 3572}
 _MYSQL_UNDEFINED = {1146, 1054}  # table, column
+_MYSQL_READ_ONLY = {1036, 1290, 1792, 1836}
 _MYSQL_UNWRITABLE = {
-    *(1036, 1290, 1792, 1836),  # read-only
+    *_MYSQL_READ_ONLY,
     *(3, 1021, 1026, 1030, 1037, 1041, 1114),  # out of disk space or memory, I/O error
 }
 
@@ -56,6 +58,11 @@ def is_outage(error: BaseException) -> bool:
         return code in _SQLITE_OUTAGE
     # Without a code, the error did not come from a server.
     return isinstance(error, OperationalError | InterfaceError)
+
+
+def is_read_only(error: BaseException) -> bool:
+    """Return True if a server refused a write as a standby or a former primary does."""
+    return sqlstate(error) == _POSTGRESQL_READ_ONLY or _mysql_code(error) in _MYSQL_READ_ONLY
 
 
 def is_unwritable(error: BaseException) -> bool:

@@ -4,21 +4,43 @@ from __future__ import annotations
 
 import os
 
-from django.db import connection
+from django.db import DatabaseError, connection
+
+from distcron_app.database.failures import is_rejection
 
 # A copy has the same data, and a copied disk even the same server id. The start time differs.
-_QUERIES = {
-    "postgresql": "SELECT current_database(), extract(epoch FROM pg_postmaster_start_time())::text",
+SERVER_SQL = {
+    "postgresql": "extract(epoch FROM pg_postmaster_start_time())::text",
     # The high bits of UUID_SHORT() are the server's id and start time.
-    "mysql": "SELECT DATABASE(), @@hostname, @@port, UUID_SHORT() >> 24",
+    "mysql": "CONCAT_WS(' ', @@hostname, @@port, UUID_SHORT() >> 24)",
 }
+_DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
+_READ_ONLY_SQL = {
+    "postgresql": "current_setting('transaction_read_only')::bool",
+    # As text, because a server may give the setting a name instead of a number.
+    "mysql": "CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only",
+}
+
+
+def primary_identity() -> str:
+    """Return the value of ``SERVER_SQL``, or "" if the session is read-only. Not for SQLite."""
+    vendor = connection.vendor
+    with connection.cursor() as cursor:
+        try:
+            cursor.execute(f"SELECT {SERVER_SQL[vendor]}, {_READ_ONLY_SQL[vendor]}")
+        except DatabaseError as error:
+            if not is_rejection(error):
+                raise
+            return "unknown"  # a compatible server that lacks one of the functions
+        server, is_read_only = cursor.fetchone()
+    return "" if is_read_only else str(server)
 
 
 def database_identity() -> list[str]:
     """Return values that all clients of the database share until its server restarts."""
     with connection.cursor() as cursor:
-        if connection.vendor in _QUERIES:
-            cursor.execute(_QUERIES[connection.vendor])
+        if (vendor := connection.vendor) in SERVER_SQL:
+            cursor.execute(f"SELECT {_DATABASE_SQL[vendor]}, {SERVER_SQL[vendor]}")
             return [str(value) for value in cursor.fetchone()]
         cursor.execute("PRAGMA database_list")
         path = cursor.fetchone()[2]

@@ -11,6 +11,8 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import follow_primary
+from distcron_app.database.failures import is_read_only
 
 _turn: ContextVar[tuple[KeptConnection, contextlib.ExitStack] | None] = ContextVar(
     "kept_connection", default=None
@@ -30,7 +32,12 @@ class KeptConnection:
         """Wait for the connection, and make it this thread's default connection for the block."""
         with contextlib.ExitStack() as stack:
             stack.callback(_turn.reset, _turn.set((self, stack.enter_context(self._take()))))
-            yield
+            try:
+                yield
+            except Error as error:
+                if is_read_only(error):
+                    self._close()
+                raise
 
     def keep_open(self) -> None:
         """Keep the server from dropping the connection as idle, and reopen it if it has."""
@@ -58,13 +65,14 @@ class KeptConnection:
             stack.callback(connections.__setitem__, DEFAULT_DB_ALIAS, connections[DEFAULT_DB_ALIAS])
             connections[DEFAULT_DB_ALIAS] = self._connection
             stack.enter_context(response_deadline())
-            self._close_if_dropped()
+            self._check()
             return stack.pop_all()
 
-    def _close_if_dropped(self) -> None:
+    def _check(self) -> None:
         if self._connection.connection is None:
             return
         try:
+            follow_primary()
             # Not is_usable(): PyMySQL would reconnect without the session's settings.
             with self._connection.cursor() as cursor:
                 cursor.execute("SELECT 1 AS keepalive")

@@ -9,11 +9,13 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-from django.db import connections
+from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
+from distcron_app.database.failover import close_if_outdated, retire_connections
+from distcron_app.database.failures import is_read_only
 from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
 from distcron_app.jobs import finished_threads
 from distcron_app.private_apis import has_private
@@ -105,6 +107,16 @@ def clean_up_connections(outer_transactions: set[str]) -> None:
             logger.exception("connection_not_closed alias=%s", connection.alias)
 
 
+def reconnect_if_read_only(error: BaseException) -> None:
+    """Give later runs new connections if a job has failed because a server is read-only.
+
+    The node does not notice the failover of another alias, or a job that got an outdated address.
+    """
+    causes = (error, error.__cause__, error.__context__)
+    if any(isinstance(each, Error) and is_read_only(each) for each in causes):
+        retire_connections()
+
+
 @contextlib.contextmanager
 def repairing_connections() -> Iterator[None]:
     """Close only the connections that the block breaks or leaves in a transaction.
@@ -142,6 +154,7 @@ def _discard(connection: BaseDatabaseWrapper) -> None:
 
 def _close_unless_healthy(connection: BaseDatabaseWrapper) -> None:
     try:
+        close_if_outdated(connection)
         connection.close_if_unusable_or_obsolete()
         # Check even if CONN_HEALTH_CHECKS is off, so that a job never gets a dead connection.
         if connection.connection is not None and not connection.is_usable():

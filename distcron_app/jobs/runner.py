@@ -42,6 +42,7 @@ from distcron_app.jobs.capture import OutputBuffer, captured, clean_text, write
 from distcron_app.jobs.connections import (
     clean_up_connections,
     prepare_connections,
+    reconnect_if_read_only,
     repairing_connections,
 )
 from distcron_app.jobs.context import (
@@ -500,6 +501,7 @@ def error_fields(
     is_own_stop = context.cancel_reason not in ("", SHUTDOWN)
     if stop_signal.has_reached_node() and stop_signal.ended_program(error) and not is_own_stop:
         return _failure(SHUTDOWN, error, assignment) | {"state": "cancelled"}
+    reconnect_if_read_only(error)
     has_exit_code = isinstance(error, SystemExit | subprocess.CalledProcessError)
     reason = "exit_code" if has_exit_code else "error"
     return _failure(reason, error, assignment, with_traceback=True)

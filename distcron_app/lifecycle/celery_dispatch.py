@@ -122,6 +122,12 @@ def start_if_ready(
     return _to_run(rows[0]) if rows else None
 
 
+def require_primary() -> None:
+    """Raise DatabaseError on a former primary, where a new run would only seem to be missing."""
+    if connection.vendor == "mysql":  # on PostgreSQL, start_if_ready() has already failed
+        Run.objects.filter(pk=0).update(late=False)
+
+
 def _to_run(row: Sequence[Any]) -> tuple[ClaimedRun, Run]:
     own, joined = row[: len(_RUN_COLUMNS)], row[len(_RUN_COLUMNS) :]
     run = Run.from_db(connection.alias, _RUN_COLUMNS, own)

@@ -265,6 +265,8 @@ class DatabaseLockBackend(LockBackend):
     def _operation(self) -> Iterator[None]:
         with self._mutex:
             try:
+                if self._session is not None and self._session.was_left_behind():
+                    self._close_session()
                 now = self._clock.monotonic()
                 self._release([n for n, held in self._held.items() if held.lease.expires_at <= now])
                 yield

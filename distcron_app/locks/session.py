@@ -16,6 +16,8 @@ from typing import Any
 
 from django.db import Error, connections
 
+from distcron_app.database.failover import current_primary, is_outdated
+from distcron_app.database.identity import SERVER_SQL
 from distcron_app.errors import LockUnavailable
 from distcron_app.private_apis import has_private
 
@@ -43,6 +45,7 @@ class LockSession:
 
     def __init__(self, alias: str, *, label: str = "") -> None:
         self._wrapper = _create_wrapper(alias, label)
+        self._generation = current_primary().generation
         self.vendor: str = self._wrapper.vendor
         try:
             with self._wrapper.wrap_database_errors:
@@ -71,6 +74,25 @@ class LockSession:
                 return self._execute(sql, params)
         except Error as error:
             raise self._classify_failure(_describe(error)) from error
+
+    def was_left_behind(self) -> bool:
+        """Return whether the alias leads to another server since a failover.
+
+        An outdated session is not simply replaced, because that would lose its locks. Raise
+        LockUnavailable if this session does not answer.
+        """
+        if not is_outdated(self._generation):
+            return False
+        generation, sql = current_primary().generation, f"SELECT {SERVER_SQL[self.vendor]}"
+        own = self.query(sql)
+        with (
+            contextlib.suppress(LockUnavailable),  # the next call tries again
+            contextlib.closing(LockSession(self._wrapper.alias, label="probe")) as new,
+        ):
+            if new.query(sql) != own:
+                return True
+            self._generation = generation
+        return False
 
     def require_same(self, session_id: int) -> None:
         """Raise SessionMoved if ``session_id`` is not this session's id."""

@@ -22,6 +22,7 @@ from django.db import DatabaseError, InterfaceError, connection
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.deadline import RESPONSE_SECONDS, response_deadline
+from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_lock_timeout
 from distcron_app.jobs.memory import resident_mb
 from distcron_app.lifecycle import nodes
@@ -205,6 +206,7 @@ class Heartbeat:
             return False
         node_id = self.node_id
         try:
+            follow_primary()
             alive = nodes.heartbeat(
                 self._config,
                 node_id,

@@ -18,6 +18,7 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import ExistsBatch
+from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.models import Maintenance, Run
@@ -86,6 +87,7 @@ class Scheduler:
         self._blocked_steps = BlockedRows(clock)
         self._sweep_queries = ExistsBatch()
         self._woken = threading.Event()
+        self._primary = current_primary()
         self._status_requested = False
         self._in_maintenance = False
         self._has_swept = True
@@ -169,6 +171,10 @@ class Scheduler:
     def _run_once(self) -> float:
         """Flush outcomes, sweep, claim and start runs. Return the next poll timeout in seconds."""
         close_old_connections()
+        follow_primary()
+        if (primary := current_primary()) != self._primary:
+            self._primary = primary
+            self._pool.announce_primary(primary.server)
         lifecycle.prepare_connection(self._session.node_id)
         self._heartbeat.mark_loop_alive()
         self._flush()

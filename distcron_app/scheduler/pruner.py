@@ -17,6 +17,7 @@ from django.db import DatabaseError, InterfaceError, connection
 
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_contention
 from distcron_app.lifecycle import prune_backfills
 from distcron_app.lifecycle.expired_runs import Search, next_schedules, searches
@@ -136,6 +137,7 @@ class Pruner:
         """Call ``prune`` and log any error. Return the seconds until the next call."""
         try:
             with response_deadline():
+                follow_primary()
                 _limit_search_time()
                 return prune()
         except (DatabaseError, InterfaceError) as error:

@@ -17,6 +17,7 @@ from django.db import Error, connections
 
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import close_if_outdated
 
 DEADLINE_SECONDS = 5.0
 # After this time the next call starts in another thread, until _MAX_SLOW calls are waiting.
@@ -118,6 +119,8 @@ class _Helper(threading.Thread):
 
 
 def _reconnecting(call: Callable[[], Any]) -> Any:
+    for connection in connections.all(initialized_only=True):
+        close_if_outdated(connection)
     try:
         return call()
     except Error:

@@ -16,6 +16,7 @@ from distcron_app import signals
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import follow_primary
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
@@ -110,6 +111,7 @@ class TaskTracker:
         try:
             with response_deadline():
                 while not self._stopping.is_set():
+                    follow_primary()
                     if self.poll():
                         busy_at = self._clock.monotonic()
                     elif self._clock.monotonic() > busy_at + _IDLE_SECONDS:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from distcron_app.clock import Clock
+from distcron_app.database.failover import is_outdated
 from distcron_app.database.reuse.session import Session
 
 # For a reset or a health check. TCP takes many minutes to give up on a silent server.
@@ -51,8 +52,9 @@ class IdleSessions:
                     return None
                 idle_since, session = self._by_alias[alias].pop()
             idle_seconds = self.clock.monotonic() - idle_since
+            is_suitable = session.was_opened_with(params) and not is_outdated(session.generation)
             with self.deadline(session):
-                if session.was_opened_with(params) and session.is_alive(idle_seconds):
+                if is_suitable and session.is_alive(idle_seconds):
                     return session
             session.close()
 

@@ -9,6 +9,8 @@ import os
 import socket
 from typing import Any
 
+from distcron_app.database.failover import current_primary
+
 
 class Session(abc.ABC):
     """A driver connection, and the state that it had when it was opened with ``params``."""
@@ -22,6 +24,7 @@ class Session(abc.ABC):
         self.raw = raw
         self.params = params
         self.opened_at = opened_at
+        self.generation = current_primary().generation
         self.isolation_level: object = None
         # Read now, because mysqlclient does not report it while a call is in progress.
         self._descriptor = self.fileno()

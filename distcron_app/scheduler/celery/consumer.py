@@ -25,6 +25,7 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import NotYet
 from distcron_app.jobs import capture
@@ -259,6 +260,7 @@ class Consumer:
             self._session.heartbeat.mark_loop_alive()
             try:
                 self._reporter.poll()
+                close_if_outdated(connection)
                 with self._lock:
                     self._run_once()
             except (DatabaseError, InterfaceError) as error:
@@ -308,6 +310,7 @@ class Consumer:
 
 def _close_connection_on_error(action: Callable[[], T]) -> T:
     try:
+        follow_primary()
         return action()
     except (DatabaseError, InterfaceError):
         connection.close()

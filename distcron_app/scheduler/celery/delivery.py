@@ -9,7 +9,7 @@ from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.lifecycle.celery_dispatch import read_started, start_if_ready
+from distcron_app.lifecycle.celery_dispatch import read_started, require_primary, start_if_ready
 from distcron_app.locks import get_level, level_names, new_owner_token
 from distcron_app.locks.base import run_lock_name
 from distcron_app.models import Run, Schedule, is_exclusive
@@ -54,6 +54,7 @@ class Delivery:
             # Not earlier: an unanswered start may still be under way, and those above wait for it.
             found = read_started(self.run_id, self._token)
         if found is None:
+            require_primary()
             return None
         if self.grant is None or self.grant.lease is None:
             # The database has decided, so a duplicate never competes for this lock. If it is

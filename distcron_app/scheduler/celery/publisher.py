@@ -20,6 +20,7 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failover import follow_primary
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
@@ -152,6 +153,7 @@ class CeleryPublisher:
 
     def _run_once(self) -> float:
         """Claim and publish due runs. Return the next poll timeout in seconds."""
+        follow_primary()
         node_id, capacity = self._heartbeat.node_id, self._config.batch_size
         self._publish(self._dispatcher.reconcile_claims(node_id))
         if self._is_paused or not self._heartbeat.may_claim:

@@ -252,6 +252,12 @@ class ProcessPool:
             worker.connection.send("drain")
 
     @_synchronized
+    def announce_primary(self, server: str) -> None:
+        """Tell the workers that later runs need connections to this new primary database."""
+        for worker in self._workers:
+            worker.connection.send("reconnect", [server])
+
+    @_synchronized
     def cancel(
         self, causes: Mapping[int, str], *, reason: str, within: float | None = None
     ) -> None:

@@ -19,6 +19,7 @@ from django.utils.text import capfirst
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
+from distcron_app.database.failover import retire_connections
 from distcron_app.jobs import capture, stop_signal
 from distcron_app.jobs.connections import reuse_connections
 from distcron_app.jobs.context import JobContext
@@ -136,6 +137,8 @@ class Worker(abc.ABC):
             os._exit(1)
         elif command == "drain":
             stop_signal.announce()
+        elif command == "reconnect":
+            retire_connections(payload[0])
         elif command == "return":
             self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "cancel":

@@ -1,0 +1,147 @@
+"""Keep a process's connections on the primary database.
+
+An old primary may stay up and answer reads, so a ping cannot tell whether a connection is usable.
+The rule is that a connection is outdated if it was opened before the process last found a new
+primary. Such a connection is closed before its next use, on every alias. A read-only alias is
+therefore only reopened once.
+
+The scheduler's threads close their connection after any error, and ``follow_primary()`` asks the
+next one which server it has reached. Worker processes hear of a new primary from their node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import threading
+import weakref
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, Error, connections
+from django.db.backends.signals import connection_created
+from django.dispatch import receiver
+
+from distcron_app.clock import Clock
+from distcron_app.database.deadline import interrupt
+from distcron_app.database.identity import primary_identity
+
+logger = logging.getLogger("distcron.database")
+
+# How long the scheduler keeps a connection to a read-only server before it tries for the primary.
+_READ_ONLY_SECONDS = 2.0
+
+
+class Primary(NamedTuple):
+    """How often the process has retired its connections, and for which server, if known."""
+
+    generation: int = 0
+    server: str = ""
+
+
+class _Session(NamedTuple):
+    driver: Any
+    server: str
+    expires_at: float = math.inf
+
+
+_clock = Clock()
+_mutex = threading.Lock()
+_primary = Primary()
+# What the latest new connection has reached: "" for a read-only server, and None before the first.
+_last_seen: str | None = None
+_sessions: weakref.WeakKeyDictionary[Any, _Session] = weakref.WeakKeyDictionary()
+
+
+def current_primary() -> Primary:
+    return _primary
+
+
+def is_outdated(generation: int) -> bool:
+    """Return whether a connection that was opened in this generation must be replaced."""
+    return generation != _primary.generation
+
+
+@receiver(connection_created)
+def _note_generation(connection: Any, **_kwargs: Any) -> None:
+    connection.distcron_generation = _primary.generation
+
+
+def close_if_outdated(connection: Any) -> bool:
+    """Close an outdated Django connection, unless it is in a transaction. Return whether it did."""
+    if connection.connection is None or connection.in_atomic_block:
+        return False
+    if not is_outdated(getattr(connection, "distcron_generation", 0)):
+        return False
+    with contextlib.suppress(Error):
+        connection.close()
+    return True
+
+
+def follow_primary() -> None:
+    """Prepare this thread's default connection for the scheduler's work. Raise DatabaseError.
+
+    This takes one query on a new connection, and otherwise none.
+    """
+    global _last_seen
+    connection: Any = connections[DEFAULT_DB_ALIAS]
+    if connection.vendor == "sqlite" or connection.in_atomic_block:
+        return
+    was_outdated = close_if_outdated(connection)
+    session = _sessions.get(connection)
+    if session and session.driver is connection.connection:
+        if _clock.monotonic() < session.expires_at:
+            return
+        connection.close()
+    server = primary_identity()
+    expires_at = math.inf if server else _clock.monotonic() + _READ_ONLY_SECONDS
+    with _mutex:
+        _sessions[connection] = _Session(connection.connection, server, expires_at)
+        if was_outdated and server and _last_seen:
+            # With several writable servers, the threads would otherwise move each other for ever.
+            return
+        previous, _last_seen = _last_seen, server
+        if not server or previous in (None, server):
+            return
+        retire_connections(server)
+        _note_generation(connection)
+    logger.info("primary_changed")
+
+
+def retire_connections(server: str = "") -> None:
+    """Make all open connections of this process outdated. Never waits for a database.
+
+    ``server`` is the identity of the new primary. On PostgreSQL, the scheduler's connections to any
+    other are broken at once, because an old primary may never answer a statement or a commit.
+    """
+    global _primary
+    _primary = Primary(_primary.generation + 1, server)
+    for reference in _sessions.keyrefs() if server else ():
+        connection = reference()
+        session = connection and _sessions.get(connection)
+        if connection and session and session.server != server:
+            interrupt(connection, session.driver)
+    for alias, database in list(connections.settings.items()):
+        if database.get("OPTIONS", {}).get("pool"):
+            with contextlib.suppress(ImproperlyConfigured):  # an alias that no job can use
+                _empty_pool(connections[alias])
+
+
+@contextlib.contextmanager
+def tied_to(server: str) -> Iterator[None]:
+    """Break this thread's default connection if another server becomes the primary meanwhile."""
+    connection = connections[DEFAULT_DB_ALIAS]
+    _sessions[connection] = _Session(connection.connection, server)
+    try:
+        yield
+    finally:
+        _sessions.pop(connection, None)
+
+
+def _empty_pool(connection: Any) -> None:
+    if connection.vendor != "postgresql" or connection.pool.closed:
+        return
+    # Before psycopg-pool 3.3 there is no drain(), and a job that waits for a connection then fails.
+    getattr(connection.pool, "drain", connection.close_pool)()

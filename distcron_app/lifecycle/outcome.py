@@ -91,7 +91,8 @@ class FinishResult:
 
     ``late`` outcomes were accepted for lost runs; ``rejected`` ones changed no run. ``retried``
     maps requeued runs, which are not in ``accepted``, to their due times. ``followers_skipped``
-    counts the chained runs that were skipped.
+    counts the chained runs that were skipped. ``uncommitted`` runs are still running although their
+    worker committed their success, because a failover lost that commit. They were not changed.
     """
 
     accepted: frozenset[int] = frozenset()
@@ -99,6 +100,7 @@ class FinishResult:
     rejected: frozenset[int] = frozenset()
     retried: dict[int, datetime] = dataclasses.field(default_factory=dict)
     followers_skipped: int = 0
+    uncommitted: frozenset[int] = frozenset()
 
 
 START_ASSIGNMENTS = """
@@ -217,7 +219,9 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         return FinishResult(accepted=frozenset([reports[0].run_id]))
     with transaction.atomic():
         committed = _store_committed_output([report for report in reports if report.committed])
-        reports = [report for report in reports if report.run_id not in committed]
+        missing = [each for each in reports if each.committed and each.run_id not in committed]
+        uncommitted = frozenset(lock_owned(_tokens(missing), ["running"]) if missing else ())
+        reports = [report for report in reports if not report.committed]
         retried = _retry([report for report in reports if report.failure is not None])
         final = [report for report in reports if report.run_id not in retried]
         accepted = _write_outcomes(final)
@@ -227,6 +231,9 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         written = accepted.keys() | retried.keys()
         _store_output(report for report in reports if report.run_id in written)
         rejected = [report for report in final if report.run_id not in accepted]
+        rejected += [
+            each._replace(state="failed") for each in missing if each.run_id not in uncommitted
+        ]
         for report in rejected:
             Attempt.objects.filter(
                 run=report.run_id, fencing_token=report.fencing_token, late_at=None
@@ -242,6 +249,7 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         rejected=frozenset(report.run_id for report in rejected),
         retried=retried,
         followers_skipped=followers_skipped,
+        uncommitted=uncommitted,
     )
 
 

@@ -19,7 +19,7 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.interruptions import report_interrupted
-from distcron_app.lifecycle.outcome import store_attempts
+from distcron_app.lifecycle.outcome import lock_owned, store_attempts
 from distcron_app.lifecycle.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt
@@ -142,6 +142,17 @@ def recover_owned(
             if tokens[run.pk] == (run.fencing_token, run.owner_token)
         ]
         return _recover_runs(rows, reason, final_state=final_state, detail=detail)
+
+
+def requeue_disconnected(claim: ClaimedRun) -> Recovered:
+    """Requeue a run whose transaction was lost, if ``can_recover``. Otherwise change nothing."""
+    with transaction.atomic():
+        owned = lock_owned({claim.run_id: (claim.fencing_token, claim.owner_token)}, ["running"])
+        rows = list(Run.objects.filter(pk__in=owned))
+        limits = _max_recoveries(rows)
+        rows = [run for run in rows if can_recover(run, limits.get(run.schedule_id or 0, 0))]
+        reason = Run.Reason.CONNECTION_LOST
+        return _recover_runs(rows, reason, final_state=Run.State.FAILED, detail="")
 
 
 def release(schedule_id: int) -> Released:

@@ -306,6 +306,7 @@ class Run(PrimaryModel):
         TIMEOUT = "timeout", _("the job timed out")
         WORKER_DIED = "worker_died", _("the worker process died")
         NODE_DIED = "node_died", _("the node stopped without finishing the run")
+        CONNECTION_LOST = "connection_lost", _("the connection to the primary database was lost")
         CANCELLED = "cancelled", _("cancellation was requested")
         RELEASED = "released", _("the lock was released manually")
         LEASE_LOST = "lease_lost", _("the job stopped because its lease was lost")
@@ -335,7 +336,10 @@ class Run(PrimaryModel):
     # States that allow a manual retry.
     RETRYABLE_STATES = ("failed", "cancelled", "lost")
     # Reasons for an interrupted attempt. The next attempt is a recovery.
-    INTERRUPTION_REASONS = ("node_died", "worker_died", "released", "lease_lost", "shutdown")
+    INTERRUPTION_REASONS = (
+        *("node_died", "worker_died", "released", "lease_lost", "shutdown"),
+        "connection_lost",
+    )
     # Reasons that only a run that never started can have, so no attempt has them.
     UNSTARTED_REASONS = (
         *("overlap", "misfire", "coalesced", "catch_up", "expired", "calendar"),

@@ -7,12 +7,15 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.rejections import write_apart
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
+from distcron_app.lifecycle.recovery import requeue_disconnected
 from distcron_app.lifecycle.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.lifecycle.totals import NodeTotals
@@ -28,7 +31,7 @@ from distcron_app.scheduler.progress_buffer import ProgressBuffer
 # A batch is written when it reaches this age or this size.
 FLUSH_SECONDS = 0.05
 FLUSH_ROWS = 500
-_INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED)
+_INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED, Run.Reason.CONNECTION_LOST)
 
 
 class OutcomeWriter:
@@ -136,8 +139,21 @@ class OutcomeWriter:
         result = lifecycle.finish(ended)
         self.count_skipped(result.followers_skipped)
         self._remove(reports)
+        if lost := result.uncommitted:
+            self._pending[:0] = [self._undone(each) for each in reports if each.run_id in lost]
+            reports = [report for report in reports if report.run_id not in lost]
+            ended = [report for report in ended if report.run_id not in lost]
         self._written += [report.run_id for report in reports]
         self._announce(ended, result)
+
+    def _undone(self, report: Finished) -> Finished:
+        """Return the failure that replaces a success whose commit is not in the database."""
+        reason = Run.Reason.CONNECTION_LOST.value
+        error = _("The job's commit is not in the database, probably because of a failover.")
+        log_failure(self._runs[report.run_id].claim, reason, error)
+        return report._replace(
+            state="failed", reason=reason, error=error, result=None, committed=False
+        )
 
     def _correct_starts(self, reports: Sequence[Finished]) -> None:
         """Count the wait for a spawned worker as start delay, not as duration."""
@@ -167,12 +183,14 @@ class OutcomeWriter:
 
     def _recover(self, report: Finished) -> None:
         """Requeue the run, or end it as reported if it has no recoveries left."""
-        recovered = lifecycle.recover_owned(
-            [self._runs[report.run_id].claim],
-            reason=report.reason,
-            final_state=report.state,
-            detail=report.error,
-        )
+        claim = self._runs[report.run_id].claim
+        if report.reason == Run.Reason.CONNECTION_LOST:
+            # Without recoveries it is an ordinary failure, to which the retry policy applies.
+            recovered = requeue_disconnected(claim)
+        else:
+            recovered = lifecycle.recover_owned(
+                [claim], reason=report.reason, final_state=report.state, detail=report.error
+            )
         self.count_recovered(recovered, report.state)
         if recovered.requeued:
             self._runs.mark_recovered(report.run_id, Run.State.QUEUED)

@@ -6,6 +6,7 @@ under the run's tokens, which updates no row if another attempt has started; (5)
 
 Anything else causes a rollback: an exception, a stop request, a kill, a takeover or a lost
 connection. So a run has succeeded if and only if its writes exist, however often it was started.
+A lost connection is an interruption and not the job's error, whatever the job raises because of it.
 
 This does not cover external effects, other connections or threads, or statements that commit by
 themselves (DDL on MariaDB and MySQL, or an explicit COMMIT).
@@ -17,16 +18,29 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Iterator
+from typing import Any
 
-from django.db import DatabaseError, Error, InterfaceError, InternalError, connection, transaction
+from django.db import (
+    DEFAULT_DB_ALIAS,
+    DatabaseError,
+    Error,
+    InterfaceError,
+    InternalError,
+    connection,
+    connections,
+    transaction,
+)
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.conf import get_config
 from distcron_app.database.atomicity import atomicity_problem
+from distcron_app.database.failover import tied_to
+from distcron_app.database.failures import is_outage, is_read_only
+from distcron_app.database.identity import SERVER_SQL
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.runner import Assignment, OutcomeFields
+from distcron_app.jobs.runner import Assignment, OutcomeFields, error_fields
 from distcron_app.lifecycle import Finished
 from distcron_app.locks import TransactionLock
 from distcron_app.models import Run
@@ -43,8 +57,9 @@ _READ_BACK_POLL_SECONDS = 0.5
 
 # A stronger synchronous_commit setting is kept. With the keepalives, the server notices a dead host
 # within 20 s and rolls back its writes.
-_PREPARE_POSTGRES = """
-SELECT set_config('synchronous_commit', CASE current_setting('synchronous_commit')
+_PREPARE_POSTGRES = f"""
+SELECT {SERVER_SQL["postgresql"]},
+       set_config('synchronous_commit', CASE current_setting('synchronous_commit')
                   WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, true),
        set_config('tcp_keepalives_idle', '5', true),
        set_config('tcp_keepalives_interval', '5', true),
@@ -57,6 +72,46 @@ class _Rollback(Exception):
     """Leaves the transaction without a commit, keeping the attempt's result."""
 
 
+class _ConnectionWatch:
+    """Finds out whether a transaction lost the primary, even if the job hides the error."""
+
+    def __init__(self) -> None:
+        self._connection: Any = connections[DEFAULT_DB_ALIAS]
+        self._driver = None
+        self._saw_outage = self._saw_read_only = False
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Watch the block, which must be inside the transaction."""
+        self._driver = self._connection.connection
+        # Not execute_wrapper(), which removes whichever wrapper was added last.
+        self._connection.execute_wrappers.insert(0, self._execute)
+        try:
+            yield
+        finally:
+            with contextlib.suppress(ValueError):
+                self._connection.execute_wrappers.remove(self._execute)
+            if self._connection.closed_in_transaction and not self._saw_outage:
+                self._driver = None  # the job closed a working connection
+
+    def is_lost(self, error: BaseException) -> bool:
+        """Decide after ``error`` has ended the transaction."""
+        if self._connection.vendor == "sqlite":
+            return False
+        if isinstance(error, Error) and (is_outage(error) or is_read_only(error)):
+            return True
+        # Django replaces a connection on which the rollback fails.
+        return self._saw_read_only or self._driver not in (None, self._connection.connection)
+
+    def _execute(self, execute: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            return execute(*arguments)
+        except Error as error:
+            self._saw_outage |= is_outage(error) and not self._connection.closed_in_transaction
+            self._saw_read_only |= is_read_only(error)
+            raise
+
+
 def run_in_transaction(
     assignment: Assignment, context: JobContext, attempt: Callable[[], OutcomeFields]
 ) -> OutcomeFields:
@@ -64,16 +119,22 @@ def run_in_transaction(
 
     Waits up to 30 s for the lock of an earlier attempt. Raise LockNotAcquired after that,
     RunStopped if the run is stopped while it waits, NotCommitted if the transaction cannot be
-    committed, and any database error.
+    committed, and any database error other than a lost connection.
     """
     problem = atomicity_problem()
     if problem:
         raise NotCommitted(_label(assignment), problem)
     fields: OutcomeFields = {}
-    is_written = False
+    is_written, watch = False, _ConnectionWatch()
     try:
-        with _releasing(_transaction_lock(assignment)) as lock, transaction.atomic(durable=True):
-            _prepare()
+        with (
+            contextlib.ExitStack() as until_committed,
+            _releasing(_transaction_lock(assignment)) as lock,
+            transaction.atomic(durable=True),
+            watch.watching(),
+        ):
+            if connection.vendor == "postgresql":
+                until_committed.enter_context(tied_to(_prepare_postgres()))
             _wait_for(lock, context)
             fields = _run_and_verify(assignment, attempt)
             if fields["state"] != Run.State.SUCCEEDED:
@@ -82,14 +143,27 @@ def run_in_transaction(
                 fields = _stale(assignment)
                 raise _Rollback
             is_written = True
-    except _Rollback:
-        return fields
-    except BaseException:
-        if not is_written or not _was_committed(assignment, context):
+    except BaseException as error:
+        is_lost = watch.is_lost(error)
+        if is_written and _was_committed(assignment, context):
+            # The response to the commit was lost, or one of the job's on_commit callbacks failed.
+            logger.exception("after_commit_failed run=%s", assignment.run_id)
+        elif is_lost:
+            return _interrupted(
+                fields if "reason" in fields else error_fields(error, assignment, context)
+            )
+        elif isinstance(error, _Rollback):
+            return fields
+        else:
             raise
-        # The response to the commit was lost, or one of the job's on_commit callbacks failed.
-        logger.exception("after_commit_failed run=%s", assignment.run_id)
     return fields | {"committed": True}
+
+
+def _interrupted(failure: OutcomeFields) -> OutcomeFields:
+    """Attribute a job's error to the lost connection. A timeout or a stop keeps its reason."""
+    if failure.get("reason") not in (Run.Reason.ERROR, Run.Reason.EXIT_CODE):
+        return failure
+    return failure | {"reason": Run.Reason.CONNECTION_LOST.value}
 
 
 def _transaction_lock(assignment: Assignment) -> TransactionLock | None:
@@ -110,10 +184,11 @@ def _releasing(lock: TransactionLock | None) -> Iterator[TransactionLock | None]
                 connection.close()  # ending the session releases the lock
 
 
-def _prepare() -> None:
-    if connection.vendor == "postgresql":
-        with connection.cursor() as cursor:
-            cursor.execute(_PREPARE_POSTGRES)
+def _prepare_postgres() -> str:
+    """Configure the transaction, and return the identity of its server."""
+    with connection.cursor() as cursor:
+        cursor.execute(_PREPARE_POSTGRES)
+        return str(cursor.fetchone()[0])
 
 
 def _wait_for(lock: TransactionLock | None, context: JobContext) -> None:

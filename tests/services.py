@@ -970,7 +970,8 @@ class TcpProxy:
         self.dropped = 0
         self.connections = 0
         self.round_trips = 0
-        self._target_port = target_port
+        # Where new connections go. Open ones stay, as after a change of a DNS record.
+        self.target_port = target_port
         self._trigger: bytes | None = None
         self._hang = False
         self._silenced: set[socket.socket] = set()
@@ -1057,7 +1058,7 @@ class TcpProxy:
                 # refuse() closed the listener.
                 return
             try:
-                server = socket.create_connection((HOST, self._target_port))
+                server = socket.create_connection((HOST, self.target_port))
             except OSError:
                 _shut(client)
                 continue

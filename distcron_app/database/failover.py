@@ -65,8 +65,9 @@ def is_outdated(generation: int) -> bool:
 
 
 @receiver(connection_created)
-def _note_generation(connection: Any, **_kwargs: Any) -> None:
+def _note_opened(connection: Any, **_kwargs: Any) -> None:
     connection.distcron_generation = _primary.generation
+    _sessions.pop(connection, None)  # a pool may hand out the same session again
 
 
 def close_if_outdated(connection: Any) -> bool:
@@ -96,6 +97,8 @@ def follow_primary() -> None:
             return
         connection.close()
     server = primary_identity()
+    if not server:
+        _empty_pool(connection)
     expires_at = math.inf if server else _clock.monotonic() + _READ_ONLY_SECONDS
     with _mutex:
         _sessions[connection] = _Session(connection.connection, server, expires_at)
@@ -106,7 +109,7 @@ def follow_primary() -> None:
         if not server or previous in (None, server):
             return
         retire_connections(server)
-        _note_generation(connection)
+        connection.distcron_generation = _primary.generation
     logger.info("primary_changed")
 
 
@@ -141,7 +144,7 @@ def tied_to(server: str) -> Iterator[None]:
 
 
 def _empty_pool(connection: Any) -> None:
-    if connection.vendor != "postgresql" or connection.pool.closed:
+    if connection.vendor != "postgresql" or connection.pool is None or connection.pool.closed:
         return
     # Before psycopg-pool 3.3 there is no drain(), and a job that waits for a connection then fails.
     getattr(connection.pool, "drain", connection.close_pool)()

@@ -147,6 +147,25 @@ def crash_database(server):
     yield from crash(server, 0)
 
 
+def fail_over(pair, old_primary):
+    old = pair.fail_over(old_primary)
+    yield 8
+    if old.is_running:
+        old.kill9()
+    old.close()
+    pair.add_replica()
+
+
+@fault("replicated")
+def fail_over_from_killed_primary(pair):
+    yield from fail_over(pair, "killed")
+
+
+@fault("replicated")
+def fail_over_from_read_only_primary(pair):
+    yield from fail_over(pair, "read_only")
+
+
 @fault("redis")
 def crash_redis(server):
     yield from crash(server, 2)
@@ -225,12 +244,13 @@ class Injector:
     def __init__(self, fleet, dice):
         self.fleet, self.dice = fleet, dice
         self.history = []
+        self._faults = [each for each in FAULTS if getattr(fleet, each[1])]
         self._deck = []
         self._active = {}
 
     def inject(self):
         """Start the next fault that has an intact target; return whether there was one."""
-        self._deck = self._deck or self.dice.sample(FAULTS, len(FAULTS))
+        self._deck = self._deck or self.dice.sample(self._faults, len(self._faults))
         for function, name in self._deck:
             found = getattr(self.fleet, name)
             targets = list(filter(self._is_intact, found if isinstance(found, list) else [found]))

@@ -6,6 +6,7 @@ import signal
 from pathlib import Path
 
 from tests.hosts.environments import Environment
+from tests.replication import PostgresPair
 from tests.services import redis_server, tcp_proxy
 
 # The Redis transport of kombu imports "packaging" without requiring it.
@@ -117,6 +118,15 @@ class Fleet:
         worker = "-m celery -A mysite.settings:app worker -c 2 -l INFO --without-mingle"
         self.celery = Member(self, stack, "celery", *worker.split())
         self.members = [*self.nodes, self.celery]
+        self.replicated = [database] if isinstance(database, PostgresPair) else []
+        for pair in self.replicated:
+            pair.on_promotion = self._change_address
+
+    def _change_address(self):
+        self.host.database = self.database.url
+        self.host.env["STORM_DATABASE"] = str(self.database.port)
+        for member in self.members:
+            member.database.target_port = self.database.port
 
     def supervise(self):
         for member in self.members:

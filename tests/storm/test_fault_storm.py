@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.mysql import MySQLServer
-from tests.services import postgres_cluster
+from tests.replication import PostgresPair
 from tests.storm.faults import Injector
 from tests.storm.fleet import LEASE_SECONDS, Fleet
 
@@ -24,7 +24,7 @@ SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SECONDS_BETWEEN_FAULTS = 2
 INTERVAL = 2
 DATABASES = {
-    "postgresql": lambda: postgres_cluster("max_connections = 300", "fsync = on"),
+    "postgresql": lambda: PostgresPair("max_connections = 300", "fsync = on"),
     "mysql": MySQLServer,
 }
 WORK = [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,19 +13,26 @@ import pytest
 from django.contrib.auth.models import Group
 from django.core.exceptions import ValidationError
 from django.core.management import call_command
-from django.db import DatabaseError, OperationalError, connection, connections, transaction
+from django.db import DatabaseError, Error, OperationalError, connection, connections, transaction
 
 from distcron_app import JobContext, job, lifecycle
+from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database import atomicity
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
+from distcron_app.lifecycle.claim_loading import to_claimed_runs
+from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.locks import TransactionLock
 from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.models import ChainLink, Run, RunOutput
 from distcron_app.scheduler import transactional
+from distcron_app.scheduler.active_runs import ActiveRuns
+from distcron_app.scheduler.console import TextConsole
+from distcron_app.scheduler.outcomes import OutcomeWriter
+from distcron_app.scheduler.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.transactional import run_in_transaction
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import wait_for
@@ -528,10 +536,92 @@ def test_when_its_session_is_ended_the_lock_and_the_writes_go_together() -> None
     assert (has_effect(), state_of(run)) == (False, "running")
 
 
+def disconnect():
+    with another_session() as session:
+        end_session(session)
+
+
+def query_after_the_loss():
+    disconnect()
+    has_effect()
+
+
+def hide_the_loss():
+    with contextlib.suppress(Error), transaction.atomic():
+        query_after_the_loss()
+
+
+def close_and_raise_another_error():
+    try:
+        query_after_the_loss()
+    except Error:
+        connection.close()
+        raise RuntimeError("cannot bill") from None
+
+
+@pytest.mark.databases("postgresql", "mysql")
+@pytest.mark.parametrize(
+    "body", [disconnect, query_after_the_loss, hide_the_loss, close_and_raise_another_error]
+)
+def test_a_lost_connection_is_recovered_whatever_the_job_makes_of_it(body):
+    run = running(schedule=make_schedule(delivery="transactional"))
+    store(run, attempt(run, body))
+    assert (run.state, run.reason, run.recoveries) == ("queued", "recovery", 1)
+    assert run.attempts.get().reason == "connection_lost"
+
+
+@pytest.mark.databases("postgresql", "mysql")
+@pytest.mark.parametrize(
+    ("max_attempts", "expected"), [(1, ("failed", "connection_lost")), (2, ("queued", "retry"))]
+)
+def test_without_recoveries_the_retry_policy_decides(max_attempts, expected):
+    schedule = make_schedule(delivery="transactional", max_recoveries=0, max_attempts=max_attempts)
+    run = running(schedule=schedule)
+    store(run, attempt(run, disconnect))
+    assert (run.state, run.reason) == expected
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_jobs_own_database_error_is_no_lost_connection(closes):
+    def body():
+        if closes:
+            connection.close()
+        raise OperationalError("another database is down")
+
+    assert attempt(running(), body).reason == "error"
+
+
+@pytest.mark.parametrize(("stored", "expected"), [("running", "queued"), ("lost", "lost")])
+def test_a_commit_that_the_database_lacks_is_no_success(stored, expected):
+    run = running(schedule=make_schedule(delivery="transactional"))
+    Run.objects.filter(pk=run.pk).update(state=stored)
+    store(run, Outcome(run.pk, run.fencing_token, "succeeded", committed=True))
+    assert run.state == expected
+
+
+def store(run, outcome):
+    """Write the outcome as a node does, and reload the run."""
+    clock, active = Clock(), ActiveRuns()
+    run.state, run.attempt = "claimed", 0
+    active.add(to_claimed_runs([run]))
+    writer = OutcomeWriter(
+        config=get_config(),
+        clock=clock,
+        log=TextConsole(io.StringIO(), time_zone="UTC", colour=False),
+        totals=NodeTotals(clock),
+        progress=ProgressBuffer(clock),
+        runs=active,
+        database_time=database_now,
+    )
+    writer.add([outcome])
+    assert writer.flush(force=True) + writer.flush(force=True) == [run.pk]
+    run.refresh_from_db()
+
+
 def end_session(other: Any) -> None:
     """Let the server end the session of this thread's connection."""
     identify, end = {
-        "postgresql": ("SELECT pg_backend_pid()", "SELECT pg_terminate_backend(%s)"),
+        "postgresql": ("SELECT pg_backend_pid()", "SELECT pg_terminate_backend(%s, 30000)"),
         "mysql": ("SELECT CONNECTION_ID()", "KILL %s"),
     }[connection.vendor]
     with connection.cursor() as cursor:

@@ -63,6 +63,14 @@ groups:
           summary: "{{ $value }} recipients are not receiving alerts."
           runbook: BASE/docs/how-to/runbooks.md#alertsundelivered
 
+      - alert: NodeCannotAlert
+        expr: distcron_health_problems{check="cannot_alert"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} nodes cannot send alerts."
+          runbook: BASE/docs/how-to/runbooks.md#nodecannotalert
+
       - alert: LostRuns
         expr: max by (schedule) (increase(distcron_runs_total{outcome="lost"}[15m])) > 0
         labels: {severity: warning}

@@ -16,6 +16,7 @@ tests:
       - {series: 'distcron_health_problems{check="invalid"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="blocked"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="undelivered"}', values: '0x60'}
+      - {series: 'distcron_health_problems{check="cannot_alert"}', values: '0x60'}
       - {series: 'distcron_schedules_overdue', values: '0x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x60'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x60'}
@@ -56,6 +57,7 @@ tests:
       - {series: 'distcron_health_problems{check="invalid"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="blocked"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="undelivered"}', values: '1x60'}
+      - {series: 'distcron_health_problems{check="cannot_alert"}', values: '1x60'}
       - {series: 'distcron_maintenance{instance="a"}', values: '0x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x50 8x9'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x50 3x9'}
@@ -78,6 +80,7 @@ tests:
           - {labels: '{alertname="InvalidSchedules"}', value: 1}
           - {labels: '{alertname="BlockedSchedules"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered"}', value: 1}
+          - {labels: '{alertname="NodeCannotAlert"}', value: 1}
           - {labels: '{alertname="LostRuns"}', value: 1}
           - {labels: '{alertname="LeasesLost"}', value: 1}
           - {labels: '{alertname="StuckLock"}', value: 1}

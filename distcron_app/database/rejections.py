@@ -49,7 +49,7 @@ def rejection(write: Callable[[], object]) -> str:
     return ""
 
 
-def cause_of(error: DatabaseError) -> str:
+def cause_of(error: Exception) -> str:
     """Return the first line of the error in ASCII. Later lines may hold the values of the row."""
     return escaped(str(error).strip().partition("\n")[0] or repr(error))[:_CAUSE_LENGTH]
 

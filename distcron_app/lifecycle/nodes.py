@@ -39,6 +39,7 @@ STATE_LABELS = {
 }
 # One heartbeat is overdue, but the lease has not expired yet.
 _SUSPECT_INTERVALS = 1.5
+_ALERT_LENGTH = 300
 _MAX_INTEGER = 2**31 - 1
 _PROCESS_FIELDS = [
     field.name for field in Node._meta.concrete_fields if field.name not in ("id", "started_at")
@@ -141,9 +142,14 @@ def heartbeat(config: Config, node_id: UUID, vitals: NodeStats) -> bool:
         memory_mb=vitals.memory_mb,
         claimed_last_hour=vitals.claimed_last_hour,
         leases_lost=vitals.leases_lost,
-        alert=vitals.alert[:300],
+        alert=vitals.alert[:_ALERT_LENGTH],
     )
     return changed == 1
+
+
+def report_problem(node_id: UUID, problem: str) -> None:
+    """Store a problem that a node has found after its last heartbeat."""
+    Node.objects.filter(pk=node_id).update(alert=problem[:_ALERT_LENGTH])
 
 
 def _clamped(milliseconds: int) -> int:

@@ -44,6 +44,8 @@ class Node(PrimaryModel):
         DEAD = "dead", _("dead")  # lease expired; permanently fenced
 
     MEMBER_STATES = ("active", "draining")
+    # The log event of a node that cannot send alerts. Its ``alert`` names it in every language.
+    ALERTS_FAILED = "notifications_failed"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     name = models.CharField(_("name"), max_length=100)
@@ -103,6 +105,11 @@ class Node(PrimaryModel):
     def busy_slots(self) -> int:
         """Return the number of running jobs. ``running`` includes those that wait in a worker."""
         return self.running if self.is_celery else min(self.running, self.slots)
+
+    @property
+    def cannot_alert(self) -> bool:
+        """Return whether the node reports that it cannot detect or record alerts."""
+        return self.ALERTS_FAILED in self.alert
 
     def serves(self, queue: str) -> bool:
         """Return whether the node takes runs from ``queue``."""

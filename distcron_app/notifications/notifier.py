@@ -8,10 +8,12 @@ import logging
 import threading
 import weakref
 from collections.abc import Callable
+from datetime import timedelta
 
 from django.db import Error, connection, connections
 from django.db.models import QuerySet
 from django.urls import get_script_prefix, set_script_prefix
+from django.utils.translation import gettext as _
 
 from distcron_app import compat
 from distcron_app.clock import Clock
@@ -19,7 +21,8 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.kept import KeptConnection
-from distcron_app.models import Notification
+from distcron_app.database.rejections import cause_of
+from distcron_app.models import Node, Notification
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due
 from distcron_app.notifications.outbox import deliver
@@ -34,6 +37,10 @@ _RECIPIENT_CHECK_SECONDS = 60.0
 _PING_CHECKS = 12
 # How long an exiting node waits for a delivery in progress.
 _EXIT_WAIT_SECONDS = 2.0
+# An error is reported once it has lasted this long. One that a new connection ends is not.
+_ERROR_SECONDS = 3.0
+# Detecting events takes seconds. A delivery may take long, and has its own timeouts.
+_HANG_SECONDS = 120.0
 
 
 @compiled
@@ -61,7 +68,7 @@ class Notifier:
         self._probe = _ConnectionProbe()
         self._probing = _BackgroundTask("probe", self._probe)
         self._probe_at = clock.monotonic() + config.node_lease_seconds
-        self._scanning = _BackgroundTask("events", kept.borrowed()(scan))
+        self._scanning = _BackgroundTask("events", kept.borrowed()(self._scan))
         # A separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
@@ -69,6 +76,9 @@ class Notifier:
         self._ping_at = 0.0
         self._flushing = _BackgroundTask("flush", kept.borrowed()(_notify_now))
         self._work = (self._scanning, self._checking, self._sending, self._pinging, self._flushing)
+        self._poll_error = ""
+        self._working_at = clock.monotonic()
+        self._idle_at = dict.fromkeys((self._scanning, self._checking), clock.monotonic())
 
     @property
     def is_busy(self) -> bool:
@@ -79,6 +89,26 @@ class Notifier:
     def connection_error(self) -> str:
         """Why the database last refused a new connection, or "" if it has accepted one since."""
         return self._probe.error
+
+    def problem(self) -> str:
+        """Return why this node cannot detect or record alerts, or "". Call it regularly."""
+        now = self._clock.monotonic()
+        tasks = (self._scanning, self._checking, self._sending) if self._has_recipients else ()
+        cause = next(filter(None, [*(task.error for task in tasks), self._poll_error]), "")
+        self._idle_at |= {task: now for task in self._idle_at if not task.is_running}
+        if now - min(self._idle_at.values()) > _HANG_SECONDS:
+            cause = _("the search for events does not finish")
+        if not cause:
+            self._working_at = now
+        cause = self._flushing.error or (cause if now - self._working_at >= _ERROR_SECONDS else "")
+        values = {"code": Node.ALERTS_FAILED, "cause": cause}
+        return cause and _("cannot send alerts (%(code)s): %(cause)s") % values
+
+    def forget_errors(self) -> None:
+        """Do not report the errors so far, because the database is unavailable to everyone."""
+        self._poll_error = ""
+        for task in self._work:
+            task.error = ""
 
     def start(self) -> None:
         """Note that alerts are on, because the node may be killed before its first scan."""
@@ -105,11 +135,26 @@ class Notifier:
             self._probe_at = now + config.node_lease_seconds
             self._probing.start(config)
 
-    def poll(self) -> None:
-        """Start the background tasks that are due.
+    def poll(self, *, check_stalls: bool = True) -> None:
+        """Start the background tasks that are due, and those that failed last time.
 
         Takes three queries per call, or one per minute if there are no recipients.
         """
+        try:
+            self._start_due(check_stalls=check_stalls)
+        except Error as error:
+            self._poll_error = cause_of(error)
+            raise
+        self._poll_error = ""
+
+    def _scan(self, config: Config) -> None:
+        if self._scanning.error:
+            # Another node's scan does not show whether this one works again.
+            scan(config, interval=timedelta(0))
+        else:
+            scan(config)
+
+    def _start_due(self, *, check_stalls: bool) -> None:
         self.stand_by()
         now = self._clock.monotonic()
         if self._config.ping_url and now >= self._ping_at:
@@ -117,11 +162,11 @@ class Notifier:
             self._pinging.start(self._config)
         if not self._has_recipients:
             return
-        if not recent_scan(current_environment()).exists():
+        if not recent_scan(current_environment()).exists() or self._scanning.error:
             self._scanning.start(self._config)
-        if is_check_due(self._config):
+        if check_stalls and (is_check_due(self._config) or self._checking.error):
             self._checking.start(self._config)
-        if _due(current_environment()).exists():
+        if _due(current_environment()).exists() or self._sending.error:
             self._sending.start(self._config)
 
     def flush(self) -> None:
@@ -138,11 +183,12 @@ class Notifier:
             task.wait(seconds)
 
 
-def _notify_now(config: Config) -> None:
-    if has_recipients(config):
-        scan_until_now(config)
-        check_incidents(config)
-        deliver(config)
+def _notify_now(config: Config) -> str | None:
+    if not has_recipients(config):
+        return None
+    scan_until_now(config)
+    check_incidents(config)
+    return deliver(config)
 
 
 class _ConnectionProbe:
@@ -166,9 +212,14 @@ class _ConnectionProbe:
 
 
 class _BackgroundTask:
-    """A function that runs in at most one thread at a time."""
+    """A function that runs in at most one thread at a time.
 
-    def __init__(self, name: str, function: Callable[[Config], None]) -> None:
+    ``error`` says why its last call failed, or is "". The function may return such a cause.
+    """
+
+    error = ""
+
+    def __init__(self, name: str, function: Callable[[Config], str | None]) -> None:
         self._name = name
         self._function = function
         self._thread: threading.Thread | None = None
@@ -195,8 +246,9 @@ class _BackgroundTask:
     def _run(self, config: Config, prefix: str) -> None:
         try:
             set_script_prefix(prefix)
-            self._function(config)
-        except Exception:
+            self.error = self._function(config) or ""
+        except Exception as error:
+            self.error = f"{type(error).__name__}: {cause_of(error)}"
             # A notification error must not affect scheduling.
             logger.exception("notifications_failed")
         finally:

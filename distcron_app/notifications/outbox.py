@@ -35,12 +35,17 @@ _MAX_TRIES = 12  # over about five hours
 _RETENTION = timedelta(days=30)
 
 
-def deliver(config: Config) -> None:
-    """Send the due notifications, batched by recipient. Safe to call concurrently."""
-    due = Notification.objects.here().own().due()
+def deliver(config: Config) -> str | None:
+    """Send the due notifications, batched by recipient. Safe to call concurrently.
+
+    If the database rejects a change for one recipient, serve the others and return the cause.
+    """
+    due, problem = Notification.objects.here().own().due(), None
     for recipient in list(due.order_by().values_list("recipient", flat=True).distinct()):
         if cause := rejection(functools.partial(_deliver_to, recipient, config)):
             logger.error("notification_rejected recipient=%s cause=%s", recipient, cause)
+            problem = cause
+    return problem
 
 
 def _deliver_to(recipient: str, config: Config) -> None:

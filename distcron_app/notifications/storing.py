@@ -21,10 +21,17 @@ _LABEL_LENGTH = 100  # fits Notification.job_label and Notification.cause
 
 
 def insert(rows: Sequence[Any]) -> None:
-    """Insert new notifications or incidents. One that is rejected even in ASCII is left out."""
-    if rows:
-        for row in write_apart(rows, _insert, _insert_escaped):
-            logger.error("notification_rejected schedule=%s", row.schedule_id)
+    """Insert new notifications or incidents. One that is rejected even in ASCII is left out.
+
+    If none is accepted, the table is probably at fault. The error is then raised, so that the node
+    reports it and stores the rows later.
+    """
+    rejected = write_apart(rows, _insert, _insert_escaped) if rows else []
+    if rejected and len(rejected) == len(rows):
+        _insert(rejected)
+        return
+    for row in rejected:
+        logger.error("notification_rejected schedule=%s", row.schedule_id)
 
 
 def update(rows: QuerySet[Notification], **values: Any) -> None:

@@ -29,6 +29,7 @@ _RECENT = timedelta(hours=24)
 _MESSAGES = {
     "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
     "no_nodes": gettext_lazy("no node is alive"),
+    "cannot_alert": gettext_lazy("nodes that cannot send alerts: %(count)d"),
     "invalid": gettext_lazy("invalid schedules: %(count)d"),
     "overdue": gettext_lazy("overdue schedules: %(count)d"),
     "blocked": gettext_lazy("blocked schedules: %(count)d"),
@@ -78,6 +79,7 @@ def read_health(
     checks = {
         "locks_unavailable": len(locks.unknown),
         "no_nodes": int(not members.has_scheduler),
+        "cannot_alert": len(members.unable_to_alert),
         **{problem.value: stalled[problem] for problem in Incident.Problem},
         "failing": len(failing),
         "stuck_locks": sum(lock.verdict == STUCK for lock in locks.locks),
@@ -94,6 +96,7 @@ def read_scheduler_health(members: Membership, *, locks_answer: bool, lost: int)
     checks = {
         "locks_unavailable": int(not locks_answer),
         "no_nodes": int(not members.has_scheduler),
+        "cannot_alert": len(members.unable_to_alert),
         "overdue": Schedule.objects.overdue(get_config().allowed_delay_seconds()).count(),
         "lost": lost,
     }

@@ -50,10 +50,15 @@ class Membership:
     def alerts(self) -> list[tuple[str, list[str]]]:
         """Return each problem that live nodes report, with the names of those nodes."""
         names_by_alert: dict[str, list[str]] = {}
-        for node in self.alive:
+        for node in dict.fromkeys([*self.alive, *self.unable_to_alert]):
             if node.alert:
                 names_by_alert.setdefault(node.alert, []).append(node.name)
         return [*names_by_alert.items()]
+
+    @property
+    def unable_to_alert(self) -> list[Node]:
+        """Return the schedulers that cannot detect or record alerts."""
+        return [node for node in dict.fromkeys([*self.alive, *self.waiting]) if node.cannot_alert]
 
     @property
     def has_scheduler(self) -> bool:

@@ -148,7 +148,9 @@ class Overview:
     def is_clear(self) -> bool:
         """Return whether nothing needs attention."""
         problems = (self.failures, self.broken, self.unserved, self.unreached, self.many_overdue)
-        return not (any(problems) or self.blocked or self.paused)
+        return not (
+            any(problems) or self.blocked or self.paused or self.health.checks["cannot_alert"]
+        )
 
 
 def overview(

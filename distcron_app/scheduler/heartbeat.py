@@ -70,7 +70,7 @@ class Heartbeat:
         self._lost: dict[int, str] = {}
         self._acknowledged_at = 0.0
         self._up_since: float | None = None
-        self._has_failed = False
+        self.has_failed = False
         self._loop_seen_at = self._hang_logged_for = 0.0
         self._database_clock = DatabaseClock(clock)
         self.fenced = False
@@ -131,7 +131,7 @@ class Heartbeat:
 
     def _is_outage(self, gap_seconds: float) -> bool:
         """Return whether others may not have been able to renew their heartbeats meanwhile."""
-        share = OUTAGE_SHARE if self._has_failed else 1.0
+        share = OUTAGE_SHARE if self.has_failed else 1.0
         return gap_seconds >= share * self._config.node_lease_seconds
 
     @property
@@ -226,14 +226,14 @@ class Heartbeat:
             if is_lock_timeout(error):
                 self._abandon_locked_row(node_id)
             connection.close()
-            self._has_failed = True
+            self.has_failed = True
             return False
         with self._lock:
             if self._is_outage(sent_at - self._acknowledged_at):
                 # A suspension of this process counts too. Other nodes may have been suspended with
                 # it, and need time to send their heartbeats.
                 self._up_since = sent_at
-            self._has_failed = False
+            self.has_failed = False
             if alive:
                 self._acknowledged_at = sent_at
             elif node_id == self.node_id:

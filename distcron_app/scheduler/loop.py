@@ -221,7 +221,11 @@ class Scheduler:
             connection_error=self._sweeper.connection_error,
         )
         faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
-        alert = "; ".join(filter(None, dict.fromkeys([*faults, alert])))
+        if self._heartbeat.has_failed:
+            self._sweeper.notifier.forget_errors()
+        # The notifier's comes first, because the stored line may be cut off.
+        problems = [self._sweeper.notifier.problem(), *faults, alert]
+        alert = "; ".join(filter(None, dict.fromkeys(problems)))
         self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
         if self._status_requested:
             self._status_requested = False

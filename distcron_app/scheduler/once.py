@@ -208,6 +208,8 @@ class OneShotScheduler(Scheduler):
             return
         pruner = Pruner(clock=self._clock, log=self._log, shard=lambda: nodes.SINGLE_SHARD)
         try:
+            if problem := notifier.problem():
+                nodes.report_problem(self._session.node_id, problem)
             # The last node to leave does this for all.
             if not Node.objects.alive().scheduling().exists():
                 pruner.start_single_pass()

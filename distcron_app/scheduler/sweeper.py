@@ -111,6 +111,7 @@ class Sweeper:
         self._partitions_thread: threading.Thread | None = None
         # By schedule id, the latest failed run that was checked for an automatic pause.
         self._checked_failures: dict[int, int] = {}
+        self._has_settled = False
         self.notifier = notifications.Notifier(config=config, clock=clock)
 
     @property
@@ -203,9 +204,12 @@ class Sweeper:
             is_draining=is_draining,
             has_backlog=slices.has_backlog,
         )
-        if database_up_seconds >= self._config.node_lease_seconds:
-            # After an outage, outcomes are written late, and an earlier scan would miss them.
-            self.notifier.poll()
+        is_settled = database_up_seconds >= self._config.node_lease_seconds
+        # A node that keeps restarting must not ping the monitor.
+        self._has_settled |= is_settled
+        if database_up_seconds and self._has_settled:
+            # Just after an outage, schedules are overdue only until the nodes have caught up.
+            self.notifier.poll(check_stalls=is_settled)
         elif database_up_seconds:
             self.notifier.stand_by()
         return result

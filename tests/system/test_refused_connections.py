@@ -120,3 +120,16 @@ def test_text_that_json_columns_reject_holds_up_no_alert(postgres, stack, hook):
     expected = {("plain", "failed"), ("accented", "failed"), ("stalled", "invalid")}
     wait(lambda: expected <= events(hook).keys(), "all alerts")
     assert events(hook)["accented", "failed"]["name"] == "caf\\xe9"
+
+
+def test_a_node_that_cannot_record_alerts_says_so_and_loses_none(make_cluster, hook):
+    cluster = make_cluster(config=alerting(hook))
+    cluster.database.rows("ALTER TABLE distcron_notification ADD CONSTRAINT closed CHECK (false)")
+    cluster.start_node()
+    cluster.add("broken", "fail", every=DAY)
+    wait(lambda: "notifications_failed" in node_alert(cluster), "the node's alert")
+    assert "closed" in node_alert(cluster)
+
+    cluster.database.rows("ALTER TABLE distcron_notification DROP CONSTRAINT closed")
+    wait(lambda: ("broken", "failed") in events(hook), "the alert")
+    wait(lambda: not node_alert(cluster), "the node's alert to clear")

@@ -35,7 +35,8 @@ def check_nodes(
     suspect = [name for name in states if states[name] == "suspect"]
     celery_workers = list(Node.objects.alive().filter(is_celery=True))
     if config.trigger_interval_seconds and not alive:
-        return [evaluate_trigger(read_membership(), config)]
+        members = read_membership()
+        return [evaluate_trigger(members, config), *map(_alert, members.unable_to_alert)]
     return [
         *evaluate_nodes(alive, suspect=suspect, celery_workers=celery_workers),
         *evaluate_one_machine(
@@ -84,7 +85,7 @@ def evaluate_nodes(
     findings += [_late_heartbeat(name) for name in suspect]
     findings += _mixed_versions(alive, celery_workers)
     findings += _mixed_tzdata(zone_data_warning(alive))
-    findings += [_alert(node.name, node.alert) for node in alive if node.alert]
+    findings += [_alert(node) for node in alive if node.alert]
     return findings
 
 
@@ -187,13 +188,15 @@ def _mixed_tzdata(text: str) -> list[Finding]:
     ]
 
 
-def _alert(name: str, alert: str) -> Finding:
+def _alert(node: Node) -> Finding:
     return Finding(
         code="nodes.alert",
-        level=WARNING,
-        subject=name,
-        text=alert,
-        consequence=_("The node reported this in its last heartbeat."),
+        level=PROBLEM if node.cannot_alert else WARNING,
+        subject=node.name,
+        text=node.alert,
+        consequence=_("Failures may go unnoticed.")
+        if node.cannot_alert
+        else _("The node reported this in its last heartbeat."),
         fix=_("Check the node's log."),
     )
 

@@ -1,7 +1,7 @@
 """A rejected notification or a dropped connection holds up no alert."""
 
 import pytest
-from django.db import connection
+from django.db import DatabaseError, connection
 
 from distcron_app import notifications
 from distcron_app.clock import Clock
@@ -34,6 +34,13 @@ def test_a_row_that_cannot_be_stored_is_left_out(hook):
         ended(make_schedule(key))
     scan_now()
     assert [row.facts["key"] for row in Notification.objects.all()] == ["good", "good"]
+
+
+def test_a_scan_fails_if_the_table_accepts_no_row(hook):
+    require("false")
+    ended(make_schedule())
+    with pytest.raises(DatabaseError):
+        scan_now()
 
 
 @pytest.mark.parametrize(("status", "column"), [(200, "answer"), (500, "error")])

@@ -86,8 +86,8 @@ def add_arguments(parser: CommandParser) -> None:
         "--scheduler-only",
         action="store_true",
         help=_(
-            "Fail only if the locks or all nodes are unavailable, a schedule is overdue, or a run "
-            "was lost in the last 24 hours."
+            "Fail only if the locks or all nodes are unavailable, a node cannot send alerts, a "
+            "schedule is overdue, or a run was lost in the last 24 hours."
         ),
     )
     add_watch(parser)
@@ -113,6 +113,7 @@ class _Status:
     warning: str
     unserved: list[str]
     is_waiting: bool
+    unable_to_alert: list[Node]
     schedules: dict[str, int]
     health: Health
     scheduler_health: Health
@@ -163,6 +164,7 @@ def _read() -> _Status:
         warning=zone_data_warning(alive),
         unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.served)],
         is_waiting=bool(members.waiting),
+        unable_to_alert=members.unable_to_alert,
         schedules=_schedule_states(),
         health=read_health(members),
         scheduler_health=read_scheduler_health(
@@ -217,6 +219,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
         _row(True, _("database"), database),
         _row(not checks["locks_unavailable"], _("locks"), locks),
         _row(not checks["no_nodes"], _("nodes"), _node_summary(status)),
+        *(_row(False, node.name, node.alert) for node in status.unable_to_alert),
         *warnings,
         *(_row(False, label, str(checks[name])) for name, label in rare if checks[name]),
         _row(not checks["invalid"], _("schedules"), _schedule_summary(status)),

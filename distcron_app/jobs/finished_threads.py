@@ -18,13 +18,14 @@ from typing import Any
 from django.db import DatabaseError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from distcron_app.database.reuse import hooks_of
 from distcron_app.errors import RunStopped
-from distcron_app.jobs.context import current_context
+from distcron_app.jobs.context import JobContext, current_context
 
 logger = logging.getLogger("distcron.runner")
 
-# With the id of the process that opened each.
-_abandoned: collections.deque[tuple[int, BaseDatabaseWrapper]] = collections.deque()
+# With the id of the process that opened each, and its run.
+_abandoned: collections.deque[tuple[int, JobContext, BaseDatabaseWrapper]] = collections.deque()
 # A fork ends the other threads, but closing or finalizing these would end the parent's sessions.
 _inherited: list[BaseDatabaseWrapper] = []
 
@@ -33,13 +34,13 @@ class _ThreadConnections:
     _queue = _abandoned  # the global is gone when the interpreter exits
 
     def __init__(self) -> None:
-        self.pids: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        self.owners = weakref.WeakKeyDictionary[Any, tuple[int, JobContext]]()
         # Only one for each alias is kept alive, because a lasting thread may discard many.
         self.latest: dict[str, BaseDatabaseWrapper] = {}
 
     def __del__(self) -> None:
         # A thread that is being torn down must not block or log, so another one closes them.
-        self._queue.extend([(pid, each) for each, pid in self.pids.items()])
+        self._queue.extend([(*owner, each) for each, owner in self.owners.items()])
 
 
 class _Local(threading.local):
@@ -55,9 +56,9 @@ def track(connection: BaseDatabaseWrapper) -> None:
     own = _local.connections
     if own.latest.get(connection.alias) is connection:
         return
-    if current_context() is not None and _is_exclusive(connection):
+    if (context := current_context()) is not None and _is_exclusive(connection):
         own.latest[connection.alias] = connection
-        own.pids[connection] = os.getpid()
+        own.owners[connection] = (os.getpid(), context)
         release_connections()  # a single run may start thousands of threads
 
 
@@ -68,13 +69,16 @@ def have_connections() -> bool:
 
 def release_connections() -> None:
     """Close the connections, or return them to their pool. Open transactions are rolled back."""
-    while _abandoned:
+    for _each in range(len(_abandoned)):
         try:
-            pid, connection = _abandoned.popleft()
+            pid, context, connection = _abandoned.popleft()
         except IndexError:  # another thread took the last one
             return
         if pid != os.getpid():
             _inherited.append(connection)
+        elif context.is_in_job and (hooks := hooks_of(connection)) and hooks.has_cursors:
+            # The thread may have returned a cursor or a started iterator() to its job.
+            _abandoned.append((pid, context, connection))
         elif not connection.allow_thread_sharing:  # or it was handed to another thread
             _close(connection)
 

@@ -59,6 +59,11 @@ class ConnectionHooks:
         else:
             connection.get_new_connection = self._take_or_open
 
+    @property
+    def has_cursors(self) -> bool:
+        """Whether a cursor of this connection may still be read."""
+        return not all(getattr(each, "closed", False) for each in self._cursors)
+
     def release(self) -> None:
         """End a run's use of the connection, which must not be in an atomic block."""
         connection = self._connection

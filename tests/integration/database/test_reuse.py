@@ -594,6 +594,23 @@ def test_finished_threads_do_not_accumulate_connections_during_a_run(start):
         assert [db.connection for db in opened[:2]] == [None, None]
 
 
+def test_cursor_from_a_finished_thread_can_be_read_until_the_job_ends(start):
+    worker, context = start(), assignment("any", {}).context()
+
+    def open_cursor():
+        with use_context(context):
+            cursor = worker.connections["default"].chunked_cursor()
+        cursor.execute("SELECT 7")
+        return cursor
+
+    with worker.run(), context.in_job():
+        cursor = in_finished_thread(open_cursor)
+        in_finished_thread(connect_in_job, worker)
+        with cursor:
+            assert cursor.fetchone() == (7,)
+    wait_for(lambda: cursor.db.connection is None, what="the connection to close")
+
+
 def test_thread_that_outlives_its_run_keeps_its_connection_until_it_ends(start):
     worker = start()
     with ThreadPoolExecutor(1) as thread:

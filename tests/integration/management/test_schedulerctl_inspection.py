@@ -495,6 +495,7 @@ class TestStatus:
                 "failing": 1,
                 "stuck_locks": 0,
                 "undelivered": 0,
+                "cannot_alert": 0,
             },
             "warnings": [],
             "locks": {"backend": "memory", "answers": True, "problem": ""},

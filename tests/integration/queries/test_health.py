@@ -5,8 +5,11 @@ from datetime import timedelta
 import pytest
 from django.core import mail
 from django.db import connection
+from django.urls import reverse
+from django.utils import translation
 
 from distcron_app import notifications, operations
+from distcron_app.checks.doctor.nodes import evaluate_nodes
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
@@ -16,6 +19,7 @@ from distcron_app.notifications.scanner import scan
 from distcron_app.queries.health import read_health
 from distcron_app.queries.nodes import read_membership
 from distcron_app.views.cache import clear_caches
+from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
 from tests.integration.notifications.incidents import (
@@ -424,3 +428,25 @@ def test_the_scheduler_has_a_verdict_of_its_own(
     for data in (whole.data, alone.data, api):
         assert (data["healthy"], data["scheduler_healthy"]) == (is_healthy, is_scheduler_healthy)
     assert bool(alone.data["scheduler_problems"]) != is_scheduler_healthy
+
+
+@pytest.mark.django_db(transaction=True)
+def test_every_interface_shows_a_node_that_cannot_scan(monkeypatch, admin_client, schedule):
+    monkeypatch.setattr("distcron_app.notifications.notifier.scan", lambda *_, **__: 1 / 0)
+    clock = OffsetClock()
+    notifier = notifications.Notifier(config=get_config(), clock=clock)
+    notifier.poll(check_stalls=False)
+    notifier.wait(30)
+    clock.advance(5)
+    with translation.override("id"):
+        Node.objects.update(alert=notifier.problem())
+    clear_caches()
+
+    status = ctl("status", "--scheduler-only")
+    assert (status.code, "notifications_failed" in status.out) == (1, True)
+    assert evaluate_nodes(list(Node.objects.all()))[-1].level == "problem"
+    overview = admin_client.get(reverse("distcron:overview")).text
+    assert "1 node cannot send alerts" in overview
+    assert "ZeroDivisionError" in overview
+    metrics = admin_client.get(reverse("distcron:metrics")).text
+    assert 'distcron_health_problems{check="cannot_alert"} 1' in metrics

@@ -82,7 +82,7 @@ test-ci: $(CI_TOOLS) ## what CI runs after `make test`
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql
 test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, Django and database
 
-test-system: $(VENV)/.installed ## real nodes that are killed, stopped and cut off
+test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and cut off
 	$(PYTEST) -n 4 --tier system
 
 test-hosts: $(VENV)/.deployment mysql ## the wheel in other projects, and the files in deploy/

@@ -39,7 +39,7 @@ _CHUNK = 200
 # The fields that are read here. Any other would cost a query for each run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
-    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at", "cancel_requested_at"),
     *("schedule__key", "schedule__environments", "chain_start__depth", "chain_start__scheduled_at"),
 )
 _FOLLOWER_FIELDS = (
@@ -57,6 +57,8 @@ _EVENTS = {
 
 def chain_event(run: Run) -> str | None:
     """Return the ``ChainLink.Event`` that a finished run fires, if any."""
+    if run.cancel_requested_at is not None:  # whatever the job or its node did next
+        return None
     if run.state == Run.State.SKIPPED and run.reason in Run.NON_TRIGGERING_REASONS:
         return None
     return _EVENTS.get(Run.State(run.state))

@@ -16,13 +16,14 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
+from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
 from distcron_app.scheduler.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import decide, due_schedule, make_due, report, start_next
-from tests.sizes import size
+from tests.sizes import sample, size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -54,6 +55,53 @@ def follower_per_event(parent: Schedule) -> dict[str, Schedule]:
 def started(followers: dict[str, Schedule]) -> dict[str, int]:
     counts = {event: children(schedule).count() for event, schedule in followers.items()}
     return {event: count for event, count in counts.items() if count}
+
+
+def lose(run: lifecycle.ClaimedRun) -> None:
+    mark_dead(Node.objects.get())
+    lifecycle.recover()
+
+
+def cut_off(run: lifecycle.ClaimedRun, reason: str, state: str) -> None:
+    lifecycle.recover_owned([run], reason=reason, final_state=state, detail="")
+
+
+ENDINGS: dict[str, tuple[str, Callable[[lifecycle.ClaimedRun], object]]] = {
+    "node died": ("lost", lose),
+    "returned": ("succeeded", lambda run: lifecycle.finish([report(run)])),
+    "committed": ("succeeded", lambda run: lifecycle.finish_in_transaction(report(run))),
+    "raised": (
+        "failed",
+        lambda run: lifecycle.finish(
+            [report(run, "failed", failure=lifecycle.Failure(exceptions=()))]
+        ),
+    ),
+    "timed out": (
+        "failed",
+        lambda run: lifecycle.finish([report(run, "failed", reason="timeout")]),
+    ),
+    "worker died": ("failed", lambda run: cut_off(run, "worker_died", "failed")),
+    "shutdown": ("lost", lambda run: cut_off(run, "shutdown", "lost")),
+    "lock released": ("lost", lambda run: lifecycle.release(run.schedule_id)),
+    "late report": ("succeeded", lambda run: (lose(run), lifecycle.finish([report(run)]))),
+    "task failed": ("failed", lambda run: finish_sent(report(run, "failed"))),
+    "task lost": ("lost", lambda run: finish_sent(report(run, "lost", reason="timeout"))),
+}
+
+
+@pytest.mark.parametrize("delivery", sample(1, ["at_least_once", "at_most_once", "transactional"]))
+@pytest.mark.parametrize("ending", sample(4, list(ENDINGS)))
+def test_no_link_fires_after_a_cancellation_was_requested(ending: str, delivery: str) -> None:
+    parent = due_schedule(max_attempts=2)
+    followers = follower_per_event(parent)
+    run = start_next(parent, make_node())
+    children(parent).update(delivery=delivery)
+    lifecycle.request_cancel([run.run_id], cause="wrong data")
+    state, end = ENDINGS[ending]
+
+    end(run)
+
+    assert (children(parent).get().state, started(followers)) == (state, {})
 
 
 class TestTriggerEvents:

@@ -176,6 +176,9 @@ class Driver:
     def retry(self, run: Run) -> bool:
         return _command("retry", str(run.id))
 
+    def cancel(self, run: Run) -> bool:
+        return _command("cancel", str(run.id), "--reason", "scenario")
+
     def pause(self, schedule: Schedule) -> None:
         schedules.pause(schedule.key, reason="scenario")
 

@@ -86,7 +86,7 @@ class Generator:
         error = self._random.choice(self._errors) if self._chance(self._failure_rate) else ""
         meanwhile = None
         if self._chance(self._disturbance_rate):
-            steps = [Step("delete", run.schedule), Step("pause", run.schedule)]
+            steps = [Step("delete", run.schedule), Step("pause", run.schedule), Step("cancel", run)]
             edit = Step("edit", run.schedule, self._random.choice(self._changes(run.schedule)))
             meanwhile = self._random.choice([*steps, edit])
         # Otherwise no user could tell what the node had done before it died.

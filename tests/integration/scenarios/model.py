@@ -65,11 +65,17 @@ class Model:
         if self._active(schedule) and _overlap(schedule) != "allow":
             return True
         run.state, run.due_at, run.first_started_at = "queued", self.now, None
+        run.is_asked_to_stop = False
         _bind(run, self.environment)
         for alerts in self.alerts.values():
             alerts.retried(run)
         self._cover("manual retry", [run])
         return False
+
+    def cancel(self, run: Run) -> None:
+        """Ask a running job to stop. The jobs of scenarios ignore that."""
+        run.is_asked_to_stop = True
+        self._cover("cancellation", [run])
 
     def pause(self, schedule: Schedule) -> None:
         schedule.is_paused = True
@@ -147,7 +153,7 @@ class Model:
                 continue
             self._cover("recovery", [run])
             run.was_interrupted = True
-            may_repeat = run.delivery == "at_least_once" and not run.schedule.is_deleted
+            may_repeat = run.delivery == "at_least_once" and run.is_wanted
             if may_repeat and run.recoveries < MAX_RECOVERIES:
                 run.state, run.recoveries = "queued", run.recoveries + 1
             else:
@@ -192,7 +198,7 @@ class Model:
             self._end(run, "succeeded", "", result)
             return
         has_attempts = run.attempt - run.recoveries < run.schedule.options.get("max_attempts", 1)
-        if has_attempts and error != "GiveUp" and not run.schedule.is_deleted:
+        if has_attempts and error != "GiveUp" and run.is_wanted:
             run.state, run.due_at = "queued", self.now + BACKOFF
             self._cover("automatic retry", [run])
         else:
@@ -397,7 +403,7 @@ class Model:
         run.state, run.finished_at = state, self.now
         for name in [run.environment] if run.environment else ENVIRONMENTS:
             self.alerts[name].ended(run, reason, self.now)
-        if reason in ("paused", "environment"):
+        if reason in ("paused", "environment") or run.is_asked_to_stop:
             return
         for event, follower in run.schedule.links:
             if event == ("failed" if state == "lost" else state) and not follower.is_deleted:

@@ -23,6 +23,7 @@ ORIGINS = ("scheduled", "catch-up", "one-off", "manual", "run --at", "backfill",
 EVENTS = (
     *("automatic retry", "manual retry", "recovery", "overlap", "jitter", "pause", "edit"),
     *("deletion", "deletion during the run", "pruning", "silence", "long break", "environment"),
+    "cancellation",
 )
 
 
@@ -108,6 +109,7 @@ class Run:
     attempt: int = 0
     recoveries: int = 0
     was_interrupted: bool = False
+    is_asked_to_stop: bool = False
     checkpoint: Any = None
     error: str = ""
     first_started_at: datetime | None = None
@@ -119,6 +121,10 @@ class Run:
 
     def __str__(self) -> str:
         return f"the {self.origin} run of {self.schedule} for {show(self.scheduled_at)}"
+
+    @property
+    def is_wanted(self) -> bool:
+        return not (self.schedule.is_deleted or self.is_asked_to_stop)
 
     @property
     def is_open(self) -> bool:

@@ -10,7 +10,7 @@ import signal
 import threading
 from typing import NoReturn
 
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 def exit_now(*_signal: object) -> NoReturn:
@@ -25,7 +25,7 @@ def exit_on_stop_signals(*, only_if_discarded: bool = False) -> None:
     """
     if threading.current_thread() is not threading.main_thread():
         return
-    for signum in _STOP_SIGNALS:
+    for signum in STOP_SIGNALS:
         is_discarded = os.getpid() == 1 and signal.getsignal(signum) == signal.SIG_DFL
         if is_discarded or not only_if_discarded:
             signal.signal(signum, exit_now)

@@ -19,9 +19,10 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from distcron_app.clock import Clock
-from distcron_app.early_signals import exit_now
+from distcron_app.early_signals import STOP_SIGNALS, exit_now
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.console import EventLog
+from distcron_app.stop_counter import StopCounter
 
 EXIT_BROKEN = 1
 EXIT_DRAIN_TIMEOUT = 3
@@ -32,7 +33,6 @@ HANG_SECONDS = 50.0
 # After a second signal, the main thread has this long to record the runs that it cuts off.
 STOP_SECONDS = 5.0
 _TICK_SECONDS = 0.25
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class Watchdog:
@@ -59,7 +59,12 @@ class Watchdog:
         # Until the node registers. The main thread may be in a driver that is connecting.
         self._on_stop: Callable[[], None] = exit_now if until_exit else lambda: None
         self._seconds_to_exit = math.inf
-        self.stop_signals = 0
+        self._stops = StopCounter()
+
+    @property
+    def stop_signals(self) -> int:
+        """Return the number of stop signals so far, without those that only repeat one."""
+        return self._stops.count
 
     def __enter__(self) -> Self:
         self._reader, self._writer = socket.socketpair()
@@ -83,7 +88,7 @@ class Watchdog:
         The first one calls ``on_stop`` in a new thread, and leaves the process ``exit_seconds``.
         """
         self._on_stop, self._seconds_to_exit = on_stop, exit_seconds
-        for signum in _STOP_SIGNALS:
+        for signum in STOP_SIGNALS:
             signal.signal(signum, lambda _signum, _frame: None)
 
     def reset(self) -> None:
@@ -105,11 +110,10 @@ class Watchdog:
             received = self._reader.recv(64)
             if not received:
                 return False
-            count = sum(signum in _STOP_SIGNALS for signum in received)
-            if count and not self.stop_signals:
+            is_stop = any(signum in STOP_SIGNALS for signum in received)
+            if is_stop and self._stops.add_signal() and self.stop_signals == 1:
                 with contextlib.suppress(RuntimeError):  # the interpreter is already exiting
                     threading.Thread(target=self._on_stop, name="drain", daemon=True).start()
-            self.stop_signals += count
             self._wake()
         return True
 

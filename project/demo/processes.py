@@ -121,12 +121,15 @@ class Processes:
         return code
 
 
-def install_stop_signals() -> None:
-    """Turn SIGTERM and SIGHUP into SystemExit, so that ``finally`` stops the children."""
+def install_stop_signals(is_new_request: Callable[[], bool] = lambda: True) -> None:
+    """Turn stop requests into exceptions, so that ``finally`` stops the children."""
 
     def stop(signum: int, frame: object) -> None:
-        raise SystemExit(128 + signum)
+        if is_new_request():
+            raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
 
+    if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+        signal.signal(signal.SIGINT, stop)
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGHUP, stop)
 

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import django
 
+from distcron_app.stop_counter import StopCounter
 from project.demo.lock_backends import NoServer, choose_locks, free_port
 from project.demo.postgres import NoDatabase, find_programs, start_postgres
 from project.demo.processes import START_SECONDS, Processes, install_stop_signals, wait_until
@@ -67,7 +68,7 @@ def main() -> None:
     parser.add_argument("--load", action="store_true")
     options = parser.parse_args()
     sys.stdout.reconfigure(errors="replace")  # type: ignore[union-attr]
-    install_stop_signals()
+    install_stop_signals(StopCounter().add_signal)
     processes = Processes(Path(os.environ["DISTCRON_DATA_DIR"]))
     processes.own_folder()
     code = 130

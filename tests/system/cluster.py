@@ -31,6 +31,7 @@ from typing import Any, Self
 import tzdata
 
 from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.stop_counter import REPEAT_SECONDS
 from tests.services import PostgresCluster, RedisServer, TcpProxy, redis_server, wait_for
 from tests.system.checker import (
     AttemptRow,
@@ -96,9 +97,10 @@ class Node:
         self._errors = folder / f"{name}.err"
         self._read_bytes = 0
         self._events: list[dict[str, Any]] = []
+        parent = json.loads(env.get("DISTCRON_SYSTEM_PARENT", "[]"))
         with open(self._log, "wb") as log, open(self._errors, "wb") as errors:
             self._process = subprocess.Popen(
-                [sys.executable, "manage.py", "runscheduler", "--name", name, *options],
+                [*parent, sys.executable, "manage.py", "runscheduler", "--name", name, *options],
                 cwd=env.get("DISTCRON_SYSTEM_CHECKOUT", ROOT),
                 env={**env, "DISTCRON_SYSTEM_NODE": str(self._log)},
                 stdin=subprocess.DEVNULL,
@@ -176,6 +178,11 @@ class Node:
         for pid in self.members():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signum)
+
+    def wait_for_repeats(self) -> None:
+        """Wait until another stop signal counts as a second request."""
+        until = time.monotonic() + 2 * REPEAT_SECONDS
+        wait_for(lambda: time.monotonic() > until)
 
     def kill9(self) -> None:
         """Send SIGKILL to the node's main process and wait for it to exit."""

@@ -42,6 +42,7 @@ def test_second_signal_ends_a_node_whose_log_handler_hangs(cluster):
     wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 
     node.send(signal.SIGTERM)
+    node.wait_for_repeats()
     node.send(signal.SIGINT)
 
     assert node.wait() == 130

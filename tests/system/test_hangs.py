@@ -40,6 +40,7 @@ def test_second_signal_ends_a_node_that_waits_for_the_database(cluster, stack):
 
     database.partition()
     node.send(signal.SIGTERM)
+    node.wait_for_repeats()
     node.send(signal.SIGINT)
 
     assert node.wait() == 130

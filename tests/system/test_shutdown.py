@@ -148,6 +148,7 @@ def test_second_sigterm_stops_immediately_and_marks_the_run_lost(cluster: Cluste
 
     node.send(signal.SIGTERM)
     node.wait_for_event("draining")
+    node.wait_for_repeats()
     node.send(signal.SIGTERM)
 
     assert node.wait() == 130

@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.management.cli import times
 from distcron_app.management.cli.console import Console
+from distcron_app.stop_counter import StopCounter
 from distcron_app.timetable.text.phrases import group_digits
 
 if TYPE_CHECKING:
@@ -114,12 +115,19 @@ def defer_interrupt() -> Iterator[threading.Event]:
         yield stopped
         return
 
-    def stop(_number: int, _frame: FrameType | None) -> None:
+    requests = StopCounter()
+
+    def stop(signum: int, _frame: FrameType | None) -> None:
+        if not requests.add_signal():
+            return
         stopped.set()
-        signal.signal(signal.SIGINT, previous_handler)
+        if requests.count > 1:
+            signal.signal(signum, previous_handler)
+            signal.raise_signal(signum)
 
     previous_handler = signal.signal(signal.SIGINT, stop)
     try:
         yield stopped
+        requests.wait_for_repeats()
     finally:
         signal.signal(signal.SIGINT, previous_handler)

@@ -68,7 +68,7 @@ class Reloader:
             [sys.executable, *sys.orig_argv[1:]],
             env={**os.environ, _PIPE_VARIABLE: str(pipe)},
             pass_fds=[pipe],
-            # Otherwise Ctrl-C would arrive twice, which means "stop immediately".
+            # So that closing the terminal or killing this group still lets the node drain.
             start_new_session=True,
         )
         if self._is_stopping:  # The signal arrived while there was no node.

@@ -18,6 +18,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.conf.platforms import IS_POSIX
+from distcron_app.early_signals import STOP_SIGNALS
 from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import Held, NamedLock, lock
 from distcron_app.management.cli.arguments import duration
@@ -30,6 +31,7 @@ from distcron_app.management.cli.exits import (
     errors_as_exits,
 )
 from distcron_app.management.cli.watchdog import CommandWatchdog
+from distcron_app.stop_counter import StopCounter
 
 # Shell conventions: exit codes for a command that cannot start, and the offset for signals.
 _NOT_FOUND, _NOT_EXECUTABLE, _SIGNALLED = 127, 126, 128
@@ -175,6 +177,8 @@ class _ChildProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._ended = threading.Event()
         self._pending_signals: list[int] = []
+        # One for each signal, because the command may ignore one and obey the other.
+        self._stops = {int(signum): StopCounter() for signum in STOP_SIGNALS}
         self._clock = Clock()
 
     @property
@@ -186,13 +190,15 @@ class _ChildProcess:
     @contextlib.contextmanager
     def forwarding_signals(self) -> Iterator[None]:
         """Forward signals during the block, except those that this process ignores."""
-        forwarded = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+        forwarded = (*STOP_SIGNALS, signal.SIGHUP)
         previous = {signum: signal.getsignal(signum) for signum in forwarded}
         caught = [signum for signum, handler in previous.items() if handler != signal.SIG_IGN]
         for signum in caught:
             signal.signal(signum, self._forward)
         try:
             yield
+            for requests in self._stops.values():
+                requests.wait_for_repeats()  # One would keep the lock from being released.
         finally:
             for signum in caught:
                 signal.signal(signum, previous[signum])
@@ -244,6 +250,8 @@ class _ChildProcess:
         self._ended.set()
 
     def _forward(self, signum: int, frame: FrameType | None) -> None:
+        if signum in self._stops and not self._stops[signum].add_signal():
+            return
         if self._process is None:
             self._pending_signals.append(signum)
         elif not (signum == signal.SIGINT and self._has_terminal):

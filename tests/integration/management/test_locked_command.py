@@ -214,6 +214,25 @@ def test_signal_exit_code_matches_the_shell(start):
 
 
 @pytest.mark.tier("matrix")
+def test_repeated_stop_signal_is_forwarded_once(start, folder):
+    traps = "trap 'echo int' INT; trap 'echo term' TERM; trap 'exit 0' HUP"
+    process = start(
+        "nightly", "--", "sh", "-c", f"{traps}; echo started; while :; do sleep 0.1; done"
+    )
+    assert line_of(process) == "started"
+    process.send_signal(signal.SIGINT)
+    assert line_of(process) == "int"
+    process.send_signal(signal.SIGINT)
+    process.send_signal(signal.SIGTERM)
+    assert line_of(process) == "term"
+    set_clock(folder, 1)
+    process.send_signal(signal.SIGINT)
+    assert line_of(process) == "int"
+    process.send_signal(signal.SIGHUP)
+    assert process.communicate(timeout=60)[0] == ""
+
+
+@pytest.mark.tier("matrix")
 def test_ignored_hangup_stays_ignored(start):
     old = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:

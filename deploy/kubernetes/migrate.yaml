@@ -1,6 +1,8 @@
 # Until migrations finish, nodes exit with status 6 and web servers are not ready. A Job is
-# immutable, so this one deletes itself after five minutes. To deploy a new image sooner, run:
-# kubectl delete job distcron-migrate
+# immutable, so this one deletes itself five minutes after it ends. To apply a new image or a change
+# to config.env or secret.env sooner, first run:
+#
+#   kubectl -n distcron delete job distcron-migrate --ignore-not-found
 apiVersion: batch/v1
 kind: Job
 metadata:

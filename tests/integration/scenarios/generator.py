@@ -86,9 +86,11 @@ class Generator:
         error = self._random.choice(self._errors) if self._chance(self._failure_rate) else ""
         meanwhile = None
         if self._chance(self._disturbance_rate):
-            steps = [Step("delete", run.schedule), Step("pause", run.schedule), Step("cancel", run)]
+            steps = [Step("delete", run.schedule), Step("pause", run.schedule)]
             edit = Step("edit", run.schedule, self._random.choice(self._changes(run.schedule)))
             meanwhile = self._random.choice([*steps, edit])
+        elif self._chance(0.05):
+            meanwhile = Step("cancel", run)
         # Otherwise no user could tell what the node had done before it died.
         if self._chance(self._crash_rate) and not self._model.has_unseen_decisions():
             return Behaviour("crash", False, meanwhile)

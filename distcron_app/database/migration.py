@@ -1,0 +1,176 @@
+"""The base class of migrations that give way to runs.
+
+While a schema change waits for a table lock, every later query of that table waits behind it. One
+long reader, such as a backup, would stop all runs. So a change waits briefly, and tries again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from django.db import DatabaseError, Error, migrations, transaction
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations.state import ProjectState
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import Clock
+from distcron_app.database.failures import is_deadlock, is_lock_timeout
+
+T = TypeVar("T")
+
+_PAUSE_SECONDS = 3.0
+_ATTEMPTS_PER_MESSAGE = 10
+_POSTGRESQL_SETTINGS = {
+    # Below a node's own lock timeout, so that its queries are only delayed.
+    "lock_timeout": "500ms",
+    # The pauses are inside Django's transaction.
+    "idle_in_transaction_session_timeout": "0",
+}
+_MYSQL_SETTINGS = {"lock_wait_timeout": 1}  # the lowest value
+_SCHEMA_CHANGE = re.compile(r"\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE)\b", re.IGNORECASE)
+
+_POSTGRESQL_SESSIONS = """
+SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND pid IN (
+    SELECT l.pid FROM pg_locks l JOIN pg_class c ON c.oid = l.relation
+    WHERE l.granted AND c.relname::text = ANY (%s) AND pg_table_is_visible(c.oid))
+ORDER BY xact_start NULLS FIRST LIMIT 5
+"""
+# MariaDB does not list the holders of a table's lock by default.
+_MYSQL_SESSIONS = """
+SELECT trx_mysql_thread_id FROM information_schema.innodb_trx
+WHERE trx_mysql_thread_id <> 0 ORDER BY trx_started LIMIT 5
+"""
+
+
+class YieldingMigration(migrations.Migration):
+    """Waits only briefly for a table lock, and retries until it gets it. It must be atomic."""
+
+    def apply(
+        self,
+        project_state: ProjectState,
+        schema_editor: BaseDatabaseSchemaEditor,
+        collect_sql: bool = False,
+    ) -> ProjectState:
+        return self._run(super().apply, project_state, schema_editor, collect_sql)
+
+    def unapply(
+        self,
+        project_state: ProjectState,
+        schema_editor: BaseDatabaseSchemaEditor,
+        collect_sql: bool = False,
+    ) -> ProjectState:
+        return self._run(super().unapply, project_state, schema_editor, collect_sql)
+
+    def _run(
+        self, step: Callable[..., ProjectState], state: ProjectState, editor: Any, collect_sql: bool
+    ) -> ProjectState:
+        connection = editor.connection
+        if collect_sql or connection.vendor not in ("postgresql", "mysql"):
+            return step(state, editor, collect_sql)
+
+        def migrate() -> ProjectState:
+            editor.deferred_sql.clear()  # of a failed attempt
+            new_state = step(state.clone(), editor)
+            # Django would add these indexes and constraints afterwards, without the timeout.
+            while editor.deferred_sql:
+                editor.execute(editor.deferred_sql.pop(0), None)
+            return new_state
+
+        retrier = _Retrier(str(self), connection)
+        with connection.execute_wrapper(retrier.execute):
+            if connection.vendor == "mysql":
+                return migrate()
+            # As a whole, because rolling back also releases the locks of its earlier statements.
+            return retrier.retry(
+                transaction.atomic(connection.alias)(migrate), _POSTGRESQL_SETTINGS
+            )
+
+
+class _Retrier:
+    """Repeats the parts of one migration that did not get their lock."""
+
+    def __init__(self, name: str, connection: Any) -> None:
+        self._name = name
+        self._connection = connection
+        self._failed_sql = ""
+
+    def execute(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
+        """Wrap a statement. MySQL commits each schema change, so it can repeat only that one."""
+        run = functools.partial(self._execute_once, execute, sql, *arguments)
+        if self._connection.vendor == "mysql" and _SCHEMA_CHANGE.match(str(sql)):
+            return self.retry(run, _MYSQL_SETTINGS)
+        return run()
+
+    def retry(self, attempt: Callable[[], T], settings: Mapping[str, object]) -> T:
+        failures = 0
+        with contextlib.ExitStack() as stack:
+            for name, value in settings.items():
+                stack.enter_context(_setting(self._connection, name, value))
+            while True:
+                try:
+                    return attempt()
+                except DatabaseError as error:
+                    if not (is_lock_timeout(error) or is_deadlock(error)):
+                        raise
+                if failures % _ATTEMPTS_PER_MESSAGE == 0:
+                    self._report()
+                failures += 1
+                Clock().wait(threading.Event(), _PAUSE_SECONDS)
+
+    def _execute_once(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
+        try:
+            return execute(sql, *arguments)
+        except DatabaseError:
+            self._failed_sql = str(sql)
+            raise
+
+    def _report(self) -> None:
+        words = set(re.findall(r"\w+", self._failed_sql))
+        tables = sorted(words.intersection(self._connection.introspection.table_names()))
+        text = _(
+            "%(migration)s is waiting for another transaction to release %(tables)s, and will "
+            "keep trying. Runs continue."
+        ) % {"migration": self._name, "tables": ", ".join(tables) or f"({self._failed_sql})"}
+        if sessions := _oldest_sessions(self._connection, tables):
+            text += " " + _("Database sessions to check: %s.") % ", ".join(sessions)
+        # Not a logger, which a project may send elsewhere. Django's own line is still unfinished.
+        sys.stderr.write(f"\n  {text}\n")
+
+
+@contextlib.contextmanager
+def _setting(connection: Any, name: str, value: object) -> Iterator[None]:
+    """Change a setting for the block. On PostgreSQL it is local, and so safe behind a pooler."""
+    read, write = {
+        "postgresql": (f"SHOW {name}", f"SELECT set_config('{name}', %s, true)"),
+        "mysql": (f"SELECT @@SESSION.{name}", f"SET SESSION {name} = %s"),
+    }[connection.vendor]
+    with connection.cursor() as cursor:
+        cursor.execute(read)
+        previous = cursor.fetchone()
+        cursor.execute(write, [value])
+    try:
+        yield
+    finally:
+        # The setting ends with a lost connection, whose own error is the one to report.
+        with contextlib.suppress(Error), connection.cursor() as cursor:
+            cursor.execute(write, previous)
+
+
+def _oldest_sessions(connection: Any, tables: list[str]) -> list[str]:
+    """Return the ids of the sessions that may hold the lock, if this user may list them."""
+    try:
+        with transaction.atomic(connection.alias), connection.cursor() as cursor:
+            if connection.vendor == "mysql":
+                cursor.execute(_MYSQL_SESSIONS)
+            else:
+                cursor.execute("SELECT pg_stat_clear_snapshot()")
+                cursor.execute(_POSTGRESQL_SESSIONS, [tables])
+            return [str(session) for (session,) in cursor.fetchall()]
+    except DatabaseError:
+        return []

@@ -58,8 +58,8 @@ _EXPECTED_IN_MAINTENANCE = (
 _DESCRIPTIONS = {
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
     Cause.FOREIGN_LOCK: gettext_lazy(
-        "The run waits for a lock that is held for a run in another database. Give each project "
-        "and environment that shares the Redis server or lock directory its own NAMESPACE."
+        "The run waits for a lock that has outlived its run or belongs to another database. If "
+        "this persists, give each database its own NAMESPACE."
     ),
     Cause.UNCLAIMED: gettext_lazy(
         "No node has claimed the scheduled run. Check that a node has the job %(job)s, a free "

@@ -27,13 +27,14 @@ def describe_lock_outage(level: str, cause: str, *, waits: bool) -> str:
 def describe_shared_locks(level: str, holder: str, *, waits: bool) -> str:
     if waits:
         text = _(
-            "runs at lock level %(level)s wait for node %(holder)s of another database; give each "
-            "database its own NAMESPACE"
+            "runs at lock level %(level)s wait for a lock of node %(holder)s that has outlived "
+            "its run or belongs to another database; if this persists, give each database its own "
+            "NAMESPACE"
         )
     else:
         text = _(
-            "node %(holder)s of another database uses the same locks; give each database its own "
-            "NAMESPACE"
+            "a lock of node %(holder)s has outlived its run or belongs to another database; if "
+            "this persists, give each database its own NAMESPACE"
         )
     return text % {"level": level, "holder": holder or "?"}
 
@@ -112,7 +113,8 @@ class EventFormatter:
             "stopped": _("the node was asked to stop"),
             "maintenance": _("maintenance mode is on"),
             "shared_locks": _(
-                "a node of another database holds the lock; give each database its own NAMESPACE"
+                "the lock has outlived its run or belongs to another database; if this persists, "
+                "give each database its own NAMESPACE"
             ),
             "blocked": _("a lock or a row is held by another process"),
         }

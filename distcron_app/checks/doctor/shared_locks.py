@@ -45,11 +45,12 @@ def _finding(part: str, found: list[LockInfo], config: Config) -> Finding:
         code="nodes.shared_locks",
         level=WARNING,
         subject=config.lock_path if part == "file" else part,
-        text=_("locks are held for runs that are not in this database, by: %s")
+        text=_("locks are held without an active run in this database, by: %s")
         % ", ".join(sorted({info.note or "?" for info in found})),
         consequence=_(
-            "Another project or environment uses the same locks. Its jobs delay runs at a strict "
-            "lock level, and it shares the names of lock() and locked."
+            "Either they have outlived their runs, as after a crash or failover, or another "
+            "database uses the same locks, including those of lock() and locked. Runs at a strict "
+            "lock level wait for them."
         ),
-        fix=_("Give each project and environment its own DISTCRON['NAMESPACE']."),
+        fix=_("If this persists, give each database its own DISTCRON['NAMESPACE']."),
     )

@@ -185,8 +185,8 @@ def _verdict(
         return HEALTHY, _("The job is still running on a node that cannot reach the database.")
     if is_foreign:
         return EXPIRES, _(
-            "The lock is held for a run in another database. Give each project and environment "
-            "its own NAMESPACE."
+            "The lock has outlived its run or belongs to another database. If this persists, give "
+            "each database its own NAMESPACE."
         )
     why = _expiry_reason(lock, info) % params
     return EXPIRES, f"{why} {_expiry_text(info)}"

@@ -87,9 +87,8 @@ class YieldingMigration(migrations.Migration):
             if connection.vendor == "mysql":
                 return migrate()
             # As a whole, because rolling back also releases the locks of its earlier statements.
-            return retrier.retry(
-                transaction.atomic(connection.alias)(migrate), _POSTGRESQL_SETTINGS
-            )
+            attempt: Callable[[], ProjectState] = transaction.atomic(connection.alias)(migrate)
+            return retrier.retry(attempt, _POSTGRESQL_SETTINGS)
 
 
 class _Retrier:

@@ -89,6 +89,8 @@ class Generator:
             steps = [Step("delete", run.schedule), Step("pause", run.schedule)]
             edit = Step("edit", run.schedule, self._random.choice(self._changes(run.schedule)))
             meanwhile = self._random.choice([*steps, edit])
+        elif self._chance(0.05):
+            meanwhile = Step("cancel", run)
         # Otherwise no user could tell what the node had done before it died.
         if self._chance(self._crash_rate) and not self._model.has_unseen_decisions():
             return Behaviour("crash", False, meanwhile)

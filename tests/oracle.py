@@ -62,8 +62,8 @@ class Rule:
         return by_day and by_weekday if self._both else by_day or by_weekday
 
     def _names_day(self, on: date) -> bool:
-        is_last = on.day == calendar.monthrange(on.year, on.month)[1]
-        return on.day in self._days or (is_last and "l" in self._day.split(","))
+        left = calendar.monthrange(on.year, on.month)[1] - on.day
+        return on.day in self._days or (f"l-{left}" if left else "l") in self._day.split(",")
 
     def _names_weekday(self, on: date) -> bool:
         weekday = on.isoweekday() % 7
@@ -213,6 +213,8 @@ def random_rule(pick: random.Random) -> str:
     few = [_some(pick, 0, 4), _some(pick, 0, 4), _some(pick, 0, 23), "23", "22,23,0", "1-3"]
     hour = pick.choice(["*", f"*/{pick.randint(2, 9)}", "0-23", *few])
     day = pick.choice(["*"] * 6 + [f"*/{pick.randint(2, 9)}", _some(pick, 1, 31), "1-31", "L"])
+    if day == "L":
+        day = pick.choice(["L", f"L-{pick.randint(1, 27)}", f"9,L-{pick.randint(1, 30)},L"])
     weekday = pick.choice(
         ["*"] * 6
         + [_some(pick, 0, 7), f"*/{pick.randint(2, 3)}", "1-7", "sat,sun"]

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
     from distcron_app.operations import permissions, saving
-    from distcron_app.queries import run_explanations
+    from distcron_app.queries import run_explanations, versions
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
@@ -58,6 +58,7 @@ else:
     permissions = deferred("distcron_app.operations.permissions")
     saving = deferred("distcron_app.operations.saving")
     run_explanations = deferred("distcron_app.queries.run_explanations")
+    versions = deferred("distcron_app.queries.versions")
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
     deploy_problems = deferred("distcron_app.transfer.deploy_problems")
@@ -367,7 +368,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if command := form.data.get(forms.CRONTAB_COMMAND):
             message = _("The command after the cron expression was not saved: %s")
             warnings.append(message % command[:200])
-        for warning in warnings:
+        for warning in filter(None, [*warnings, versions.old_node_warning(obj)]):
             self.message_user(request, warning, messages.WARNING)
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:

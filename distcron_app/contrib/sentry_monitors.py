@@ -95,7 +95,7 @@ def _crontab(text: str) -> str:
         return ""
     expression = timetable.canonical(text.strip())
     fields = timetable.fields(expression)
-    if "&" in expression or fields.nearest_weekdays:
+    if "&" in expression or fields.nearest_weekdays or fields.before_last:
         return ""
     *columns, weekdays = expression.upper().split()
     if not weekdays.startswith("*"):

@@ -9,11 +9,14 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.models import Node
+from distcron_app.errors import TimetableError
+from distcron_app.models import Node, Schedule
+from distcron_app.timetable.fields import fields
 
 # Two releases report this version. Only nodes of the second one report their jobs.
 _REUSED_VERSION = "0.1.0"
 _MAX_NAMES = 3
+_READS_BEFORE_LAST = [0, 4]  # the first version that reads L-3
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +61,28 @@ def version_warning(groups: Sequence[VersionGroup]) -> str:
     """Return a warning that names each version's nodes, or "" if the versions are not mixed."""
     if not is_mixed(groups):
         return ""
-    listed = ", ".join(f"{group.label} ({_shorten(group.names)})" for group in groups)
-    return _("nodes run different versions: %s") % listed
+    return _("nodes run different versions: %s") % _listed(groups)
+
+
+def old_node_warning(schedule: Schedule) -> str:
+    """Return a warning if a live node is too old to read the schedule's timing, otherwise ""."""
+    lines = schedule.cron.splitlines() if schedule.kind == Schedule.Kind.CRON else []
+    try:
+        if not any(fields(line).before_last for line in lines if line.strip()):
+            return ""
+    except TimetableError:  # no version reads it
+        return ""
+    groups = group_by_version(Node.objects.alive().scheduling())
+    old = [group for group in groups if _release_order(group)[0] < _READS_BEFORE_LAST]
+    message = _(
+        "Nodes on version %(nodes)s cannot read days before the end of the month. "
+        "“%(key)s” may be marked as invalid and miss runs until they are upgraded."
+    )
+    return message % {"nodes": _listed(old), "key": schedule.key} if old else ""
+
+
+def _listed(groups: Sequence[VersionGroup]) -> str:
+    return ", ".join(f"{group.label} ({_shorten(group.names)})" for group in groups)
 
 
 def _shorten(names: Sequence[str]) -> str:

@@ -44,6 +44,7 @@ def fields(expression: str) -> grammar.CronFields:
         wildcard=starts_with_star[0] or starts_with_star[1],
         day_or=not (starts_with_star[2] or starts_with_star[4] or requires_both),
         nearest_weekdays=frozenset({day.number}) if day.is_nearest else _NONE,
+        before_last=frozenset(term.before_last for term in columns[2] if term.before_last) or _NONE,
     )
 
 

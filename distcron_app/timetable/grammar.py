@@ -5,13 +5,14 @@
     field   = term ("," term)*
     term    = ("*" | number | number "-" number) ["/" step]
     number  = digits, or the name of a month or weekday
-    day     also "?", "L" (last day), "15W" (nearest weekday) and "LW" (last weekday)
+    day     also "?", "L" (last day), "L-3" (three days before it), "15W" (nearest weekday)
+            and "LW" (last weekday)
     weekday also "?", "L5" (last Friday) and "5#3" (third Friday); it may begin with "&":
             then a date must match the day field as well, as in "13 * &fri"
 
 The canonical form has only ascending ranges, steps that fit their range and three-letter
-names. croniter 6 to 8 expand that subset alike, and the first 0.1.0 reads all of it except W.
-Text is at most MAX_TEXT characters, which bounds every cost. Pure: no settings, no clock.
+names. croniter 6 to 8 expand that subset alike, and the first 0.1.0 reads all of it except W and
+L-3. Text is at most MAX_TEXT characters, which bounds every cost. Pure: no settings, no clock.
 """
 
 from __future__ import annotations
@@ -61,6 +62,8 @@ _UNEXPECTED = re.compile(r"[^ \ta-zA-Z0-9*,/#?@&-]")
 AND = "&"  # at the start of the weekday field
 _TERM = re.compile(r"(\*|[0-9a-z]+)(?:-([0-9a-z]+))?(?:/([0-9]+))?")
 _NEAREST = re.compile(r"([0-9]+|l)w|w([0-9]+)")
+_BEFORE_LAST = re.compile(r"l-([0-9]+)")
+MAX_BEFORE_LAST = 30  # as in Quartz
 _EVERY = re.compile(r"@every (?:([0-9]{1,5})h)?(?:([0-9]{1,6})m)?(?:([0-9]{1,8})s)?")
 _SPECIAL = re.compile(r"l([0-7])?|([0-9a-z]+(?:-[0-9a-z]+)?)#([0-9]+)")
 
@@ -99,6 +102,7 @@ class Term:
 
     ``nth`` is the n of ``5#3``, or 0 for the last (``L``, ``L5``); None otherwise.
     ``oversized`` is the term as typed if its step was too large ever to be taken.
+    ``before_last`` is the 3 of ``L-3``.
     """
 
     text: str
@@ -107,6 +111,7 @@ class Term:
     nth: int | None = None
     is_nearest: bool = False
     oversized: str = ""
+    before_last: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +136,8 @@ class CronFields:
 
     ``nth_weekdays`` holds (weekday, n). With ``day_or``, a date has to match only one of the day
     and weekday fields. A ``wildcard`` expression follows the local clock through DST changes.
-    ``nearest_weekdays`` holds the day of ``15W``, or 31 for ``LW``.
+    ``nearest_weekdays`` holds the day of ``15W``, or 31 for ``LW``, and ``before_last`` the 3
+    of ``L-3``.
     """
 
     minutes: frozenset[int]
@@ -145,6 +151,7 @@ class CronFields:
     wildcard: bool
     day_or: bool
     nearest_weekdays: frozenset[int] = frozenset()
+    before_last: frozenset[int] = frozenset()
 
 
 def canonical(expression: str, *, spread_key: str = "") -> str:
@@ -372,6 +379,8 @@ def _item_terms(token: _Token) -> list[Term]:
     if not token.text:
         token.refuse(_("%(field)s: empty item in the list. Remove the extra comma."))
     text = re.sub(r"[a-z]+", lambda word: _LONG_NAMES.get(word[0], word[0]), token.text)
+    if token.field is _DAY and (offset := _BEFORE_LAST.fullmatch(text)):
+        return [_before_last_term(token, int(offset[1]))]
     special = _SPECIAL.fullmatch(text)
     if special and token.field in (_DAY, _WEEKDAY):
         return _special_terms(token, *special.groups())
@@ -396,6 +405,13 @@ def _nearest_term(token: _Token, day: str) -> Term:
         return Term(text="lw", number=_DAY.last, is_nearest=True)
     number = _number(token, day)
     return Term(text=f"{number}w", number=number, is_nearest=True)
+
+
+def _before_last_term(token: _Token, days: int) -> Term:
+    if days > MAX_BEFORE_LAST:
+        message = _("%(field)s %(token)r: the number after L- must be at most %(limit)d.")
+        token.refuse(message, limit=MAX_BEFORE_LAST)
+    return Term(text=f"l-{days}", before_last=days) if days else Term(text="l", nth=0)
 
 
 def _special_terms(token: _Token, last: str | None, day: str | None, nth: str | None) -> list[Term]:
@@ -515,7 +531,7 @@ def _refuse_spelling(token: _Token) -> NoReturn:
 
 def _example(field: Field) -> str:
     if field is _DAY:
-        return "*, 15, 1-7, */2, L"
+        return "*, 15, 1-7, */2, L, L-3"
     if field is _WEEKDAY:
         return "*, 1-5, mon, 5#3, L5"
     return f"*, {field.first}, {field.first}-{field.last}, */2"

@@ -257,6 +257,7 @@ def _day_mask(expanded: CronFields, first_weekday: int, length: int) -> int:
             or (weekday in expanded.last_weekdays and day + 7 > length)
         ):
             by_weekday |= 1 << day
+    by_day |= sum(1 << (length - days) for days in expanded.before_last if days < length)
     for day in expanded.nearest_weekdays:
         by_day |= 1 << _nearest_weekday(min(day, length), first_weekday, length)
     return by_day | by_weekday if expanded.day_or else by_day & by_weekday

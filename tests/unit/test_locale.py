@@ -182,6 +182,8 @@ def test_first_lines_of_the_jobs_can_be_translated() -> None:
         ("0 2 L * *", "Pukul 02:00 pada hari terakhir setiap bulan"),
         ("0 2 LW * *", "Pukul 02:00 pada hari kerja terakhir setiap bulan"),
         ("0 2 LW 3 *", "Pukul 02:00 pada hari kerja terakhir Maret"),
+        ("0 2 L-3 * *", "Pukul 02:00, 3 hari sebelum hari terakhir setiap bulan"),
+        ("0 2 1,L-3 3 *", "Pukul 02:00 pada tanggal 1 dan hari ke-3 sebelum hari terakhir Maret"),
         ("0 2 15W * *", "Pukul 02:00 pada hari kerja terdekat dengan tanggal 15"),
         ("0 2 1,L * *", "Pukul 02:00 pada tanggal 1 dan hari terakhir setiap bulan"),
         ("0 2 L * 5", "Pukul 02:00 pada hari terakhir atau setiap Jumat"),

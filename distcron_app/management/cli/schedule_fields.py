@@ -27,6 +27,7 @@ from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.queries.schedules import next_effective_run
+from distcron_app.queries.versions import old_node_warning
 from distcron_app.timetable import build
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.warnings import cron_warnings
@@ -71,6 +72,13 @@ def warn_about_cron(console: Console, result: ImportResult) -> None:
     if result.after and result.after.kind == Schedule.Kind.CRON and isinstance(expression, str):
         for warning in cron_warnings(expression):
             console.info(f"⚠ {warning}", "yellow")
+    warn_about_old_nodes(console, result)
+
+
+def warn_about_old_nodes(console: Console, result: ImportResult) -> None:
+    """Print a warning if a live node cannot read the schedule."""
+    if result.after and result.is_accepted and (warning := old_node_warning(result.after)):
+        console.info(f"⚠ {warning}", "yellow")
 
 
 def warn_about_zones(console: Console, result: ImportResult) -> None:

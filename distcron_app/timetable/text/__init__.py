@@ -178,7 +178,7 @@ def _working_day_sentence(timetable: Excluding) -> str:
         ((1,), False, "next"): _("first working day"),
         ((), True, "previous"): _("last working day"),
     }.get((summary.days, summary.last_day, timetable.action))
-    if days is None or summary.dates != "days":
+    if days is None or summary.dates != "days" or summary.before_last:
         return ""
     params = {"time": _time_words(summary.time), "days": days}
     return _with_dst_policy(_day_sentence(replace(summary, last_day=True), params), rule)
@@ -213,6 +213,8 @@ def _with_days(summary: Outline, time: str) -> str:
         return _weekday_sentence(summary, params)
     params["days"] = _day_words(summary, join_and)
     if summary.dates == "days":
+        if len(summary.before_last) == 1 and not (summary.days or summary.last_day):
+            return _before_last_sentence(summary, time)
         return _day_sentence(summary, params)
     params["weekdays"] = _weekday_words(summary, join_or)
     if summary.dates == "both":
@@ -241,9 +243,22 @@ def _day_sentence(summary: Outline, params: dict[str, str]) -> str:
     if summary.months:
         params["months"] = _month_words(summary.months)
         return _("%(time)s on the %(days)s of %(months)s") % params
-    if summary.last_day or {1, _LONGEST_MONTH} & {*summary.nearest_weekdays}:
+    if summary.last_day or summary.before_last or {1, _LONGEST_MONTH} & {*summary.nearest_weekdays}:
         return _("%(time)s on the %(days)s of the month") % params
     return _("%(time)s on the %(days)s") % params
+
+
+def _before_last_sentence(summary: Outline, time: str) -> str:
+    (count,) = summary.before_last
+    message = ngettext(
+        "%(time)s, %(count)d day before the last day of %(months)s",
+        "%(time)s, %(count)d days before the last day of %(months)s",
+        count,
+    )
+    months = (
+        _month_words(summary.months) if summary.months else pgettext("last day of", "the month")
+    )
+    return message % {"time": time, "count": count, "months": months}
 
 
 def _time_words(time: Times | Steps | Grid) -> str:
@@ -286,7 +301,8 @@ def _grid_sentence(minutes: str, hours: tuple[int, ...]) -> str:
 
 
 def _day_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:
-    last = [pgettext("day of the month", "last day")] if summary.last_day else []
+    last = [_("%s day before the last day") % ordinal(days) for days in summary.before_last]
+    last += [pgettext("day of the month", "last day")] if summary.last_day else []
     named = {1: _("first weekday"), _LONGEST_MONTH: _("last weekday")}
     last += [
         named.get(day) or _("weekday nearest the %s") % ordinal(day)

@@ -58,6 +58,7 @@ class Outline:
     last_weekdays: tuple[int, ...]
     months: tuple[int, ...]
     nearest_weekdays: tuple[int, ...] = ()
+    before_last: tuple[int, ...] = ()
 
 
 def outline(expression: str) -> Outline:
@@ -80,6 +81,7 @@ def outline(expression: str) -> Outline:
         last_weekdays=tuple(sorted(map(_from_monday, parsed.last_weekdays))),
         months=tuple(sorted(parsed.months)) if len(parsed.months) < 12 else (),
         nearest_weekdays=tuple(sorted(parsed.nearest_weekdays)),
+        before_last=tuple(sorted(parsed.before_last, reverse=True)),
     )
 
 

@@ -200,6 +200,10 @@ def _check_missing_days(expression: str) -> Iterator[TimetableWarning]:
         message = _("Months without a %(days)s are skipped. Use L for the last day of the month.")
         params = {"days": format_ranges(days, ordinal, join_or)}
         yield TimetableWarning(code="missing_days", text=message % params)
+    offset = max(term.before_last for term in column)
+    if offset >= min(map(_min_days, months)):
+        text = _("Months with %d days or fewer are skipped.") % offset
+        yield TimetableWarning(code="missing_days", text=text)
 
 
 def _min_days(month: int) -> int:

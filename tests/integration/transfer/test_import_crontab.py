@@ -423,6 +423,7 @@ def test_every_line_gives_a_schedule_or_a_problem(commands, has_users):
     [
         {"cron": "0 3 13 * &fri"},
         {"cron": "0 3 15W * *"},
+        {"cron": "0 3 L-3 * *"},
         {"starts_at": datetime(2090, 1, 1, tzinfo=UTC)},
         {"ends_at": datetime(2090, 1, 1, tzinfo=UTC)},
         {"max_runs": 2},

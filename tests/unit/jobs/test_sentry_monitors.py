@@ -37,6 +37,7 @@ def test_sentrys_cron_parser_expects_the_same_times(cron):
     "fields",
     [
         {"cron": "0 9 15W * *"},
+        {"cron": "0 9 L-3 * *"},
         {"cron": "0 9 13 * &fri"},
         {"cron": "0 9 * * *\n30 14 * * sat"},
         {"cron": "0 9 * * *", "calendar_id": 1},

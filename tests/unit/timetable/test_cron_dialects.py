@@ -29,6 +29,7 @@ def occurrences(expression, count, start=START):
     ("typed", "stored"),
     [
         ("0/5 * * * *", "0-59/5 * * * *"),
+        ("0 9 L-0,L-03 * *", "0 9 l,l-3 * *"),
         ("59/5 * * * *", "59 * * * *"),
         ("*/60 */24 * * *", "0 0 * * *"),
         ("5-10/20 9-9 */40 */13 */8", "5 9 */31 */12 */7"),
@@ -55,9 +56,17 @@ def test_new_spellings_are_stored_in_the_basic_grammar(typed, stored):
         ("W1 5 *", ["05-03"], "first weekday"),
         ("LW * *", ["01-29", "02-26", "03-31"], "last weekday of the month"),
         ("15W * fri", ["01-15", "05-14"], "only if that is Friday"),
+        (
+            "L-3 * *",
+            ["01-28", "02-25", "03-28", "04-27"],
+            "3 days before the last day of the month",
+        ),
+        ("L-1 2 *", ["02-27", "02-28"], "1 day before the last day of February"),
+        ("L-30 * *", ["01-01", "03-01", "05-01"], "30 days before"),
+        ("9,L-2 * *", ["01-09", "01-29"], "the 9th and 2nd day before the last day of the month"),
     ],
 )
-def test_nearest_weekday(days, dates, words):
+def test_relative_days(days, dates, words):
     assert [f"{at:%m-%d}" for at in occurrences(f"0 9 {days}", len(dates))] == dates
     assert words in describe(build(kind="cron", cron=f"0 9 {days}"))
 
@@ -65,6 +74,7 @@ def test_nearest_weekday(days, dates, words):
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [
+        ("0 15 10 L-2 * ?", "15 10 l-2 * *"),
         ("0 0 12 * * ?", "0 12 * * *"),
         ("0 15 10 ? * 6L *", "15 10 * * L5"),
         ("0 15 10 ? * 6#3 *", "15 10 * * fri#3"),
@@ -179,3 +189,8 @@ def test_occurrences_agree_with_croniter():
         expected = [reference.get_next(datetime) for _ in range(8)]
         assert occurrences(expression, 8, start) == expected, expression
         assert fields(portable(expression)) == fields(expression)
+
+
+def test_an_offset_that_skips_a_month_warns():
+    assert cron_warnings("0 9 L-28 * *") == ["Months with 28 days or fewer are skipped."]
+    assert cron_warnings("0 9 L-27 * *\n0 9 L-30 jan *") == []

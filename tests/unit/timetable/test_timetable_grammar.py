@@ -60,6 +60,8 @@ def test_canonical_text(text: str, expected: str) -> None:
         ("@fortnightly", ["'@fortnightly'", "unknown alias", "@hourly", "@annually"]),
         ("*/0 * * * *", ["Minute '*/0'", "step", "1 or more"]),
         ("? 0 * * 1", ["Minute '?'", "not supported", "*"]),
+        ("0 0 L-31 * *", ["Day 'l-31'", "at most 30"]),
+        ("0 0 L-3W * *", ["Day 'l-3w'", "single day"]),
         ("0 0 1W,15W * *", ["Day '1w'", "single day", "15W"]),
         ("0 0 * * FRIL", ["Weekday 'fril'", "L5"]),
         ("0 0 * * 5L", ["Weekday '5l'", "L5"]),

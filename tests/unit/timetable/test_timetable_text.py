@@ -1,6 +1,7 @@
 """Timetable descriptions, outlines and warnings."""
 
 import random
+from calendar import monthrange
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -411,6 +412,7 @@ def is_day_described(said: Outline, on: datetime) -> bool:
     weekday, nth = on.isoweekday(), (on.day + 6) // 7
     by_day = on.day in said.days
     by_day |= said.last_day and (on + timedelta(days=1)).day == 1
+    by_day |= monthrange(on.year, on.month)[1] - on.day in said.before_last
     by_weekday = weekday in said.weekdays or (weekday, nth) in said.nth_weekdays
     by_weekday |= weekday in said.last_weekdays and (on + week).month != on.month
     return {

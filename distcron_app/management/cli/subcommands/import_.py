@@ -23,7 +23,7 @@ from distcron_app.management.cli.importing import (
     read_input,
     review_plan,
 )
-from distcron_app.management.cli.schedule_fields import warn_about_zones
+from distcron_app.management.cli.schedule_fields import warn_about_old_nodes, warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing import decode_text
@@ -72,6 +72,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(PARTIAL, _("Nothing was imported. Fix the errors, or add --skip-invalid."))
     for item in plan:
         warn_about_zones(console, item)
+        warn_about_old_nodes(console, item)
     if review_plan(console, options, source, plan):
         plan = in_transaction(functools.partial(_apply, console, source, plan, actor))
         show_report(console, source, plan, dry_run=False)

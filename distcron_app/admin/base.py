@@ -6,6 +6,7 @@ Other themes work with Django's.
 
 from __future__ import annotations
 
+import re
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -14,13 +15,19 @@ from django import forms
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import TooManyFieldsSent
+from django.http import HttpRequest, HttpResponse
+from django.template.response import TemplateResponse
 
 from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.tenants import PublicSchemaMixin
 
 if TYPE_CHECKING:
+    from django.contrib import admin
+
+    _AnyAdmin = admin.ModelAdmin[Any]
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
 else:
+    _AnyAdmin = object
     _FormSet = forms.BaseInlineFormSet
 
 
@@ -31,10 +38,32 @@ _INPUTS_PER_ROW = 4  # at least: two values, the id and the parent
 _options: Any = import_module(
     "unfold.admin" if apps.is_installed("unfold") else "django.contrib.admin"
 )
+_NO_VALIDATION = re.compile(rb'(<form\s[^<>]*\bid="\w+_form"[^<>]*)\snovalidate\b')
+
+
+class _CompleteInputMixin(_AnyAdmin):
+    """Has the browser refuse a half-typed date, time or number, which it would post as blank."""
+
+    def render_change_form(
+        self, request: HttpRequest, context: Any, *args: Any, **options: Any
+    ) -> HttpResponse:
+        script = forms.Script("distcron_app/admin/incomplete.js", type="module")
+        context["media"] += forms.Media(js=[script])
+        response = super().render_change_form(request, context, *args, **options)
+        if isinstance(response, TemplateResponse):
+            response.add_post_render_callback(_enable_validation)
+        return response
+
+
+def _enable_validation(response: HttpResponse) -> None:
+    # For browsers without JavaScript. Django's template has no block around the attribute.
+    response.content = _NO_VALIDATION.sub(rb"\1 data-distcron-validated", response.content, 1)
+
+
 # An en dash, as in the custom columns, instead of Django's hyphen.
 ModelAdmin: Any = type(
     "ModelAdmin",
-    (PublicSchemaMixin, OfferedLookupsMixin, _options.ModelAdmin),
+    (PublicSchemaMixin, OfferedLookupsMixin, _CompleteInputMixin, _options.ModelAdmin),
     {"empty_value_display": "–"},
 )
 TabularInline: Any = _options.TabularInline

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from datetime import UTC, datetime, tzinfo
 from typing import Any
 
@@ -17,15 +16,12 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
+from distcron_app.forms.pickers import DAY_START, DateTimePicker, PickedDateTimeField, require_date
 from distcron_app.jobs import registry
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import check_run_arguments
-from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant
 
-# The only format that <input type="datetime-local"> accepts.
-_PICKER_FORMAT = "%Y-%m-%dT%H:%M:%S"
-_PICKER_VALUE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}(:[0-9]{2})?")
 _ZONE_HELP = _("Time zone: {zone}. {note}")
 
 
@@ -34,28 +30,11 @@ def choice_errors(choices: list[str]) -> dict[str, Any]:
     return {"invalid_choice": format_lazy(message, choices=", ".join(choices))}
 
 
-class DateTimePicker(forms.DateTimeInput):
-    """The browser's date and time picker, with seconds."""
-
-    input_type = "datetime-local"
-
-    def __init__(self, attrs: dict[str, Any] | None = None) -> None:
-        super().__init__(attrs={"step": 1, **(attrs or {})}, format=_PICKER_FORMAT)
-
-    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        """Fall back to a text input for values that the picker would drop, such as offsets."""
-        context: dict[str, Any] = super().get_context(name, value, attrs)
-        text = context["widget"]["value"]
-        if text and not _PICKER_VALUE.fullmatch(text):
-            context["widget"]["type"] = "text"
-        return context
-
-
 class ZonedDateTimeField(forms.CharField):
     """A date and time in a given zone, or with its own offset.
 
-    With ``is_end``, a date alone means the end of that day. Filters use a text input instead of the
-    picker, so that a date is enough.
+    With ``is_end``, a date alone means the end of that day. Filters use a text input, which is
+    one parameter in their URL.
     """
 
     def __init__(self, *, is_end: bool = False, has_picker: bool = False, **options: Any) -> None:
@@ -71,6 +50,7 @@ class ZonedDateTimeField(forms.CharField):
         self.help_text = format_lazy(_ZONE_HELP, zone=str(zone), note=note)
 
     def clean(self, value: Any) -> datetime | None:
+        require_date(value)
         text: str = super().clean(value)
         if not text:
             return None
@@ -80,10 +60,10 @@ class ZonedDateTimeField(forms.CharField):
             raise ValidationError(str(error)) from error
 
 
-class UntilField(parsed.DateTimeField):
+class UntilField(PickedDateTimeField):
     """An optional end time, which must be in the future."""
 
-    widget = DateTimePicker
+    widget = DateTimePicker(implied=DAY_START)
 
     def __init__(self, **options: Any) -> None:
         super().__init__(label=_("Until"), required=False, **options)
@@ -92,6 +72,7 @@ class UntilField(parsed.DateTimeField):
     def set_zone(self, zone: tzinfo, note: str | Promise = "") -> None:
         """Interpret input in ``zone``, and say so in the help text, followed by ``note``."""
         self.zone = zone
+        note = format_lazy("{} {}", _("A date alone means the start of that day."), note)
         self.help_text = format_lazy(_ZONE_HELP, zone=str(zone), note=note)
 
     def clean(self, value: Any) -> datetime | None:

@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
-from distcron_app.forms.fields import DateTimePicker
+from distcron_app.forms.pickers import DAY_END, DAY_START, DateTimePicker, PickedDateTimeField
 from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.form import RepeatForm
 from distcron_app.forms.repeat.layout import Layout
@@ -111,12 +111,15 @@ class TimingForm(RepeatForm):
             "calendar_date": DayInput(),
             "calendar_time": TimeOfDayInput(),
             "timezone": ZoneInput(attrs={"size": 30, "autocomplete": "off", "spellcheck": "false"}),
-            **{name: DateTimePicker() for name in INSTANT_FIELDS},
+            "interval_anchor": DateTimePicker(),
+            "run_at": DateTimePicker(),
+            "starts_at": DateTimePicker(implied=DAY_START),
+            "ends_at": DateTimePicker(implied=DAY_END),
         }
         field_classes = {
             **dict.fromkeys(_NUMBER_FIELDS, parsed.IntegerField),
             **dict.fromkeys(_DURATION_FIELDS, parsed.SecondsField),
-            **dict.fromkeys(INSTANT_FIELDS, parsed.DateTimeField),
+            **dict.fromkeys(INSTANT_FIELDS, PickedDateTimeField),
             "interval_seconds": IntervalField,
             "calendar_date": parsed.DateField,
             "calendar_time": parsed.TimeField,
@@ -129,6 +132,8 @@ class TimingForm(RepeatForm):
         help_texts = {
             "interval_seconds": "",
             "calendar_date": "",
+            "starts_at": gettext_lazy("A date alone means the start of that day."),
+            "ends_at": gettext_lazy("A date alone includes that whole day."),
             "calendar": gettext_lazy(
                 "Defines holidays and working days. Without one, working days are Monday to Friday."
             ),
@@ -181,7 +186,7 @@ class TimingForm(RepeatForm):
     def is_blank(self) -> bool:
         """Return whether the selected schedule type needs input and has none yet."""
         kept = {name: getattr(self.instance, name) for name in TIMING_FIELDS - self.fields.keys()}
-        return controls.is_blank(dict(self.data.items()) | kept)
+        return controls.is_blank({field.name: field.data for field in self} | kept)
 
     def full_clean(self) -> None:
         with timezone.override(self._zone(self.data.get("timezone"))):

@@ -71,7 +71,8 @@ def test_skip_tomorrows_run(page: Page) -> None:
     page.locator("#agenda").get_by_role("link", name="Bank import").click()
     page.get_by_role("link", name="Pause…").click()
     page.get_by_label("Reason").fill("The bank is closed")
-    page.get_by_label("Until").fill(f"{tomorrow:%Y-%m-%d}T03:00")
+    page.get_by_label("Until").fill(f"{tomorrow:%Y-%m-%d}")
+    page.get_by_label("Time of day").fill("03:00")
     page.get_by_role("button", name="Pause").click()
 
     expect(page.locator("#next-run")).to_contain_text(day_after)

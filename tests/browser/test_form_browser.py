@@ -19,6 +19,8 @@ from tests.integration.schedulerctl import ctl
 pytestmark = pytest.mark.django_db(transaction=True)
 
 ADD = "admin:distcron_schedule_add"
+# The field names of the visible inputs. A picker has its field's name only in its id.
+VISIBLE = "all => all.filter(e => e.checkVisibility()).flatMap(e => [e.name, e.id.slice(3)])"
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -102,7 +104,6 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
     page = sign_in(java_script_enabled=False).new_page()
     page.goto(reverse(ADD))
     inputs = page.locator("#schedule_form [name]")
-    visible = "all => all.filter((each) => each.checkVisibility()).map((each) => each.name)"
     choices = {
         "interval_frequency": ("always", "period", "period"),
         "days_frequency": ("each", "few", "each"),
@@ -119,7 +120,7 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
             }""",
             selected,
         )
-        shown = set(inputs.evaluate_all(visible)) & set(CONTROLS)
+        shown = set(inputs.evaluate_all(VISIBLE)) & set(CONTROLS)
         assert shown == set(controls_of(selected)), selected
 
 
@@ -127,10 +128,9 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
 def test_a_layout_of_an_earlier_release(page: Page) -> None:
     schedule = make_schedule(cron="0 9 31 * *")
     page.goto(f"/90a155f3/distcron/schedule/{schedule.pk}/change/")
-    visible = "all => all.filter((each) => each.checkVisibility()).map((each) => each.name)"
     for kind in ("interval", "calendar", "once", "cron", "manual", "daily"):
         page.check(f"[name=kind][value={kind}]")
-        shown = set(page.locator("#schedule_form [name]").evaluate_all(visible)) & set(CONTROLS)
+        shown = set(page.locator("#schedule_form [name]").evaluate_all(VISIBLE)) & set(CONTROLS)
         assert shown == set(controls_of({"kind": kind})) - {"interval_frequency"}
     preview(page).locator("[name=_set]").first.click()
     expect(preview(page)).to_contain_text("0 9 L * *")
@@ -189,7 +189,7 @@ def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: Sig
     expect(page.locator("[data-part=clock]")).to_contain_text(re.compile("E[SD]T, UTC−[45], now"))
     page.locator(".dc-more > summary").click()
     page.get_by_text("Date range, start jitter").click()
-    page.fill("#id_starts_at", "2055-03-13T12:00")
+    page.fill("#id_starts_at", "2055-03-14")
     first = region.locator("tbody tr").first
     expect(first).to_contain_text(re.compile(r"02:30 .*not exist.* 14 March 2055"))
     expect(first).to_contain_text("Sun 14 Mar 2055 03:00 EDT")
@@ -198,7 +198,7 @@ def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: Sig
     expect(first).to_contain_text("Mon 15 Mar 2055 02:30 EDT")
 
     page.fill("#id_cron", "30 1 * * *")
-    page.fill("#id_starts_at", "2055-11-06T12:00")
+    page.fill("#id_starts_at", "2055-11-07")
     expect(first).to_contain_text(re.compile(r"01:30 .*twice.* 7 November 2055"))
     expect(first).to_contain_text("only the first")
     page.select_option("#id_fold", "both")

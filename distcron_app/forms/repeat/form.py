@@ -191,10 +191,13 @@ class RepeatForm(PartialModelForm):
         if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
             return {}  # this is how a program replaces a cron expression with an interval
         names = controls.controls_of(self.initial)
-        omitted = {name for name in names if self.add_prefix(name) not in self.data}
+        omitted = {name for name in names if self._is_omitted(name)}
         if not any(name in self.page_layout for name in omitted & controls.CHOICES.keys()):
             return {}
         return {name: self.initial[name] for name in omitted & self.initial.keys()}
+
+    def _is_omitted(self, name: str) -> bool:
+        return not any(self.add_prefix(name) + part in self.data for part in ("", "_date"))
 
     def _columns(self, cleaned: dict[str, Any], names: list[str]) -> dict[str, Any]:
         """Return the model values to store. With an error, the stored ones stand in for them."""

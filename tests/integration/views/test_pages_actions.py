@@ -56,7 +56,7 @@ def test_without_maintenance_there_is_none_to_end(admin_client: Client) -> None:
 def test_time_uses_a_picker_and_keeps_values_that_it_cannot_show(admin_client: Client) -> None:
     own = make_schedule("close")
     empty = admin_client.get(reverse("distcron:run_now", args=[own.pk])).text
-    assert '<input type="datetime-local" name="nominal_at"' in empty
+    assert '<input type="date" name="nominal_at_date"' in empty
     refused = post(admin_client, "run_now", own, nominal_at="soon").text
     assert '<input type="text" name="nominal_at" value="soon"' in refused
 

@@ -50,11 +50,14 @@ function applyFragments(html) {
   for (const [name, value] of Object.entries(JSON.parse(values))) form.elements[name].value = value;
 }
 
-// Leaves the focused element alone, and unchanged ones, so screen readers do not repeat them.
+// A half-typed date was posted as blank, so only the browser has it.
+const isInUse = (element) => element === document.activeElement || element.validity?.badInput;
+
+// Leaves elements in use alone, and unchanged ones, so screen readers do not repeat them.
 function morph(old, fresh) {
-  if (old === document.activeElement || old.isEqualNode(fresh)) return;
+  if ((isInUse(old) && old.name === fresh.name) || old.isEqualNode(fresh)) return;
   const [oldChildren, newChildren] = [[...old.children], [...fresh.children]];
-  if (old.contains(document.activeElement) && oldChildren.length === newChildren.length) {
+  if ([...old.querySelectorAll("*")].some(isInUse) && oldChildren.length === newChildren.length) {
     oldChildren.forEach((child, index) => morph(child, newChildren[index]));
   } else if (old.dataset.part) {
     old.replaceChildren(...fresh.childNodes);
@@ -196,6 +199,8 @@ if (form) {
   document.querySelectorAll("[data-dc-plain]").forEach((button) => button.remove());
   form.addEventListener("input", scheduleRefresh);
   form.addEventListener("change", scheduleRefresh);
+  // Admin popups and Select2 trigger the event through jQuery, which calls only this property.
+  for (const select of form.querySelectorAll("select")) select.onchange ??= scheduleRefresh;
   form.addEventListener("click", applyButton);
   refresh();
 }

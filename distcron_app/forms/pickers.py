@@ -1,0 +1,95 @@
+"""A date and a time in separate inputs, because ``datetime-local`` drops a date without a time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from django import forms
+from django.utils import timezone
+from django.utils.translation import gettext as _
+
+from distcron_app.parsing import fields as parsed
+from distcron_app.parsing.instants import read_end, read_instant
+
+DAY_START, DAY_END = "00:00:00", "23:59:59"
+# The only formats that the browser's inputs accept.
+_PARTS = re.compile(r"(\d{4}-\d\d-\d\d)?(?:T(\d\d:\d\d(?::\d\d)?))?", re.ASCII)
+
+
+class _DateAlone(str):
+    """A date whose time input was left blank."""
+
+    __slots__ = ()
+
+
+class _TimeAlone(str):
+    """A time whose date input was left blank."""
+
+    __slots__ = ()
+
+
+class DateTimePicker(forms.DateTimeInput):
+    """The inputs ``NAME_date`` and ``NAME_time``. A value that is posted as ``NAME`` replaces both.
+
+    ``implied`` is for a field that usually holds whole days: that time is shown blank, and the
+    browser does not ask for seconds.
+    """
+
+    template_name = "admin/distcron/widgets/date_time.html"
+
+    def __init__(self, attrs: dict[str, Any] | None = None, *, implied: str = "") -> None:
+        super().__init__(attrs=attrs, format="%Y-%m-%dT%H:%M:%S")
+        self.implied = implied
+
+    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
+        """Keep the text input for values that the pickers would drop, such as offsets."""
+        context: dict[str, Any] = super().get_context(name, value, attrs)
+        if parts := _PARTS.fullmatch(context["widget"]["value"] or ""):
+            day, at = parts.groups("")
+            context["widget"] |= {"type": "date", "name": f"{name}_date", "value": day}
+            context["time"] = {
+                "name": f"{name}_time",
+                "value": "" if at == self.implied else at,
+                "step": "any" if self.implied else "1",
+            }
+        return context
+
+    def value_from_datadict(self, data: Mapping[str, Any], files: Any, name: str) -> Any:
+        if name in data:
+            return data.get(name)
+        day, at = data.get(f"{name}_date"), data.get(f"{name}_time")
+        if at:
+            return f"{day}T{at}" if day else _TimeAlone(f"T{at}")
+        return day and _DateAlone(day)
+
+    def value_omitted_from_data(self, data: Mapping[str, Any], files: Any, name: str) -> bool:
+        return self.value_from_datadict(data, files, name) is None
+
+
+class PickedDateTimeField(parsed.DateTimeField):
+    """The field for ``DateTimePicker``. A date alone is the start of its day, or the implied end."""
+
+    def to_python(self, value: Any) -> datetime | None:
+        require_date(value)
+        if not isinstance(value, _DateAlone):
+            return super().to_python(value)
+        if self.stored and self.widget.format_value(timezone.make_naive(self.stored)) == (
+            f"{value}T{self.widget.implied}"
+        ):
+            return self.stored
+        zone = timezone.get_current_timezone()
+        read = read_end if self.widget.implied == DAY_END else read_instant
+        try:
+            at = read(value, zone).replace(microsecond=0)
+        except ValueError as error:
+            raise forms.ValidationError(str(error), code="unreadable") from error
+        return at.astimezone(zone)
+
+
+def require_date(value: object) -> None:
+    """Raise ValidationError if a ``DateTimePicker`` has only a time."""
+    if isinstance(value, _TimeAlone):
+        raise forms.ValidationError(_("Enter a date, or clear the time."), code="incomplete")

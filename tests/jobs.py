@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 import warnings
+from datetime import date
 from pathlib import Path
 
 from django.db import connection, transaction
@@ -204,3 +205,8 @@ def use_default_loop(unset: bool) -> int:
 def report(ctx: JobContext, text: str) -> None:
     """Report ``text`` as progress, with characters that databases reject."""
     ctx.progress(100, text + "\x00\ud83d")
+
+
+@job(name="tests.ledger")
+def ledger(region: str = "", since: date | None = None, batch: int = 1, full: bool = False) -> str:
+    return f"{region} {since} {batch} {full}"

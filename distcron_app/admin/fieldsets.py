@@ -22,6 +22,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.forms import RESET_PREFIX, ScheduleForm
 from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.ends import END_FIELDS
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule
 
@@ -32,7 +33,7 @@ _ADVANCED_CLASS = "distcron-advanced"
 _HIDDEN = ("seen_version", "idempotency_key")
 _JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
 _HOLIDAYS = ("calendar", "calendar_action")
-_TIMING = ("kind", *controls.ROWS, "timezone", *_HOLIDAYS)
+_TIMING = ("kind", *controls.ROWS, "ends", *END_FIELDS, "timezone", *_HOLIDAYS)
 _RETRIES = (
     "max_attempts",
     ("backoff", "backoff_delays"),
@@ -84,16 +85,8 @@ _ADVANCED = (
         ("total_timeout_seconds", "kill_grace_seconds", "isolation", "memory_limit_mb"),
     ),
     (
-        gettext_lazy("Date range, start jitter and DST"),
-        (
-            ("starts_at", "ends_at"),
-            "max_runs",
-            "spread_seconds",
-            "spread_by",
-            "spread_key",
-            "gap",
-            "fold",
-        ),
+        gettext_lazy("Start date, start jitter and DST"),
+        ("starts_at", "spread_seconds", "spread_by", "spread_key", "gap", "fold"),
     ),
     (
         gettext_lazy("Owner, queue and retention"),
@@ -135,7 +128,7 @@ def editable(schedule: Schedule | None) -> list[Any]:
 def readable(schedule: Schedule) -> list[Any]:
     """Return the read-only fieldsets, without the fields that have their default."""
     names = [name for _title, fields in (*_POLICIES, *_ADVANCED) for name in _names(fields)]
-    customized = list(_non_default(schedule, [*_HOLIDAYS, *names]))
+    customized = list(_non_default(schedule, [*END_FIELDS, *_HOLIDAYS, *names]))
     return [
         (_("Job"), {"fields": ["name", "key", "job_shown", "arguments_shown"]}),
         (_("Schedule"), {"fields": ["rule_shown"]}),

@@ -231,7 +231,7 @@ def _is_rewritten(data: Mapping[str, Any], schedule: Schedule) -> bool:
 def _errors(form: TimingForm) -> list[tuple[str, str]]:
     return [
         (_label(form, name), str(message))
-        for name in dict.fromkeys(["kind", *CONTROLS, *TIMING_FIELDS, NON_FIELD_ERRORS])
+        for name in dict.fromkeys(["kind", *CONTROLS, "ends", *TIMING_FIELDS, NON_FIELD_ERRORS])
         for message in form.errors.get(name, ())
     ]
 

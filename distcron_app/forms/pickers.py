@@ -13,8 +13,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import read_end, read_instant
+from distcron_app.timetable.text.phrases import DAY_END
 
-DAY_START, DAY_END = "00:00:00", "23:59:59"
 # The only formats that the browser's inputs accept.
 _PARTS = re.compile(r"(\d{4}-\d\d-\d\d)?(?:T(\d\d:\d\d(?::\d\d)?))?", re.ASCII)
 
@@ -70,7 +70,7 @@ class DateTimePicker(forms.DateTimeInput):
 
 
 class PickedDateTimeField(parsed.DateTimeField):
-    """The field for ``DateTimePicker``. A date alone is the start of its day, or the implied end."""
+    """The field for ``DateTimePicker``. A date alone is the start or the end of its day."""
 
     def to_python(self, value: Any) -> datetime | None:
         require_date(value)

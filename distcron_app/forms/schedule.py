@@ -107,6 +107,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
     class Media:
         css = {"all": ["distcron_app/admin/schedule.css"]}
         js = [
+            forms.Script("distcron_app/admin/job_search.js", type="module"),
             forms.Script("distcron_app/admin/schedule.js", type="module"),
             forms.Script("distcron_app/admin/dependent_fields.js", type="module"),
         ]

@@ -18,9 +18,9 @@ from django.utils.translation import gettext_lazy
 from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
-from distcron_app.forms.pickers import DAY_END, DAY_START, DateTimePicker, PickedDateTimeField
+from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField
 from distcron_app.forms.repeat import controls
-from distcron_app.forms.repeat.form import RepeatForm
+from distcron_app.forms.repeat.ends import EndingRepeatForm, RunLimitInput
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (
@@ -36,6 +36,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing import parse_zone
 from distcron_app.timetable.crontab import split_typed
+from distcron_app.timetable.text.phrases import DAY_END, DAY_START
 from distcron_app.timetable.zones import zone
 
 INSTANT_FIELDS = ("interval_anchor", "run_at", "starts_at", "ends_at")
@@ -95,7 +96,7 @@ _FREE_TEXT = {"name", "notes", "owner", "cron", "retry_on", "give_up_on"}
 
 
 @compat.old_members
-class TimingForm(RepeatForm):
+class TimingForm(EndingRepeatForm):
     """The timing of a schedule. Dates and times are entered in the schedule's time zone."""
 
     class Meta:
@@ -115,6 +116,7 @@ class TimingForm(RepeatForm):
             "run_at": DateTimePicker(),
             "starts_at": DateTimePicker(implied=DAY_START),
             "ends_at": DateTimePicker(implied=DAY_END),
+            "max_runs": RunLimitInput(),
         }
         field_classes = {
             **dict.fromkeys(_NUMBER_FIELDS, parsed.IntegerField),

@@ -42,6 +42,8 @@ def button_value(columns: Mapping[str, str], layout: Layout | None = None) -> st
         values["interval_frequency"] = controls.ALWAYS
     elif columns.get("kind") == controls.CRON and (repeat := read_repeat(columns["cron"])):
         values |= layout.fit(repeat_controls(repeat))
+    if "plain_also_at" in values:
+        values["plain_also_at"] = [f"{at:%H:%M}" for at in values["plain_also_at"]] or ""
     if values.get("kind") == controls.DAILY:
         values = {"plain_weekdays": "", "plain_day": ""} | values
     if "interval_seconds" in values:

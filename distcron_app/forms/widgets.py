@@ -67,6 +67,25 @@ class TimeOfDayInput(forms.TimeInput):
         super().__init__(attrs=attrs, format="%H:%M")
 
 
+class TimesInput(TimeOfDayInput):
+    """Any number of time pickers with one name, followed by a blank one."""
+
+    template_name = "admin/distcron/widgets/times.html"
+
+    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
+        values = value.split(",") if isinstance(value, str) else value  # text is from the URL
+        times = [*map(self.format_value, filter(None, values or ())), ""]
+        return super().get_context(name, None, attrs) | {"times": times}
+
+    def value_from_datadict(self, data: Any, files: Any, name: str) -> list[str]:
+        return list(
+            filter(None, forms.SelectMultiple().value_from_datadict(data, files, name) or ())
+        )
+
+    def id_for_label(self, id_: str) -> str:
+        return ""
+
+
 class _InvalidAmount(str):
     """An invalid amount, redisplayed as entered and with its unit still selected."""
 

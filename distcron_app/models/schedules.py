@@ -524,9 +524,12 @@ class Schedule(Policies):
         return is_paused and self.left_code_at is not None and self.state_at == self.left_code_at
 
     def in_words(self) -> str:
-        """Return a translated description of the timetable, or the stored text if invalid."""
+        """Describe the times and their end in words, or return the stored text if invalid."""
         try:
-            return timetable_text.describe(self.timetable(), timezone=self.timezone)
+            words = timetable_text.describe(self.timetable(), timezone=self.timezone)
+            if self.kind in (self.Kind.ONCE, self.Kind.MANUAL):
+                return words
+            return timetable_text.with_end(words, self.ends_at, self.max_runs, self.timezone)
         except TimetableError:
             return self.cron or str(self.get_kind_display())
 

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import time
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.fields import fields
@@ -25,6 +25,7 @@ from distcron_app.timetable.text.outlines import Outline, even_step, outline
 from distcron_app.timetable.text.phrases import MIN_RANGE_LENGTH
 
 LAST = 0  # the last day, or the last of a weekday, in a month
+MAX_TIMES = MAX_CRON_LINES  # each time of day may need its own line
 WEEK = (1, 2, 3, 4, 5, 6, 7)
 
 _HOUR, _DAY = 60, 1440  # in minutes
@@ -41,13 +42,15 @@ class Repeat:
     """A run ``at`` a time of day, on the days that meet every condition that is set.
 
     ``weekdays`` count from Monday = 1; with ``nth``, only that one of each month counts. ``days``
-    are days of the month, and ``nearest`` moves the only one to the nearest Monday to Friday.
+    are days of the month, counted back from LAST if negative, and ``nearest`` moves the only one to
+    the nearest Monday to Friday. ``also_at`` holds more times on the same days.
 
     With ``until``, the run repeats every ``step`` minutes up to and including that time. Such a
     period has no condition but ``weekdays``, which are the days on which it starts.
     """
 
     at: time
+    also_at: tuple[time, ...] = ()
     until: time | None = None
     step: int = 0
     weekdays: tuple[int, ...] = ()
@@ -60,8 +63,10 @@ class Repeat:
     def text(self) -> str:
         """The equivalent cron expressions, one per line. A period may need too many lines."""
         hours_by_rest: dict[tuple[str, str], list[int]] = defaultdict(list)
+        # Fixed times must not begin with *, which would turn off their DST policy.
+        spell = _list_text if self.until is None else _minute_text
         for hour, minutes in groupby(self._minutes(), key=lambda minute: minute // _HOUR):
-            listed = _minute_text([minute % _HOUR for minute in minutes])
+            listed = spell([minute % _HOUR for minute in minutes])
             hours_by_rest[listed, self._date_text(days_later=hour // 24)].append(hour % 24)
         return "\n".join(
             f"{minutes} {_list_text(hours, size=24)} {dates}"
@@ -73,15 +78,17 @@ class Repeat:
         """The length of the period in minutes, or 0."""
         return 0 if self.until is None else (_minute_of(self.until) - _minute_of(self.at)) % _DAY
 
-    def _minutes(self) -> range:
+    def _minutes(self) -> Sequence[int]:
         """Return the times in minutes since the midnight before the first."""
+        if self.until is None:
+            return sorted({*map(_minute_of, (self.at, *self.also_at))})
         first = _minute_of(self.at)
         return range(first, first + self.length + 1, self.step or 1)
 
     def _date_text(self, days_later: int) -> str:
-        day = _list_text([day for day in self.days if day != LAST])
-        if LAST in self.days:
-            day = "L" if day == "*" else f"{day},L"
+        day = _list_text([day for day in self.days if day > LAST])
+        if from_end := ",".join(f"L{day or ''}" for day in sorted(self.days) if day <= LAST):
+            day = from_end if day == "*" else f"{day},{from_end}"
         weekday = self._weekday_text(days_later)
         if "*" not in (day, weekday):
             weekday = AND + weekday
@@ -103,10 +110,10 @@ def read_repeat(text: str) -> Repeat | None:
     if not runs:
         return None
     minutes = sorted({minute for _days, minute in runs})
-    if len(minutes) == 1:
-        candidates: Iterable[Repeat] = [_on_days(outline(_lines(text)[0]), _time_of(minutes[0]))]
-    else:
-        candidates = _periods(runs, minutes)
+    listed = [_on_days(outline(_lines(text)[0]), minutes)] if len(minutes) <= MAX_TIMES else []
+    periods = _periods(runs, minutes)
+    # Any two times are also a period.
+    candidates = chain(listed, periods) if len(minutes) <= 2 else chain(periods, listed)
     return next((each for each in candidates if _runs(each.text) == runs), None)
 
 
@@ -142,9 +149,10 @@ def _day_rules(found: Outline) -> Sequence[Hashable]:
     return found.weekdays if is_weekly else WEEK
 
 
-def _on_days(found: Outline, at: time) -> Repeat:
-    """Return the only rule that could be equivalent to an expression with one time of day."""
-    repeat = Repeat(at=at, months=found.months)
+def _on_days(found: Outline, minutes: list[int]) -> Repeat:
+    """Return the only rule that could be equivalent to these times on the days of ``found``."""
+    at, *others = map(_time_of, minutes)
+    repeat = Repeat(at=at, also_at=tuple(others), months=found.months)
     if found.dates == "all":
         return repeat
     if found.dates == "weekdays":
@@ -153,6 +161,7 @@ def _on_days(found: Outline, at: time) -> Repeat:
         return dataclasses.replace(repeat, weekdays=weekdays, nth=nths[0][1] if nths else None)
     nearest = tuple(LAST if day == _LONGEST_MONTH else day for day in found.nearest_weekdays)
     days = (*found.days, LAST) if found.last_day else found.days
+    days += tuple(LAST - offset for offset in found.before_last)
     return dataclasses.replace(repeat, days=nearest or days, nearest=bool(nearest))
 
 

@@ -47,7 +47,7 @@ class ForecastPage(SingleZonePage):
         sampled = {pk for peak in peaks for pk in peak.schedules[:_DURATION_SAMPLE]}
         sampled.update(pk for pk, _count in frequent[:_MAX_FREQUENT])
         listed = {pk for entry in entries for pk in entry.schedules[:_NAMES_PER_JOB]}
-        columns = ("name", "calendar", "calendar_action", *TIMETABLE_FIELDS)
+        columns = ("name", "calendar", "calendar_action", "ends_at", "max_runs", *TIMETABLE_FIELDS)
         rows = Schedule.objects.select_related("calendar").only(*columns)
         schedules = rows.in_bulk(sampled | listed)
         return context | {

@@ -110,7 +110,9 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
         "weeks_frequency": ("few", "each", "each"),
         "months_frequency": ("each", "quarter2", "few"),
     }
-    for kind, index, on in product(dict(KINDS), range(3), ("days", "weekday", "first_working")):
+    for kind, index, on in product(
+        dict(KINDS), range(3), ("days", "weekday", "before_end", "first_working")
+    ):
         selected = {name: values[index] for name, values in choices.items()}
         selected |= {"kind": kind, "plain_on": on}
         page.evaluate(
@@ -188,7 +190,7 @@ def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: Sig
     page.fill("#id_timezone", "America/New_York")
     expect(page.locator("[data-part=clock]")).to_contain_text(re.compile("E[SD]T, UTC−[45], now"))
     page.locator(".dc-more > summary").click()
-    page.get_by_text("Date range, start jitter").click()
+    page.get_by_text("Start date, start jitter").click()
     page.fill("#id_starts_at", "2055-03-14")
     first = region.locator("tbody tr").first
     expect(first).to_contain_text(re.compile(r"02:30 .*not exist.* 14 March 2055"))

@@ -57,3 +57,22 @@ def test_last_working_day_of_the_month(page: Page) -> None:
     page.select_option("#id_calendar", label="Holidays")
     days = ["Tue 31 Jan", "Tue 28 Feb", "Thu 30 Mar", "Fri 28 Apr"]
     assert save_and_list_runs(page) == [f"{day} 18:00" for day in days]
+
+
+def test_more_times_and_dates_without_a_time(page: Page) -> None:
+    begin(page, "Daily")
+    page.fill("#id_plain_at", "08:30")
+    page.get_by_label("Also at").fill("17:15")
+    page.get_by_role("button", name="Add another time").click()
+    page.get_by_label("Also at").nth(1).fill("12:00")
+    page.get_by_label("Ends").select_option(label="On a date")
+    page.get_by_label("End date").press_sequentially("03/01/2090")
+    page.locator(".dc-more > summary").click()
+    page.get_by_text("Start date, start jitter").click()
+    page.locator("#id_starts_at").press_sequentially("03/01/2090")
+    save_and_list_runs(page)
+    schedule = Schedule.objects.get(key="payroll")
+    runs = [
+        f"{at.astimezone(ZoneInfo(schedule.timezone)):%d %b %H:%M}" for at in schedule.upcoming(9)
+    ]
+    assert runs == ["01 Mar 08:30", "01 Mar 12:00", "01 Mar 17:15"]

@@ -52,6 +52,8 @@ TIMINGS = {
     "office": {"cron": "*/15 9-16 * * 1-5"},
     "hourly": {"cron": "7 * * * *"},
     "lines": {"cron": "0 2 * * *\n5 3 13 * 5"},
+    "times": {"cron": "30 8 * * 1-5\n15 17 * * 1-5", "ends_at": START.replace(year=2090)},
+    "before": {"cron": "0 9 L-3 * *", "ends_at": START.replace(year=2090), "max_runs": 9},
     "interval": {"kind": "interval", "cron": "", "interval_seconds": 420, "interval_anchor": START},
     "days": CYCLE | {"calendar_every": 10, "calendar_unit": "days"},
     "weeks": CYCLE | {"calendar_every": 2, "calendar_unit": "weeks"},
@@ -108,7 +110,17 @@ class TestLayouts:
 
     @pytest.mark.tier("scale")
     @pytest.mark.parametrize(
-        "hidden", ["kind", *CONTROLS, "timezone", "calendar", "calendar_action"]
+        "hidden",
+        [
+            "kind",
+            *CONTROLS,
+            "ends",
+            "ends_at",
+            "max_runs",
+            "timezone",
+            "calendar",
+            "calendar_action",
+        ],
     )
     def test_any_timing_field_can_be_left_out(self, admin_client, monkeypatch, hidden):
         monkeypatch.setattr(Trimmed, "hidden", [hidden])
@@ -125,7 +137,9 @@ class TestLayouts:
             assert_only_notes_change(admin_client, "Trimmed", schedule)
 
     @ci
-    @pytest.mark.parametrize("name", sample(1, ["quarterly", "holidays", "days", "once"]))
+    @pytest.mark.parametrize(
+        "name", sample(1, ["quarterly", "holidays", "days", "once", "times", "before"])
+    )
     @pytest.mark.parametrize("site", ["CronOnly", "Locked", "FixedOnceAdded", "Disabled"])
     def test_save_as_new_copies_what_the_page_cannot_post(self, admin_client, settings, site, name):
         settings.TIME_ZONE = "UTC"
@@ -180,7 +194,9 @@ class TestLayouts:
             assert "hunter2x" not in page.text
         assert_only_notes_change(admin_client, "Locked", schedule)
 
-    @pytest.mark.parametrize("name", ["quarterly", "yearly", "nth", "office", "days"])
+    @pytest.mark.parametrize(
+        "name", ["quarterly", "yearly", "nth", "office", "days", "times", "before"]
+    )
     def test_a_template_with_only_the_old_controls(self, name):
         schedule = timed(name)
         before, opened = schedule.upcoming(50), ScheduleForm(instance=schedule)

@@ -36,7 +36,7 @@ UNLISTED_KINDS = [
 ALWAYS, PERIOD = "always", "period"
 EACH, FEW = "each", "few"
 QUARTERS = {"quarter1": (1, 4, 7, 10), "quarter2": (2, 5, 8, 11), "quarter3": (3, 6, 9, 12)}
-ON_DAYS, ON_WEEKDAY = "days", "weekday"
+ON_DAYS, ON_WEEKDAY, BEFORE_END = "days", "weekday", "before_end"
 FIRST_WORKING_DAY, LAST_WORKING_DAY = "first_working", "last_working"
 
 # The select that divides a choice further.
@@ -61,7 +61,11 @@ _BY_KIND = {
     DAILY: ("plain_day", "plain_weekdays", "plain_at"),
     CALENDAR: (*_CYCLE, "calendar_unit", "calendar_time"),
 }
-_BY_DAY_OF_MONTH = {ON_DAYS: ("plain_day",), ON_WEEKDAY: ("plain_nth", "plain_nth_weekday")}
+_BY_DAY_OF_MONTH = {
+    ON_DAYS: ("plain_day",),
+    ON_WEEKDAY: ("plain_nth", "plain_nth_weekday"),
+    BEFORE_END: ("plain_before_end",),
+}
 
 # In the order of the form; a tuple is one row.
 ROWS = (
@@ -78,8 +82,10 @@ ROWS = (
     "plain_on",
     "plain_day",
     ("plain_nth", "plain_nth_weekday"),
+    "plain_before_end",
     "plain_weekdays",
     "plain_at",
+    "plain_also_at",
     "run_at",
     "cron",
 )
@@ -98,6 +104,8 @@ def controls_of(values: Mapping[str, Any]) -> list[str]:
         names += _CYCLE
     elif kind in (MONTHS, YEARS):
         names += ["plain_on", *_BY_DAY_OF_MONTH.get(values.get("plain_on") or ON_DAYS, ())]
+    if kind in (DAYS, WEEKS, MONTHS, YEARS) and frequency_of(values) != FEW:
+        names.append("plain_also_at")
     return names
 
 

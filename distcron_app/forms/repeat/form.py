@@ -17,13 +17,13 @@ from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.repeat.saving import to_columns
-from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput
+from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput, TimesInput
 from distcron_app.forms.widgets import PillSelectMultiple as Pills
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.parsing import fields as parsed
-from distcron_app.timetable.grammar import AND
-from distcron_app.timetable.repeats import LAST, have_same_times
+from distcron_app.timetable.grammar import AND, MAX_BEFORE_LAST
+from distcron_app.timetable.repeats import LAST, MAX_TIMES, have_same_times
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrOrPromise
@@ -50,6 +50,21 @@ class _Days(forms.TypedMultipleChoiceField):
 
     def to_python(self, value: Any) -> list[str]:
         return list(dict.fromkeys(filter(None, super().to_python(value) or ())))
+
+
+class _MoreTimes(forms.Field):
+    """The times of day after the first."""
+
+    widget = TimesInput
+
+    def to_python(self, value: Any) -> list[time]:
+        times = sorted({*map(_time("").clean, value or ())} - {None})
+        if len(times) >= MAX_TIMES:
+            raise ValidationError(_("Enter at most %d times of day in total.") % MAX_TIMES)
+        return times
+
+    def has_changed(self, initial: Any, data: Any) -> bool:
+        return not self.disabled and [*map(self.widget.format_value, initial or ())] != data
 
 
 def _time(label: StrOrPromise, **options: Any) -> forms.Field:
@@ -122,6 +137,7 @@ class RepeatForm(PartialModelForm):
             controls.ON_WEEKDAY: _("A weekday, such as the second Tuesday"),
             controls.FIRST_WORKING_DAY: _("The first working day"),
             controls.LAST_WORKING_DAY: _("The last working day"),
+            controls.BEFORE_END: _("Days before the end of the month"),
         },
     )
     plain_day = _Days(
@@ -141,7 +157,15 @@ class RepeatForm(PartialModelForm):
     )
     plain_nth_weekday = _select(_("Weekday"), {day + 1: name for day, name in WEEKDAYS.items()})
     plain_weekdays = _Days(_ON, _WEEKDAYS)
+    plain_before_end = parsed.IntegerField(
+        label=_("Days before the end"),
+        required=False,
+        min_value=1,
+        max_value=MAX_BEFORE_LAST,
+        help_text=_("Counted back from the last day: 3 is the 28th in a month of 31 days."),
+    )
     plain_at = _time(_("At"))
+    plain_also_at = _MoreTimes(label=_("Also at"), required=False, initial=[])
 
     def open_controls(self) -> None:
         """Offer the choices that the page can save, and open the stored schedule in one."""
@@ -193,7 +217,10 @@ class RepeatForm(PartialModelForm):
         names = controls.controls_of(self.initial)
         omitted = {name for name in names if self._is_omitted(name)}
         if not any(name in self.page_layout for name in omitted & controls.CHOICES.keys()):
-            return {}
+            omitted &= {"plain_before_end", "plain_also_at"}
+        is_new_time = cleaned.get("plain_at") != self.initial.get("plain_at")
+        if is_new_time and not self.data.get("cron"):
+            omitted.discard("plain_also_at")  # a program's time replaces all times
         return {name: self.initial[name] for name in omitted & self.initial.keys()}
 
     def _is_omitted(self, name: str) -> bool:
@@ -249,8 +276,8 @@ class RepeatForm(PartialModelForm):
         errors = [error for name in hidden for error in by_field.pop(name)]
         if not errors or self.errors.keys() & {"kind", "calendar", *names}:
             return
-        if "plain_day" in names:
-            by_field["plain_day"] = [ValidationError(_("The selected months have no such day."))]
+        if days := {"plain_day", "plain_before_end"}.intersection(names):
+            by_field[days.pop()] = [ValidationError(_("The selected months have no such day."))]
         else:
             by_field["kind"] = errors
 

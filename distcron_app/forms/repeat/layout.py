@@ -34,7 +34,7 @@ class Layout:
 
     def can_save(self, values: Mapping[str, Any]) -> bool:
         """Return whether the page has the selected choice's controls and model fields."""
-        optional = {*controls.CHOICES, *_OPTIONAL.get(values["kind"], ())}
+        optional = {*controls.CHOICES, "plain_also_at", *_OPTIONAL.get(values["kind"], ())}
         needed = {"kind", *controls.controls_of(values), *_derived_fields(values)} - optional
         return all(name in self for name in needed)
 
@@ -55,7 +55,9 @@ class Layout:
         if not self._is_recent and kind in _UNITS:
             kind = controls.DAILY
         fitted = {**values, "kind": kind}
-        is_shown = all(name in self for name in selected)
+        is_shown = all(name in self for name in selected) and selected <= {
+            *controls.controls_of(fitted)
+        }
         return fitted if is_shown and self.can_save(fitted) else {}
 
     @property

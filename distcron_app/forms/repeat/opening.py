@@ -33,7 +33,7 @@ def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
     """Return the controls for a rule, or none if it needs a cron expression."""
     if repeat.until is not None:
         return _period(repeat)
-    at = {"plain_at": repeat.at}
+    at = {"plain_at": repeat.at, "plain_also_at": list(repeat.also_at)}
     if repeat.days or repeat.nth is not None:
         days = {"plain_on": working_day} if working_day else _days_of_month(repeat)
         return days and at | days | _months(repeat.months)
@@ -72,6 +72,9 @@ def _continuous(repeat: Repeat, schedule: Schedule) -> dict[str, Any]:
 
 
 def _days_of_month(repeat: Repeat) -> dict[str, Any]:
+    if min(repeat.days, default=LAST) < LAST:
+        offset = {"plain_on": controls.BEFORE_END, "plain_before_end": LAST - repeat.days[0]}
+        return offset if len(repeat.days) == 1 else {}
     if repeat.nth is None:
         selected = {"plain_on": controls.ON_DAYS, "plain_day": list(repeat.days)}
         return {} if repeat.nearest else selected

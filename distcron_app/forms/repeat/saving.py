@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import date, timedelta
 from typing import Any, NoReturn
 
@@ -13,7 +14,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.working_days import WORKING_DAYS, calendar_problem
 from distcron_app.timetable.limits import MAX_CRON_LINES
-from distcron_app.timetable.repeats import Repeat
+from distcron_app.timetable.repeats import LAST, Repeat
 
 _NO_TIME = gettext_lazy("Enter a time of day.")
 _NO_WEEKDAY = gettext_lazy("Select at least one weekday.")
@@ -25,6 +26,7 @@ _MISSING = {
     "period_weekdays": _NO_WEEKDAY,
     "plain_day": gettext_lazy("Select at least one day."),
     "plain_months": gettext_lazy("Select at least one month."),
+    "plain_before_end": gettext_lazy("Enter a number of days."),
     "calendar_date": gettext_lazy("Enter a date."),
 }
 
@@ -42,11 +44,13 @@ def to_columns(values: Mapping[str, Any]) -> dict[str, Any]:
         return _period(values) if frequency == controls.PERIOD else {}
     if frequency == controls.FEW:
         return _cycle(values)
+    also_at = () if kind == controls.DAILY else values["plain_also_at"]
+    daily = Repeat(at=values["plain_at"], also_at=tuple(also_at))
     if kind in (controls.MONTHS, controls.YEARS):
-        return _monthly(values)
+        return _monthly(daily, values)
     weekdays = () if kind == controls.DAYS else values["plain_weekdays"]
     days = values["plain_day"] if kind == controls.DAILY else ()
-    return _cron(Repeat(at=values["plain_at"], weekdays=tuple(weekdays), days=tuple(days)))
+    return _cron(replace(daily, weekdays=tuple(weekdays), days=tuple(days)))
 
 
 def _require(values: Mapping[str, Any], names: list[str]) -> None:
@@ -95,23 +99,27 @@ def _cycle(values: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _monthly(values: Mapping[str, Any]) -> dict[str, Any]:
-    at, choice = values["plain_at"], values["plain_on"]
+def _monthly(daily: Repeat, values: Mapping[str, Any]) -> dict[str, Any]:
+    choice = values["plain_on"]
     if values["kind"] == controls.YEARS:
         months = tuple(values["plain_months"])
     else:
         months = controls.QUARTERS.get(controls.frequency_of(values), ())
     if choice == controls.ON_WEEKDAY:
         weekdays = (values["plain_nth_weekday"],)
-        return _cron(Repeat(at=at, months=months, weekdays=weekdays, nth=values["plain_nth"]))
+        return _cron(replace(daily, months=months, weekdays=weekdays, nth=values["plain_nth"]))
+    if choice == controls.BEFORE_END:
+        return _cron(replace(daily, months=months, days=(LAST - values["plain_before_end"],)))
     if choice not in WORKING_DAYS:
-        return _cron(Repeat(at=at, months=months, days=tuple(values["plain_day"])))
+        return _cron(replace(daily, months=months, days=tuple(values["plain_day"])))
     (day, action), calendar = WORKING_DAYS[choice], values.get("calendar")
     if calendar is None:
-        return _cron(Repeat(at=at, months=months, days=(day,), nearest=True))
-    if problem := calendar_problem(calendar, values.get("timezone", calendar.timezone), at):
+        return _cron(replace(daily, months=months, days=(day,), nearest=True))
+    if problem := calendar_problem(
+        calendar, values.get("timezone", calendar.timezone), daily.at, *daily.also_at
+    ):
         _refuse("calendar", problem)
-    return _cron(Repeat(at=at, months=months, days=(day,))) | {"calendar_action": action}
+    return _cron(replace(daily, months=months, days=(day,))) | {"calendar_action": action}
 
 
 def _cron(repeat: Repeat) -> dict[str, Any]:

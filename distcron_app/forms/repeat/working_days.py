@@ -24,7 +24,7 @@ WORKING_DAYS = {
 _WEEKEND = {6, 7}
 
 
-def calendar_problem(calendar: Calendar, timezone: str, at: time) -> str:
+def calendar_problem(calendar: Calendar, timezone: str, *clocks: time) -> str:
     """Return why the calendar would move the run to another day than the working day, or ""."""
     if not _days_off(calendar):
         message = _(
@@ -34,7 +34,7 @@ def calendar_problem(calendar: Calendar, timezone: str, at: time) -> str:
         return message % {"name": calendar.name}
     # January and July cover both offsets of a zone with DST.
     days = (date(utc_now().year, month, 15) for month in (1, 7))
-    times = (datetime.combine(day, at, zone_or_default(timezone)) for day in days)
+    times = (datetime.combine(day, at, zone_or_default(timezone)) for day in days for at in clocks)
     return max(calendar.date_warning(each, timezone) for each in times)
 
 
@@ -48,7 +48,7 @@ def working_day_of(repeat: Repeat, schedule: Schedule) -> str:
             return choice if repeat.nearest else ""
         if (
             schedule.calendar_action == action
-            and not calendar_problem(calendar, schedule.timezone, repeat.at)
+            and not calendar_problem(calendar, schedule.timezone, repeat.at, *repeat.also_at)
             and (not repeat.nearest or _days_off(calendar) >= _WEEKEND)
         ):
             return choice

@@ -7,8 +7,10 @@ from the actual times.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from datetime import datetime
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
@@ -31,10 +33,11 @@ from distcron_app.timetable.text.outlines import (
     Steps,
     Times,
     even_step,
-    joined_steps,
+    joined_outline,
     outline,
 )
 from distcron_app.timetable.text.phrases import (
+    DAY_END,
     MAX_ITEMS,
     MIN_RANGE_LENGTH,
     clock_time,
@@ -90,6 +93,24 @@ def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
     raise TypeError(f"Timetable {timetable!r}: unsupported type.")
 
 
+def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone: str) -> str:
+    """Append the end date and the run limit to a description."""
+    if isinstance(ends_at, datetime):  # an unsaved schedule may hold text
+        with contextlib.suppress(OverflowError):  # datetime.max stands for no end
+            at = ends_at.astimezone(timetables.zone(timezone)) if ends_at.tzinfo else ends_at
+            params = {"rule": rule, "date": long_date(at), "time": exact_time(at)}
+            if params["time"] == DAY_END:
+                rule = _("%(rule)s, until %(date)s") % params
+            else:
+                rule = _("%(rule)s, until %(time)s on %(date)s") % params
+    if not isinstance(max_runs, int):
+        return rule
+    message = ngettext(
+        "%(rule)s, at most %(count)d run", "%(rule)s, at most %(count)d runs", max_runs
+    )
+    return message % {"rule": rule, "count": max_runs}
+
+
 def _with_dst_policy(sentence: str, timetable: WallTimetable) -> str:
     """Append the DST policy unless it is the default."""
     policy = timetable.rule.policy
@@ -142,8 +163,8 @@ def _calendar_frequency(timetable: CalendarInterval) -> str:
 
 def _union_sentence(timetable: Union, timezone: str) -> str:
     rules = list(timetables.parts(timetable))
-    if steps := _as_steps(rules):
-        return steps
+    if joined := _joined(timetable):
+        return _with_dst_policy(_cron_sentence(joined[0]), joined[1])
     zones = {rule.timezone for rule in rules if isinstance(rule, WallTimetable)}
     sentences = []
     for rule in rules:
@@ -154,26 +175,25 @@ def _union_sentence(timetable: Union, timezone: str) -> str:
     return pgettext("between the rules of one timetable", "; ").join(sentences)
 
 
-def _as_steps(rules: list[Timetable]) -> str:
-    """Describe cron rules that differ only in their times, if those are evenly spaced."""
+def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
+    """Return one outline for cron rules that differ only in their times, and one of the rules."""
+    if isinstance(timetable, Cron):
+        return outline(timetable.expression), timetable
+    rules = list(timetables.parts(timetable))
     crons = [rule for rule in rules if isinstance(rule, Cron)]
-    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) > 1:
-        return ""
-    joined = joined_steps([rule.expression for rule in crons])
+    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) != 1:
+        return None
+    joined = joined_outline([rule.expression for rule in crons])
     fixed = min(crons, key=lambda rule: timetables.fields(rule.expression).wildcard)
-    return "" if joined is None else _with_dst_policy(_cron_sentence(joined), fixed)
+    return None if joined is None else (joined, fixed)
 
 
 def _working_day_sentence(timetable: Excluding) -> str:
     """Describe the 1st that moves forwards, or the last day that moves back; otherwise ""."""
-    rule, exclusions = timetable.timetable, timetable.exclusions
-    if (
-        not isinstance(rule, Cron)
-        or not exclusions.weekdays
-        or rule.timezone != exclusions.timezone
-    ):
+    joined, exclusions = _joined(timetable.timetable), timetable.exclusions
+    if joined is None or not exclusions.weekdays or joined[1].timezone != exclusions.timezone:
         return ""
-    summary = outline(rule.expression)
+    summary, rule = joined
     days = {
         ((1,), False, "next"): _("first working day"),
         ((), True, "previous"): _("last working day"),

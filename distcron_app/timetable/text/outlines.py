@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from distcron_app import timetable as timetables
+from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.phrases import MAX_ITEMS
 
 _DAY_MINUTES = 1440
@@ -85,15 +86,17 @@ def outline(expression: str) -> Outline:
     )
 
 
-def joined_steps(expressions: Sequence[str]) -> Outline | None:
-    """Summarize expressions for the same days, if their times are evenly spaced together."""
+def joined_outline(expressions: Sequence[str]) -> Outline | None:
+    """Summarize expressions for the same days, if their times together are few or evenly spaced."""
     parsed = [timetables.fields(expression) for expression in expressions]
     times = sorted({h * 60 + m for each in parsed for h in each.hours for m in each.minutes})
     step = even_step(times)
-    if len(times) <= MAX_ITEMS or not step:
+    time: Times | Steps = Times(minutes=tuple(times))
+    if len(times) > MAX_ITEMS and step:
+        time = Steps(step=step, first=times[0], last=times[-1])
+    elif len(times) > MAX_CRON_LINES:
         return None
-    steps = Steps(step=step, first=times[0], last=times[-1])
-    first, *others = {replace(outline(expression), time=steps) for expression in expressions}
+    first, *others = {replace(outline(expression), time=time) for expression in expressions}
     return None if others else first
 
 

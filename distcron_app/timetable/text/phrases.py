@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 P = ParamSpec("P")
 T = TypeVar("T")
 
+DAY_START, DAY_END = "00:00:00", "23:59:59"  # the times that a date alone stands for
 MAX_ITEMS = 5  # longer lists end in "and N more"
 _UNITS = ("B", "KB", "MB", "GB", "TB")
 MIN_RANGE_LENGTH = 3  # consecutive numbers are written as "1 to 3"

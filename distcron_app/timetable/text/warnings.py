@@ -62,7 +62,7 @@ def timetable_warnings(
     warnings = (
         _check_timetable(timetable, after, p95) if at is None else _check_occurrence(timetable, at)
     )
-    return [*warnings, *_check_herd(herd)]
+    return [*dict.fromkeys(warnings), *_check_herd(herd)]
 
 
 def dst_warning(timetable: Timetable, at: datetime) -> str:

@@ -10,14 +10,17 @@ from urllib.parse import parse_qs, urlencode
 from zoneinfo import ZoneInfo
 
 import pytest
+from django.contrib.messages import get_messages
 from django.http import QueryDict
 from django.urls import reverse
 
+from distcron_app import __version__
 from distcron_app.forms import TIMING_FIELDS, TimingForm, button_value
 from distcron_app.forms.repeat.controls import CONTROLS, controls_of
 from distcron_app.models import AuditEntry, Calendar, Schedule
-from tests.factories import make_schedule
+from tests.factories import make_node, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
@@ -73,12 +76,18 @@ def random_controls(rng):
         "calendar_every": rng.randint(1, 13),
         "calendar_date": rng.choice([*DAYS[:60], *DAYS[27:31] * 5]),
         "plain_months": some(range(1, 13), rng.choice([2, 12])),
-        "plain_on": rng.choice(["days", "weekday", "first_working", "last_working"]),
+        "plain_on": rng.choice(["days", "weekday", "before_end", "first_working", "last_working"]),
         "plain_day": some([*range(32), 0, 0, 31], 4),
         "plain_nth": rng.randrange(5),
         "plain_nth_weekday": rng.randint(1, 7),
         "plain_weekdays": some(range(1, 8), rng.choice([1, 1, 7])),
         "plain_at": clock(),
+        "plain_also_at": [clock() for _ in range(rng.choice([0, 0, 1, 2, 9]))],
+        "plain_before_end": rng.choice([1, 3, 28, 30]),
+        "ends": rng.choice(["never", "never", "date", "runs", "either"]),
+        "ends_at_date": rng.choice(DAYS[400:]),
+        "ends_at_time": rng.choice(["", "", "12:00"]),
+        "max_runs_count": rng.randint(1, 30),
         "run_at": "no time",
         "cron": "no expression",
     }
@@ -104,6 +113,8 @@ def is_day_of_month(values, day, is_working):
     if values["plain_on"] == "weekday":
         same = [each for each in month if each.isoweekday() == values["plain_nth_weekday"]]
         return day == same[values["plain_nth"] - 1]
+    if values["plain_on"] == "before_end":
+        return (month[-1] - day).days == values["plain_before_end"]
     working = [each for each in month if is_working(each)]
     return day == working[0 if values["plain_on"] == "first_working" else -1]
 
@@ -125,7 +136,9 @@ def expected_times(values, is_working):
     """Return the local times that the controls describe, without any of the product's code."""
     if values["kind"] != "interval":
         days = [day for day in DAYS if is_run_day(values, day, is_working)]
-        return [datetime.combine(day, values["plain_at"]) for day in days]
+        is_cycle = values.get(f"{values['kind']}_frequency") == "few"
+        times = sorted({values["plain_at"], *([] if is_cycle else values["plain_also_at"])})
+        return [datetime.combine(day, at) for day in days for at in times]
     step, zone = timedelta(seconds=values["interval_seconds"]), ZoneInfo(values["timezone"])
     if values["interval_frequency"] == "always":
         first = values["interval_anchor"].replace(tzinfo=zone).astimezone(UTC)
@@ -141,6 +154,15 @@ def expected_times(values, is_working):
             found.append(at)
             at += step
     return found
+
+
+def expected_end(values):
+    at = time.fromisoformat(values["ends_at_time"] or "23:59:59")
+    end = datetime.combine(values["ends_at_date"], at, ZoneInfo(values["timezone"]))
+    return (
+        end if values["ends"] in ("date", "either") else None,
+        values["max_runs_count"] if values["ends"] in ("runs", "either") else None,
+    )
 
 
 def stored_times(schedule):
@@ -195,6 +217,8 @@ def test_controls_give_the_dates_that_they_describe_and_survive_reopening(seed):
 
     stored = make_schedule(**columns(form.instance))
     posted = reopened(stored)
+    assert (stored.ends_at, stored.max_runs) == expected_end(values)
+    assert posted["ends"] == values["ends"]
     assert posted["kind"] not in ("cron", "calendar")
     untouched, copy = bind(posted, Schedule.objects.get()), bind(posted)
     assert untouched.is_valid() and columns(untouched.instance) == columns(stored)
@@ -261,6 +285,7 @@ def cycle(every, unit, first):
         ({"cron": "0 9 15,L * *"}, {"kind": "months", "plain_day": "15 0"}),
         ({"cron": "0 9 * * L0"}, {"kind": "months", "plain_nth": "0", "plain_nth_weekday": "7"}),
         ({"cron": "0 9 LW */3 *"}, {"months_frequency": "quarter1", "plain_on": "last_working"}),
+        ({"cron": "0 9,17 * * *"}, {"kind": "days", "plain_also_at": "17:00 "}),
         ({"cron": "@yearly"}, {"kind": "years", "plain_months": "1", "plain_day": "1"}),
         ({"cron": "*/5 * * * *"}, {"interval_frequency": "always", "interval_seconds": "5"}),
         ({"cron": "15 * * * *"}, {"kind": "interval", "interval_frequency": "always"}),
@@ -271,8 +296,8 @@ def cycle(every, unit, first):
             ({"cron": text}, {"kind": "cron"})
             for text in (
                 *("0 18 L * mon-fri", "0 9 13 * &fri", "0 9 15W * *", "0 9 * * fri#5"),
-                *("0 9 * jan *", "0 9 * * mon#1,fri#2", "*/45 * * * *", "0 9 * * *\n17 18 * * *"),
-                *("0 9,17 1 * *", "0 22-5 * * mon"),
+                *("0 9 * jan *", "0 9 * * mon#1,fri#2", "*/45 * * * *", "0 9 * * *\n17 18 * * 1"),
+                *("0 9 1,L-3 * *", "0 18-5 * * mon"),
             )
         ),
         (cycle(1, "days", PAST), {"kind": "days", "days_frequency": "each"}),
@@ -385,6 +410,23 @@ def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
     [
         ({"kind": "weeks", "plain_weekdays": []}, "plain_weekdays", "at least one weekday"),
         ({"kind": "weeks", "plain_at": ""}, "plain_at", "Enter a time of day"),
+        (MONTHLY | {"plain_on": "before_end"}, "plain_before_end", "Enter a number"),
+        (
+            {
+                "kind": "years",
+                "plain_months": ["2"],
+                "plain_on": "before_end",
+                "plain_before_end": 30,
+            },
+            "plain_before_end",
+            "no such day",
+        ),
+        ({"kind": "days", "plain_also_at": ["soon"]}, "plain_also_at", "not a time"),
+        (
+            {"kind": "days", "plain_also_at": [f"10:0{n}" for n in range(10)]},
+            "plain_also_at",
+            "at most 10",
+        ),
         (MONTHLY, "plain_day", "at least one day"),
         ({"kind": "years", "plain_day": ["1"]}, "plain_months", "at least one month"),
         ({"kind": "years", "plain_day": ["30"], "plain_months": ["2"]}, "plain_day", "no such day"),
@@ -435,3 +477,75 @@ def test_button_overrides_every_control_that_it_depends_on(cron):
     form = bind(values | {"_set": button})
     assert form.is_valid()
     assert (form.instance.cron, form.instance.calendar_action) == (cron, "skip")
+
+
+def test_a_working_day_with_several_times_is_one_sentence():
+    values = MONTHLY | {"plain_on": "last_working", "plain_also_at": "17:15"}
+    form = bind(new(**values, calendar=make_calendar().pk))
+    assert form.is_valid()
+    assert form.instance.in_words() == "At 09:00 and 17:15 on the last working day of the month"
+
+
+def test_times_that_a_template_omits_are_kept_but_a_program_replaces_them():
+    page = reopened(make_schedule(cron="0 9,17 * * *")) | {"plain_also_at": []}
+    for posted, cron in ((page, "0 8,17 * * *"), (new(kind="days"), "0 8 * * *")):
+        form = bind(posted | {"plain_at": "08:00"}, Schedule.objects.get())
+        assert form.is_valid() and form.instance.cron == cron
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ({"ends_at_date": "2090-03-01"}, ", until 1 March 2090"),
+        # The last hour of this day occurs twice.
+        ({"ends_at_date": "2051-04-01", "timezone": "America/Santiago"}, ", until 1 April 2051"),
+        ({"ends": "runs", "max_runs_count": "5", "ends_at_time": "09:00"}, ", at most 5 runs"),
+        ({"ends": "never", "max_runs": "1"}, ", at most 1 run"),
+        ({"ends": "never", "ends_at": "2090-03-01"}, ", until 00:00 on 1 March 2090"),
+        ({"ends_at": "2090-03-01T09:30", "ends_at_time": "01:00"}, ", until 09:30 on 1 March 2090"),
+        ({"ends": "date", "ends_at": "", "ends_at_date": "2090-03-01"}, ""),
+    ],
+)
+def test_the_end_is_described_and_model_field_names_always_apply(values, words):
+    form = bind(new(kind="days", **values))
+    assert form.is_valid() and form.instance.in_words() == f"At 09:00 every day{words}"
+
+
+@pytest.mark.parametrize(
+    ("values", "field"),
+    [
+        ({"ends": "date"}, "ends_at"),
+        ({"ends": "runs"}, "max_runs"),
+        ({"starts_at_time": "09:00"}, "starts_at"),
+        ({"starts_at_date": "0027-03-01"}, "starts_at"),
+        ({"starts_at_date": "20271-03-01"}, "starts_at"),
+    ],
+)
+def test_an_incomplete_start_or_end_is_refused_and_shown_again(values, field):
+    form = bind(new(**values))
+    assert list(form.errors) == [field]
+    shown = inputs(f'id="schedule_form" {form["ends"]} {form[field]}')
+    assert [*values.values()] in shown.values()
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_tz):
+    settings.USE_TZ = use_tz
+    dates = {"starts_at_date": "2090-03-01", "ends_at_date": "2090-03-02", "ends_at_time": "10:00"}
+    form = bind(new(**dates, timezone="America/New_York"))
+    assert form.is_valid()
+    assert form.instance.starts_at == datetime(2090, 3, 1, 5, tzinfo=UTC)
+    assert form.instance.ends_at == datetime(2090, 3, 2, 15, tzinfo=UTC)
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize(("version", "warns"), [("0.3.0", True), (__version__, False)])
+def test_saving_warns_about_a_node_that_cannot_read_the_days(admin_client, version, warns):
+    make_node("web-1", version=version)
+    make_node("expired", version="0.2.0", heartbeat_age_seconds=3600)
+    values = new(**MONTHLY, plain_on="before_end", plain_before_end=3)
+    messages = get_messages(admin_client.post(reverse(ADD), values).wsgi_request)
+    added = ctl("add", "other", values["job"], "0 9 L-3 * *")
+    for text in (" ".join(map(str, messages)), added.error):
+        assert ("web-1" in text, "expired" in text) == (warns, False)
+    assert "web-1" not in ctl("edit", "other", "--set", "cron=0 9 L * *").error

@@ -40,6 +40,8 @@ def test_period_round_trips_also_past_midnight(step: int, weekdays: tuple[int, .
     ("text", "expected"),
     [
         ("00 09 * * 1-5", "0 9 * * mon-fri"),
+        ("0,30 2 L-3,1 * *", "0,30 2 1,L-3 * *"),
+        ("0 17 * * *\n0 9,12 * * *", "0 9,12,17 * * *"),
         ("@daily", "0 0 * * *"),
         ("0 9 * * sat,sun", "0 9 * * sat,sun"),
         ("0 9 1-31 * *", "0 9 * * *"),
@@ -54,7 +56,7 @@ def test_another_spelling_of_a_plain_rule_means_the_same(text: str, expected: st
 
 @pytest.mark.parametrize(
     "text",
-    ["*/45 * * * *", "0 9,12,17 * * *", "0 9,17 1 * *", "0 9 1 * mon", "0 9 * * fri#2,L5",
+    ["*/45 * * * *", "0 1-11 1 * *", "0 9 1 * *\n0 8 2 * *", "0 9 1 * mon", "0 9 * * fri#2,L5",
      "0 9 13 * &fri", "bad", ""],
 )  # fmt: skip
 def test_complex_expression_is_not_a_repeat(text: str) -> None:

@@ -1,0 +1,126 @@
+"""Common schedules, typed key by key into the form with its live preview."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, time, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from distcron_app.models import Schedule
+from tests.browser.conftest import SignIn
+from tests.integration.admin.form_data import url
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+@pytest.fixture
+def page(sign_in: SignIn) -> Page:
+    opened = sign_in(locale="en-US").new_page()
+    opened.goto("/admin/distcron/schedule/add/?name=Ledger&job=tests.ledger")
+    return opened
+
+
+def choose(page: Page, repeats: str, *boxes: str, at: str = "0900A") -> None:
+    page.get_by_role("radio", name=repeats).check()
+    for name in boxes:
+        page.get_by_role("checkbox", name=name, exact=True).check()
+    page.locator("#id_plain_at").press_sequentially(at)
+
+
+def save(page: Page, words: str) -> Schedule:
+    """Save the form once its preview says ``words``, and open it again."""
+    expect(page.locator(".distcron-words")).to_contain_text(words)
+    page.press("#id_name", "Enter")
+    expect(page.locator(".messagelist .success")).to_be_visible()
+    expect(page.locator("#result_list")).to_contain_text(words)
+    schedule = Schedule.objects.get()
+    page.goto(url(schedule))
+    return schedule
+
+
+def test_weekdays_at_two_times(page: Page) -> None:
+    choose(page, "Weekly", "Mon", "Tue", "Wed", "Thu", "Fri", at="0830A")
+    page.get_by_role("button", name="Add another time").click()
+    page.keyboard.type("0515P")
+    schedule = save(page, "At 08:30 and 17:15, Monday to Friday")
+    assert schedule.cron == "30 8 * * mon-fri\n15 17 * * mon-fri"
+    page.get_by_role("button", name="Remove this time").click()
+    assert save(page, "At 08:30, Monday to Friday").cron == "30 8 * * mon-fri"
+
+
+def test_a_suggested_fix_fills_in_all_times(page: Page) -> None:
+    page.get_by_role("radio", name="Cron expression").check()
+    page.fill("#id_cron", "0 9,12,17 31 * *")
+    page.get_by_role("button", name="Last day of the month").click()
+    assert save(page, "on the last day").cron == "0 9,12,17 L * *"
+
+
+def test_three_days_before_the_end_of_the_month(page: Page) -> None:
+    choose(page, "Monthly")
+    page.select_option("#id_plain_on", label="Days before the end of the month")
+    page.get_by_label("Days before the end").press_sequentially("3")
+    schedule = save(page, "At 09:00, 3 days before the last day of the month")
+    assert {(at + timedelta(days=4)).day for at in schedule.upcoming(12)} == {1}
+    expect(page.get_by_label("Days before the end")).to_have_value("3")
+
+
+def test_every_90_minutes_from_a_later_day_and_then_in_office_hours(page: Page) -> None:
+    first = datetime.now(UTC).date() + timedelta(days=2)
+    page.get_by_role("radio", name="Minutes or hours").check()
+    page.locator("#id_interval_seconds").press_sequentially("90")
+    page.locator("#id_interval_anchor").press_sequentially(f"{first:%m/%d/%Y}")
+    schedule = save(page, "Every 90 minutes")
+    assert schedule.next_run_at == datetime.combine(first, time(), ZoneInfo(schedule.timezone))
+    page.select_option("#id_interval_frequency", label="At certain hours or days")
+    save(page, "Every 90 minutes from 09:00 to 16:30, Monday to Friday")
+    page.fill("#id_interval_seconds", "20")
+    page.locator("#id_period_until").press_sequentially("0500P")
+    save(page, "Every 20 minutes from 09:00 to 17:00, Monday to Friday")
+
+
+def test_mondays_in_new_york_until_a_date(page: Page) -> None:
+    choose(page, "Weekly", "Mon", at="1130P")
+    page.fill("#id_timezone", "America/New_York")
+    page.get_by_label("Ends").select_option(label="On a date")
+    page.get_by_label("End date").press_sequentially("03/01/2094")
+    schedule = save(page, "At 23:30 every Monday, until 1 March 2094")
+    last = datetime(2094, 3, 1, 23, 30, tzinfo=ZoneInfo("America/New_York"))
+    assert (schedule.first_after(last - timedelta(days=1)), schedule.first_after(last)) == (
+        last,
+        None,
+    )
+    page.get_by_label("Ends").select_option(label="After a number of runs")
+    page.get_by_label("Maximum runs").press_sequentially("5")
+    assert save(page, "every Monday, at most 5 runs").ends_at is None
+
+
+def test_first_monday_of_each_quarter_with_four_arguments(page: Page) -> None:
+    for name, keys in {"region": "west", "since": "03/01/2027", "batch": "50", "full": " "}.items():
+        page.get_by_label(name, exact=True).press_sequentially(keys)
+    choose(page, "Monthly")
+    page.select_option("#id_months_frequency", label="Every quarter: Jan, Apr, Jul, Oct")
+    page.select_option("#id_plain_on", "weekday")
+    schedule = save(page, "first Monday of the month, in January, April, July and October")
+    assert schedule.arguments == {
+        "region": "west",
+        "since": "2027-03-01",
+        "batch": 50,
+        "full": True,
+    }
+
+
+def test_the_1st_and_15th_then_a_new_time_and_holidays(page: Page) -> None:
+    choose(page, "Monthly", "1", "15")
+    save(page, "At 09:00 on the 1st and 15th")
+    page.locator("#id_plain_at").press_sequentially("1030A")
+    expect(page.locator(".distcron-words")).to_contain_text("10:30")
+    with page.expect_popup() as opened:
+        page.click("#add_id_calendar")
+    opened.value.fill("#id_name", "Days off")
+    for name in ("Thu", "Fri", "Sat", "Sun"):
+        opened.value.get_by_role("checkbox", name=name).check()
+    opened.value.click("[name=_save]", no_wait_after=True)
+    expect(page.locator(".distcron-skipped").first).to_be_visible()
+    assert save(page, "At 10:30 on the 1st and 15th").calendar.name == "Days off"

@@ -47,7 +47,7 @@ class _CompleteInputMixin(_AnyAdmin):
     def render_change_form(
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
     ) -> HttpResponse:
-        script = forms.Script("distcron_app/admin/incomplete.js", type="module")
+        script: Any = forms.Script("distcron_app/admin/incomplete.js", type="module")
         context["media"] += forms.Media(js=[script])
         response = super().render_change_form(request, context, *args, **options)
         if isinstance(response, TemplateResponse):

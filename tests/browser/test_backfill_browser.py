@@ -33,8 +33,8 @@ def test_a_backfill_is_counted_changed_queued_and_followed(
     page.goto(reverse("distcron:backfills", args=[schedule.pk]))
     assert_readable(page)
     page.get_by_role("link", name="Backfill…").first.click()
-    page.get_by_label("From", exact=True).fill("2026-06-01T00:00")
-    page.get_by_label("To", exact=True).fill("2026-06-03T23:59")
+    page.get_by_label("From", exact=True).fill("2026-06-01")
+    page.get_by_label("To", exact=True).fill("2026-06-03")
     page.get_by_label("Overlap").select_option("side_by_side")
     assert_readable(page)
     page.get_by_role("button", name="Preview").click()
@@ -42,7 +42,7 @@ def test_a_backfill_is_counted_changed_queued_and_followed(
     assert_readable(page)
     counted = page.get_by_role("button", name="Queue").inner_text()
     page.get_by_role("button", name="Change").click()
-    assert page.get_by_label("From", exact=True).input_value() == "2026-06-01T00:00"
+    assert page.get_by_label("From", exact=True).input_value() == "2026-06-01"
     assert not Run.objects.filter(trigger="backfill").exists()
 
     page.get_by_role("button", name="Preview").click()

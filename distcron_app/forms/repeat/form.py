@@ -64,7 +64,7 @@ class _MoreTimes(forms.Field):
         return times
 
     def has_changed(self, initial: Any, data: Any) -> bool:
-        return not self.disabled and [*map(self.widget.format_value, initial or ())] != data
+        return not self.disabled and [*map(TimesInput().format_value, initial or ())] != data
 
 
 def _time(label: StrOrPromise, **options: Any) -> forms.Field:

@@ -250,7 +250,7 @@ def test_run_now_keeps_the_input_and_names_the_parameter(admin_client: Client) -
     assert answer.status_code == 400
     assert "batch: " in answer.text
     assert "{&quot;batch&quot;: &quot;x&quot;}" in answer.text
-    assert 'value="2026-06-01T02:30"' in answer.text
+    assert 'value="2026-06-01"' in answer.text and 'value="02:30"' in answer.text
     assert not Run.objects.exists()
 
 
@@ -273,8 +273,8 @@ def test_the_admin_offers_both_for_one_schedule(admin_client: Client) -> None:
     address = reverse("admin:distcron_schedule_act", args=["run"])
     one = admin_client.get(f"{address}?ids={first.pk}").text
     both = admin_client.get(f"{address}?ids={first.pk},{second.pk}").text
-    assert 'name="nominal_at"' in one
-    assert 'name="nominal_at"' not in both
+    assert 'name="nominal_at_date"' in one
+    assert 'name="nominal_at_date"' not in both
     given = {"ids": str(first.pk), "idempotency_key": KEY, "confirm": "yes"}
     wrong = admin_client.post(address, given | {"nominal_at": "soon"}).text
     assert has_terms(wrong, ("soon", "not a date"))

@@ -7,8 +7,10 @@ from the actual times.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from datetime import datetime
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
@@ -31,10 +33,11 @@ from distcron_app.timetable.text.outlines import (
     Steps,
     Times,
     even_step,
-    joined_steps,
+    joined_outline,
     outline,
 )
 from distcron_app.timetable.text.phrases import (
+    DAY_END,
     MAX_ITEMS,
     MIN_RANGE_LENGTH,
     clock_time,
@@ -90,6 +93,24 @@ def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
     raise TypeError(f"Timetable {timetable!r}: unsupported type.")
 
 
+def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone: str) -> str:
+    """Append the end date and the run limit to a description."""
+    if isinstance(ends_at, datetime):  # an unsaved schedule may hold text
+        with contextlib.suppress(OverflowError):  # datetime.max stands for no end
+            at = ends_at.astimezone(timetables.zone(timezone)) if ends_at.tzinfo else ends_at
+            params = {"rule": rule, "date": long_date(at), "time": exact_time(at)}
+            if params["time"] == DAY_END:
+                rule = _("%(rule)s, until %(date)s") % params
+            else:
+                rule = _("%(rule)s, until %(time)s on %(date)s") % params
+    if not isinstance(max_runs, int):
+        return rule
+    message = ngettext(
+        "%(rule)s, at most %(count)d run", "%(rule)s, at most %(count)d runs", max_runs
+    )
+    return message % {"rule": rule, "count": max_runs}
+
+
 def _with_dst_policy(sentence: str, timetable: WallTimetable) -> str:
     """Append the DST policy unless it is the default."""
     policy = timetable.rule.policy
@@ -142,8 +163,8 @@ def _calendar_frequency(timetable: CalendarInterval) -> str:
 
 def _union_sentence(timetable: Union, timezone: str) -> str:
     rules = list(timetables.parts(timetable))
-    if steps := _as_steps(rules):
-        return steps
+    if joined := _joined(timetable):
+        return _with_dst_policy(_cron_sentence(joined[0]), joined[1])
     zones = {rule.timezone for rule in rules if isinstance(rule, WallTimetable)}
     sentences = []
     for rule in rules:
@@ -154,31 +175,30 @@ def _union_sentence(timetable: Union, timezone: str) -> str:
     return pgettext("between the rules of one timetable", "; ").join(sentences)
 
 
-def _as_steps(rules: list[Timetable]) -> str:
-    """Describe cron rules that differ only in their times, if those are evenly spaced."""
+def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
+    """Return one outline for cron rules that differ only in their times, and one of the rules."""
+    if isinstance(timetable, Cron):
+        return outline(timetable.expression), timetable
+    rules = list(timetables.parts(timetable))
     crons = [rule for rule in rules if isinstance(rule, Cron)]
-    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) > 1:
-        return ""
-    joined = joined_steps([rule.expression for rule in crons])
+    if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) != 1:
+        return None
+    joined = joined_outline([rule.expression for rule in crons])
     fixed = min(crons, key=lambda rule: timetables.fields(rule.expression).wildcard)
-    return "" if joined is None else _with_dst_policy(_cron_sentence(joined), fixed)
+    return None if joined is None else (joined, fixed)
 
 
 def _working_day_sentence(timetable: Excluding) -> str:
     """Describe the 1st that moves forwards, or the last day that moves back; otherwise ""."""
-    rule, exclusions = timetable.timetable, timetable.exclusions
-    if (
-        not isinstance(rule, Cron)
-        or not exclusions.weekdays
-        or rule.timezone != exclusions.timezone
-    ):
+    joined, exclusions = _joined(timetable.timetable), timetable.exclusions
+    if joined is None or not exclusions.weekdays or joined[1].timezone != exclusions.timezone:
         return ""
-    summary = outline(rule.expression)
+    summary, rule = joined
     days = {
         ((1,), False, "next"): _("first working day"),
         ((), True, "previous"): _("last working day"),
     }.get((summary.days, summary.last_day, timetable.action))
-    if days is None or summary.dates != "days":
+    if days is None or summary.dates != "days" or summary.before_last:
         return ""
     params = {"time": _time_words(summary.time), "days": days}
     return _with_dst_policy(_day_sentence(replace(summary, last_day=True), params), rule)
@@ -213,6 +233,8 @@ def _with_days(summary: Outline, time: str) -> str:
         return _weekday_sentence(summary, params)
     params["days"] = _day_words(summary, join_and)
     if summary.dates == "days":
+        if len(summary.before_last) == 1 and not (summary.days or summary.last_day):
+            return _before_last_sentence(summary, time)
         return _day_sentence(summary, params)
     params["weekdays"] = _weekday_words(summary, join_or)
     if summary.dates == "both":
@@ -241,9 +263,22 @@ def _day_sentence(summary: Outline, params: dict[str, str]) -> str:
     if summary.months:
         params["months"] = _month_words(summary.months)
         return _("%(time)s on the %(days)s of %(months)s") % params
-    if summary.last_day or {1, _LONGEST_MONTH} & {*summary.nearest_weekdays}:
+    if summary.last_day or summary.before_last or {1, _LONGEST_MONTH} & {*summary.nearest_weekdays}:
         return _("%(time)s on the %(days)s of the month") % params
     return _("%(time)s on the %(days)s") % params
+
+
+def _before_last_sentence(summary: Outline, time: str) -> str:
+    (count,) = summary.before_last
+    message = ngettext(
+        "%(time)s, %(count)d day before the last day of %(months)s",
+        "%(time)s, %(count)d days before the last day of %(months)s",
+        count,
+    )
+    months = (
+        _month_words(summary.months) if summary.months else pgettext("last day of", "the month")
+    )
+    return message % {"time": time, "count": count, "months": months}
 
 
 def _time_words(time: Times | Steps | Grid) -> str:
@@ -286,7 +321,8 @@ def _grid_sentence(minutes: str, hours: tuple[int, ...]) -> str:
 
 
 def _day_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:
-    last = [pgettext("day of the month", "last day")] if summary.last_day else []
+    last = [_("%s day before the last day") % ordinal(days) for days in summary.before_last]
+    last += [pgettext("day of the month", "last day")] if summary.last_day else []
     named = {1: _("first weekday"), _LONGEST_MONTH: _("last weekday")}
     last += [
         named.get(day) or _("weekday nearest the %s") % ordinal(day)

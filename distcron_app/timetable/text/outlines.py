@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from distcron_app import timetable as timetables
+from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.phrases import MAX_ITEMS
 
 _DAY_MINUTES = 1440
@@ -58,6 +59,7 @@ class Outline:
     last_weekdays: tuple[int, ...]
     months: tuple[int, ...]
     nearest_weekdays: tuple[int, ...] = ()
+    before_last: tuple[int, ...] = ()
 
 
 def outline(expression: str) -> Outline:
@@ -80,18 +82,21 @@ def outline(expression: str) -> Outline:
         last_weekdays=tuple(sorted(map(_from_monday, parsed.last_weekdays))),
         months=tuple(sorted(parsed.months)) if len(parsed.months) < 12 else (),
         nearest_weekdays=tuple(sorted(parsed.nearest_weekdays)),
+        before_last=tuple(sorted(parsed.before_last, reverse=True)),
     )
 
 
-def joined_steps(expressions: Sequence[str]) -> Outline | None:
-    """Summarize expressions for the same days, if their times are evenly spaced together."""
+def joined_outline(expressions: Sequence[str]) -> Outline | None:
+    """Summarize expressions for the same days, if their times together are few or evenly spaced."""
     parsed = [timetables.fields(expression) for expression in expressions]
     times = sorted({h * 60 + m for each in parsed for h in each.hours for m in each.minutes})
     step = even_step(times)
-    if len(times) <= MAX_ITEMS or not step:
+    time: Times | Steps = Times(minutes=tuple(times))
+    if len(times) > MAX_ITEMS and step:
+        time = Steps(step=step, first=times[0], last=times[-1])
+    elif len(times) > MAX_CRON_LINES:
         return None
-    steps = Steps(step=step, first=times[0], last=times[-1])
-    first, *others = {replace(outline(expression), time=steps) for expression in expressions}
+    first, *others = {replace(outline(expression), time=time) for expression in expressions}
     return None if others else first
 
 

@@ -62,7 +62,7 @@ def timetable_warnings(
     warnings = (
         _check_timetable(timetable, after, p95) if at is None else _check_occurrence(timetable, at)
     )
-    return [*warnings, *_check_herd(herd)]
+    return [*dict.fromkeys(warnings), *_check_herd(herd)]
 
 
 def dst_warning(timetable: Timetable, at: datetime) -> str:
@@ -200,6 +200,10 @@ def _check_missing_days(expression: str) -> Iterator[TimetableWarning]:
         message = _("Months without a %(days)s are skipped. Use L for the last day of the month.")
         params = {"days": format_ranges(days, ordinal, join_or)}
         yield TimetableWarning(code="missing_days", text=message % params)
+    offset = max(term.before_last for term in column)
+    if offset >= min(map(_min_days, months)):
+        text = _("Months with %d days or fewer are skipped.") % offset
+        yield TimetableWarning(code="missing_days", text=text)
 
 
 def _min_days(month: int) -> int:

@@ -39,6 +39,7 @@ _HEARTBEAT_FIELDS = (
 class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
     """Read-only current and recent nodes."""
 
+    warns_of_standstill = True
     dashboard_list = "nodes"
     list_display = (
         "state_shown",

@@ -108,6 +108,7 @@ class AttemptInline(ReadOnlyMixin, _AttemptInline):
 class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
+    warns_of_standstill = True
     dashboard_list = "runs"
     dashboard_detail = "run"
     list_display = (

@@ -158,6 +158,7 @@ class _NullsLast(OrderBy):
 class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     """The list's columns, filters and actions."""
 
+    warns_of_standstill = True
     dashboard_list = "schedules"
     dashboard_detail = "schedule"
     list_display: Any = _COLUMNS

@@ -355,6 +355,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             skip_unchanged=not _may_reactivate(obj),
         )
         saving.save_with_audit([write])
+        if warning := schedule_queries.no_run_warning(obj, is_new=not change):
+            self.message_user(request, warning, messages.WARNING)
 
     def _warn_about_cron(self, request: HttpRequest, obj: Schedule, form: Any) -> None:
         if obj.kind != Schedule.Kind.CRON:

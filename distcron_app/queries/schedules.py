@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import functools
 import operator
@@ -11,6 +12,7 @@ from datetime import UTC, datetime, time, timedelta
 from django.db.models import Exists, OuterRef, Q, Value
 from django.db.models.functions import Left
 from django.db.models.lookups import Exact
+from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.database.exact import ExactText
@@ -20,6 +22,7 @@ from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQu
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
 from distcron_app.models.timed_pauses import resumption
 from distcron_app.queries.command_search import is_job, job_contains, mentions_command
+from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import zone
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
@@ -124,6 +127,31 @@ def next_effective_run(schedule: Schedule) -> datetime | None:
         return _skip_holidays(schedule, schedule.first_after(resumed.at))
     except TimetableError:
         return None  # The next sweep marks the schedule invalid.
+
+
+def no_run_warning(schedule: Schedule, *, is_new: bool = False) -> str:
+    """Return a warning if a schedule that a user has just saved has no run to come, or "".
+
+    A manual schedule gets none, and neither does one that was added as paused.
+    """
+    if not schedule.has_timetable or next_effective_run(schedule):
+        return ""
+    advice = schedule.environment_note()
+    if schedule.state == Schedule.State.INVALID:
+        advice = translate_reason(schedule.state_reason)
+    elif schedule.state == Schedule.State.PAUSED:
+        resumed = copy.copy(schedule)
+        resumed.state = Schedule.State.ACTIVE
+        resumed.plan_next(schedule.paused_until or database_now())
+        if next_effective_run(resumed):
+            if is_new:
+                return ""
+            advice = _("No scheduled runs start until the schedule is resumed.")
+    if not advice and schedule.kind == Schedule.Kind.ONCE:
+        advice = _("Check its date, time and time zone.")
+    advice = advice or _("Check its timing, its end and its holiday calendar.")
+    headline = _("“%s” has no upcoming runs.") % schedule
+    return f"{headline} {advice}"
 
 
 def _skip_holidays(schedule: Schedule, at: datetime | None) -> datetime | None:

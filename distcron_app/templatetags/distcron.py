@@ -316,13 +316,19 @@ def admin_address(context: Mapping[str, Any], name: str, *args: Any) -> str:
 
 
 @register.simple_tag
-def alert_test_url(schedule_id: int | None) -> str:
-    """Return the page that sends a test alert, or "" if the project does not route it."""
+def optional_address(name: str) -> str:
+    """Return the URL of a dashboard page, or "" if the project does not route it."""
     try:
-        url = page_url("test_alert")
+        return page_url(name)
     except NoReverseMatch:  # an admin site without the dashboard
         return ""
-    return f"{url}?schedule={schedule_id}" if schedule_id else url
+
+
+@register.simple_tag
+def alert_test_url(schedule_id: int | None) -> str:
+    """Return the page that sends a test alert, or "" if the project does not route it."""
+    url = optional_address("test_alert")
+    return f"{url}?schedule={schedule_id}" if url and schedule_id else url
 
 
 @register.simple_tag(takes_context=True)

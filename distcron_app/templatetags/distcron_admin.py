@@ -37,6 +37,17 @@ def active_filters(changelist: Any) -> list[ActiveFilter]:
 
 
 @register.simple_tag(takes_context=True)
+def standstill_banners(context: template.Context) -> str:
+    """Render the dashboard's banners for maintenance mode and for a missing scheduler."""
+    if context.get("is_popup"):
+        return ""
+    members = nodes.read_membership()
+    values = {"membership": members, "now": members.now, "can": context["perms"]["distcron"]}
+    with in_site(getattr(context.get("request"), "current_app", "")):
+        return render_to_string("distcron_app/_standstill.html", values)
+
+
+@register.simple_tag(takes_context=True)
 def cron_tile(context: template.Context) -> str:
     """Render a status tile for the admin index, using about ten queries.
 

@@ -26,7 +26,7 @@ from distcron_app.management.cli.width import wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
-from distcron_app.queries.schedules import next_effective_run
+from distcron_app.queries.schedules import next_effective_run, no_run_warning
 from distcron_app.timetable import build
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.warnings import cron_warnings
@@ -91,6 +91,17 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
                     time = times.format_datetime(at, schedule.timezone)
                     values = {"key": schedule.key, "field": name, "time": time, "project": project}
                     console.info(f"⚠ {message % values}", "yellow")
+
+
+def warn_without_runs(console: Console, result: ImportResult, *, dry_run: bool) -> None:
+    """Print a warning if the schedule has no run to come."""
+    if result.after is None:
+        return
+    schedule = copy.copy(result.after)
+    if dry_run:
+        schedule.prepare_insert(database_now())  # plans it, and saves nothing
+    if warning := no_run_warning(schedule, is_new=result.before is None):
+        console.info(f"⚠ {warning}", "yellow")
 
 
 def permitted_actor(options: dict[str, Any], permission: str) -> Actor:

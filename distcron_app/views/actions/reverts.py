@@ -18,6 +18,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
+from distcron_app.queries.schedules import no_run_warning
 from distcron_app.views.actions.base import SingleScheduleActionView
 from distcron_app.views.page import add_message
 
@@ -52,9 +53,11 @@ class RevertChange(SingleScheduleActionView):
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         try:
-            actions.REVERT.perform(self.target, self.entry, **options)
+            saved = actions.REVERT.perform(self.target, self.entry, **options)
         except StaleVersion as error:
             # Reload the page, which then compares with the current version.
             add_message(self.request, str(error), level=messages.WARNING)
             return redirect(self.request.path)
+        if warning := no_run_warning(saved):
+            add_message(self.request, warning, level=messages.WARNING)
         return self.finish(_("The change was reverted."))

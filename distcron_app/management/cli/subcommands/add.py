@@ -37,7 +37,9 @@ from distcron_app.management.cli.schedule_fields import (
     validate_cron_lines,
     warn_about_cron,
     warn_about_zones,
+    warn_without_runs,
 )
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.parsing import parse_zone
 from distcron_app.queries.json_schema import (
@@ -111,6 +113,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(USAGE, " ".join(result.problems))
     warn_about_cron(console, result)
     warn_about_zones(console, result)
+    warn_without_runs(console, result, dry_run=dry_run)
+    warn_of_standstill(console)
     schedule = result.after
     next_run = next_run_time(schedule, is_planned=not dry_run)
     if console.options.as_json:

@@ -27,6 +27,7 @@ from distcron_app.management.cli.lookup import (
     authorize,
     find_schedule,
 )
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Backfill, Schedule
 from distcron_app.operations import (
     MAX_CONCURRENT_RUNS,
@@ -139,6 +140,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         expected=plan.count,
     )
     _show_result(console, schedule, plan, backfill, dry_run=False)
+    warn_of_standstill(console)
 
 
 def _request(schedule: Schedule, options: dict[str, Any]) -> BackfillRequest:

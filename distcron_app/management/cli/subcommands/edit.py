@@ -35,7 +35,9 @@ from distcron_app.management.cli.schedule_fields import (
     permitted_actor,
     warn_about_cron,
     warn_about_zones,
+    warn_without_runs,
 )
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.queries.json_schema import (
@@ -107,6 +109,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     _show(console, result, dry_run=options["dry_run"])
     warn_about_cron(console, result)
     warn_about_zones(console, result)
+    warn_without_runs(console, result, dry_run=options["dry_run"])
+    warn_of_standstill(console)
     if result.after and options["tz"] and options["tz"] != result.after.timezone:
         message = _("--tz only affects the display. The schedule runs in %s; see --timezone.")
         console.info(message % result.after.timezone, "yellow")

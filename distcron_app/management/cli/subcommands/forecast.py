@@ -13,6 +13,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.console import Cell, Column, Console
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.queries import forecast
 from distcron_app.queries.json_schema import COUNT, DATETIME, Schemas, array, record
 from distcron_app.queries.serializers import iso
@@ -58,6 +59,7 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     result = forecast.build_forecast(database_now(), options["hours"])
     zone = console.options.zone or settings.TIME_ZONE
+    warn_of_standstill(console)
     if console.options.as_json:
         console.json("forecast", **_serialize(result, zone, options["hours"]))
         return

@@ -15,6 +15,7 @@ from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import SCHEDULE, Schemas, array, record
 from distcron_app.queries.reasons import translate_reason
@@ -72,10 +73,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         statuses = [status for status in statuses if status.is_failing]
     if console.options.as_json:
         console.json("list", schedules=[serialize_schedule(status) for status in statuses])
-        return
+    else:
+        if statuses:
+            console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
+        _print_summary(console, options, [status.schedule.key for status in statuses])
     if statuses:
-        console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
-    _print_summary(console, options, [status.schedule.key for status in statuses])
+        warn_of_standstill(console)
 
 
 def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:

@@ -24,6 +24,7 @@ from distcron_app.management.cli.schedule_fields import (
     describe_timing,
     validate_cron_lines,
 )
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.models.timed_pauses import resumes_at
 from distcron_app.queries.json_schema import (
@@ -107,6 +108,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     now = Clock().now()
     preview = _preview(options, now)
     upcoming = list(_occurrences(preview, options["start"], now, options["count"]))
+    if preview.is_stored:
+        warn_of_standstill(console)
     if console.options.as_json:
         tz = times.zone_for_times(console.options.zone or preview.schedule.timezone)
         data = [serialize_occurrence(preview.schedule, occurrence, tz) for occurrence in upcoming]

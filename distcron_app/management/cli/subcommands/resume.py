@@ -12,6 +12,7 @@ from distcron_app import operations
 from distcron_app.management.cli.arguments import add_reason, add_selection
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
@@ -55,6 +56,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if warning := describe_dropped_one_offs([schedule.pk for schedule in paused], missed):
         console.info(f"{warning} {_advice(options)}", "yellow")
     change_state(console, options, actions.RESUME, missed=missed, **actor_kwargs(user))
+    warn_of_standstill(console)
 
 
 def _advice(options: dict[str, Any]) -> str:

@@ -19,6 +19,7 @@ from distcron_app.management.cli.run_selection import (
     change_all,
     selects_all,
 )
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, record
 
@@ -49,6 +50,7 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     if selects_all(options):
         change_all(console, options, actions.RETRY_RUN)
+        warn_of_standstill(console)
         return
     run = find_run(options["run"])
     user = authorize(options, actions.RETRY_RUN, run)
@@ -65,5 +67,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             else _("Run %d is queued for a retry.")
         )
         console.info(text % queued.pk)
+    warn_of_standstill(console, has_queued_run=not dry_run)
     queued.refresh_from_db()
     show_run(console, options["verb"], queued, dry_run=dry_run)

@@ -33,11 +33,11 @@ from distcron_app.management.cli.lookup import (
 )
 from distcron_app.management.cli.progress import bar
 from distcron_app.management.cli.run_display import outcome_message, show_run
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.parsing.instants import read_instant
 from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, record
-from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.serializers import serialize_run
 from distcron_app.timetable import zone
 
@@ -114,17 +114,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         _show_dry_run(console, run)
         return
     console.info(_("run %(run)d of %(key)s queued.") % {"run": run.pk, "key": schedule.key})
-    members = read_membership()
-    if members.waiting and not members.alive:
-        console.info(_("The run starts at the next trigger."))
-    elif not members.alive:
-        console.info(
-            _(
-                "No node is alive, so the run stays queued. Start one: "
-                "python manage.py runscheduler"
-            ),
-            "yellow",
-        )
+    warn_of_standstill(console, has_queued_run=True)
     has_ended = (
         not options["wait"] or _RunWaiter(console, run, options["timeout"]).wait_until_finished()
     )

@@ -23,6 +23,7 @@ from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs
 from distcron_app.management.cli.run_display import RUN_COLUMNS, run_row, schedule_key
 from distcron_app.management.cli.schedule_fields import describe_timing
+from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUMNS
 from distcron_app.management.cli.subcommands.audit import audit_row
 from distcron_app.models import DEFINED_FIELDS, Attempt, Run, RunOutput, Schedule
@@ -89,6 +90,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         _show_run(console, runs[0].pk)
     else:
         _show_schedule(console, schedules[0])
+    if not runs or runs[0].state == Run.State.QUEUED:
+        warn_of_standstill(console)
 
 
 def _show_schedule(console: Console, schedule: Schedule) -> None:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Collection, Sequence
-from datetime import tzinfo
+from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
+from django.http import QueryDict
 from django.utils.text import capfirst, format_lazy
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.errors import InvalidBackfill
+from distcron_app.forms import commands
+from distcron_app.forms.arguments import build_panel, merge_inputs
 from distcron_app.forms.fields import ArgumentsField, UntilField, ZonedDateTimeField, choice_errors
-from distcron_app.forms.widgets import ZoneInput
+from distcron_app.forms.widgets import ArgumentsInput, ZoneInput
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Schedule
 from distcron_app.models.zones import zone_or_default
@@ -69,7 +72,10 @@ class ActionForm(forms.Form):
 
 
 class RunNowForm(ActionForm):
-    """Arguments and a scheduled time can only be given for a single schedule."""
+    """Arguments and a scheduled time can only be given for a single schedule.
+
+    ``arguments`` and ``scheduled_time`` fill the form in from an earlier run.
+    """
 
     arguments = ArgumentsField()
     nominal_at = ZonedDateTimeField(label=_("Scheduled time"), required=False, has_picker=True)
@@ -79,8 +85,15 @@ class RunNowForm(ActionForm):
         help_text=_("The new run starts when the active run ends."),
     )
 
-    def __init__(self, *args: Any, arguments: dict[str, Any] | None = None, **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        arguments: dict[str, Any] | None = None,
+        scheduled_time: datetime | None = None,
+        **kwargs: Any,
+    ) -> None:
         self._arguments = arguments
+        self._scheduled_time = scheduled_time and scheduled_time.astimezone(UTC)
         super().__init__(*args, **kwargs)
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
@@ -90,6 +103,32 @@ class RunNowForm(ActionForm):
         fields["arguments"].set_schedule(self.schedules[0], self._arguments)
         note = _("Passed to the job as its scheduled time. It does not delay the run.")
         fields["nominal_at"].set_zone(self.zone, note)
+        if self._scheduled_time:
+            local = self._scheduled_time.astimezone(self.zone)
+            # A time that DST repeats needs its offset.
+            if local.replace(fold=0).utcoffset() == local.replace(fold=1).utcoffset():
+                local = local.replace(tzinfo=None)
+            fields["nominal_at"].initial = local.isoformat(timespec="seconds")
+        self._add_argument_inputs(fields["arguments"])
+
+    def clean_nominal_at(self) -> datetime | None:
+        """Restore the fraction of a second, which the input does not show."""
+        entered: datetime | None = self.cleaned_data["nominal_at"]
+        exact = self._scheduled_time
+        return exact if exact and entered == exact.replace(microsecond=0) else entered
+
+    def _add_argument_inputs(self, field: ArgumentsField) -> None:
+        job = commands.choice_for(field.schedule.job, field.stored)
+        shown: Any = {"job": job, "arguments": field.initial}
+        # The API, and a script that posts only the JSON, have no inputs to merge.
+        if isinstance(self.data, QueryDict):
+            shown = self.data = self.data.copy()
+            shown["job"] = job
+            merge_inputs(shown, self.zone)
+        widget = field.widget = ArgumentsInput()
+        widget.has_job_choice = False
+        widget.panel = lambda: build_panel(shown, is_checked=self.is_bound)
+        field.help_text = _("They apply to this run only. Masked values stay unchanged.")
 
 
 class PauseForm(ActionForm):

@@ -41,15 +41,6 @@ class BriefRun(NamedTuple):
     duration_seconds: float | None
 
 
-def run_arguments(run_id: int, schedule: Schedule) -> dict[str, Any] | None:
-    """Return the arguments of a run of the schedule and its present job, or None.
-
-    Another job's secrets would not be masked by the declarations of this one.
-    """
-    runs = Run.objects.filter(pk=run_id, schedule=schedule.pk, job=schedule.job)
-    return runs.values_list("arguments", flat=True).first()
-
-
 def read_run(
     run_id: int, *, has_output: bool = True
 ) -> tuple[Run | None, Sequence[Attempt], RunOutput | None]:

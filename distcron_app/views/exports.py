@@ -89,11 +89,11 @@ def _iter_runs(search: RunSearch) -> Iterator[Run]:
     return islice(chain.from_iterable(search.all_pages()), MAX_EXPORT_ROWS)
 
 
-# The same names as in the CLI's JSON output.
+# The same names as in the CLI's JSON output. New columns go last, for readers that count them.
 _COLUMNS = (
     *("id", "schedule", "schedule_name", "job", "arguments", "state", "reason", "error"),
     *("attempt", "node", "queue", "trigger", "triggered_by", "backfill", "scheduled_at"),
-    *("due_at", "started_at", "finished_at", "duration_seconds"),
+    *("due_at", "started_at", "finished_at", "duration_seconds", "scheduled_time", "node_id"),
 )
 
 

@@ -15,14 +15,13 @@ from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
-from distcron_app.models import Schedule, ScheduleQuerySet
+from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
-from distcron_app.queries.runs import run_arguments
 from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
@@ -135,7 +134,18 @@ class RunSchedules(BatchActionView):
     template = "distcron_app/actions/run_now.html"
 
     def form_kwargs(self) -> dict[str, Any]:
-        return super().form_kwargs() | {"arguments": self._earlier_arguments()}
+        run, kwargs = self.earlier_run, super().form_kwargs()
+        if run:
+            kwargs["scheduled_time"] = run.scheduled_time
+            # Another job's secrets would not be masked by the declarations of this one.
+            kwargs["arguments"] = run.arguments if run.job == self.listed[0].job else None
+        return kwargs
+
+    def confirmation_context(self) -> dict[str, Any]:
+        return super().confirmation_context() | {"earlier_run": self.earlier_run}
+
+    def back_url(self) -> str:
+        return self.earlier_run.get_absolute_url() if self.earlier_run else super().back_url()
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         if self.schedule is None:
@@ -148,12 +158,13 @@ class RunSchedules(BatchActionView):
     def perform_batch(self, options: dict[str, Any]) -> None:
         run_schedules(self.target, options, lambda pk: page_url("run", pk))
 
-    def _earlier_arguments(self) -> dict[str, Any] | None:
-        """Return the arguments of the run named by ``?like=``, if the user may see it."""
+    @functools.cached_property
+    def earlier_run(self) -> Run | None:
+        """Return the schedule's run named by ``?like=``, if the user may see it."""
         run_id = self.request.GET.get("like", "")
         is_id = run_id.isascii() and run_id.isdigit() and len(run_id) < 19
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
-            return run_arguments(int(run_id), self.schedule)
+            return Run.objects.filter(pk=run_id, schedule=self.schedule.pk).first()
         return None
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from django.apps import apps
 from django.contrib import admin
 from django.contrib.admin.utils import unquote
-from django.contrib.admin.views.main import PAGE_VAR
+from django.contrib.admin.views.main import PAGE_VAR, ChangeList
 from django.core.exceptions import PermissionDenied
 from django.db import models
 from django.http import HttpRequest, HttpResponse
@@ -34,12 +34,14 @@ from distcron_app.models import AuditEntry
 if TYPE_CHECKING:
     from distcron_app.forms import actions as action_forms
     from distcron_app.lifecycle import audit
+    from distcron_app.queries import changes as change_queries
 
     _AnyAdmin = admin.ModelAdmin[Any]
     _AuditEntryAdmin = admin.ModelAdmin[AuditEntry]
 else:
     action_forms = deferred("distcron_app.forms.actions")
     audit = deferred("distcron_app.lifecycle.audit")
+    change_queries = deferred("distcron_app.queries.changes")
     _AnyAdmin = object
     _AuditEntryAdmin = base.ModelAdmin
 
@@ -66,7 +68,7 @@ class AuditHistoryMixin(_AnyAdmin):
             "pagination_required": paginator.num_pages > 1,
             "changes": [
                 (entry, display.instant(entry.at), _render_differences(_differences(entry)))
-                for entry in page
+                for entry in _with_changes(page)
             ],
             **(extra_context or {}),
         }
@@ -103,6 +105,11 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
 
     class Media:
         css = {"all": ["distcron_app/admin/admin.css"]}
+
+    def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
+        changelist = super().get_changelist_instance(request)
+        _with_changes(changelist.result_list)
+        return changelist
 
     @admin.display(description=gettext_lazy("time"))
     def at_shown(self, entry: AuditEntry) -> str:
@@ -141,9 +148,20 @@ def _model_of(entry: AuditEntry) -> type[models.Model] | None:
         return None
 
 
+def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
+    """Set ``changes`` on a page of entries, so that no row needs queries of its own."""
+    changes = change_queries.read_changes(entries)
+    for entry in entries:
+        entry.changes = changes[entry.pk]
+    return entries
+
+
 def _differences(entry: AuditEntry) -> Iterator[tuple[str, str, str]]:
     """Yield (label, before, after) for each changed field or recorded detail."""
-    before, after = audit.masked(entry.before or {}), audit.masked(entry.after or {})
+    rows, before, after = (
+        getattr(entry, "changes", None) or change_queries.read_changes([entry])[entry.pk]
+    )
+    yield from rows
     model = _model_of(entry)
     has_columns = entry.before is not None or entry.verb == "add"
     labels: dict[str, Any] = {

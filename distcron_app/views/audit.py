@@ -8,9 +8,9 @@ from typing import Any
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import AuditFilters
-from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
+from distcron_app.queries.changes import read_changes
 from distcron_app.views.pagination import PagedList
 
 # Routes by object type. Nodes and locks have only list pages.
@@ -30,16 +30,15 @@ class AuditPage(PagedList):
 
     def annotate_rows(self, rows: Sequence[AuditEntry]) -> list[tuple[AuditEntry, str, list[Any]]]:
         """Return ``(entry, object URL, changed fields)`` for each entry."""
-        tz = self._zone
-        return [(entry, _object_url(entry), _differences(entry, tz)) for entry in rows]
+        tz, changes = self._zone, read_changes(rows)
+        return [
+            (entry, _object_url(entry), changes[entry.pk].differences(tz, entry.object_type))
+            for entry in rows
+        ]
 
     @property
     def _zone(self) -> tzinfo:
         return zone_or_default(self.display.zone)
-
-
-def _differences(entry: AuditEntry, tz: tzinfo) -> list[audit.Difference]:
-    return audit.differences(entry.before or {}, entry.after or {}, tz, entry.object_type)
 
 
 def _object_url(entry: AuditEntry) -> str:

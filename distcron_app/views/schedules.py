@@ -21,6 +21,7 @@ from distcron_app.models import AuditEntry, Deployment, Notification, Run, Sched
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.badges import signature
+from distcron_app.queries.changes import Changes, read_changes
 from distcron_app.queries.nodes import deployments_since
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
@@ -307,21 +308,23 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
     """Return recent audit entries, interleaved with deployments."""
     changes = []
     remaining = [each for each in reversed(deployments) if each.at > schedule.created_at]
-    for entry in recent_changes(schedule):
+    entries = recent_changes(schedule)
+    described = read_changes(entries)
+    for entry in entries:
         since = [each for each in remaining if each.at > entry.at]
         remaining = remaining[len(since) :]
         changes.append(
             Change(
                 deployments=since,
                 entry=entry,
-                differences=_differences(entry, schedule),
+                differences=_differences(entry, described[entry.pk], schedule),
                 may_revert=operations.can_revert(entry),
             )
         )
     return [*changes, Change(deployments=remaining)] if remaining else changes
 
 
-def _differences(entry: AuditEntry, schedule: Schedule) -> list[audit.Difference]:
+def _differences(entry: AuditEntry, changes: Changes, schedule: Schedule) -> list[audit.Difference]:
     """Return the changed fields, omitting state fields that the action already implies."""
     if entry.before is None or entry.after is None:
         return []
@@ -329,9 +332,9 @@ def _differences(entry: AuditEntry, schedule: Schedule) -> list[audit.Difference
     implied = () if is_edit else ("state", "state_reason")
     before, after = (
         {name: value for name, value in each.items() if name not in implied}
-        for each in (entry.before, entry.after)
+        for each in (changes.before, changes.after)
     )
-    return audit.differences(before, after, zone_or_default(schedule.timezone))
+    return Changes(changes.rows, before, after).differences(zone_or_default(schedule.timezone))
 
 
 def _chart_days(runs: Sequence[Run]) -> int:

@@ -18,6 +18,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
+from distcron_app.queries.changes import describe_changes
 from distcron_app.queries.schedules import no_run_warning
 from distcron_app.views.actions.base import SingleScheduleActionView
 from distcron_app.views.page import add_message
@@ -48,7 +49,8 @@ class RevertChange(SingleScheduleActionView):
             current, reverted = operations.plan_revert(copy.copy(self.target), self.entry)
         except CannotRevert as error:
             return context | {"problem": str(error), "is_possible": False}
-        rows = audit.differences(current, reverted, zone_or_default(self.target.timezone))
+        changes = describe_changes(current, reverted, audit.snapshot(self.target))
+        rows = changes.differences(zone_or_default(self.target.timezone))
         return context | {"rows": rows, "is_possible": bool(rows)}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:

@@ -1,0 +1,128 @@
+"""Changes as people read them: a timing as a sentence, and only the arguments that differ."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import tzinfo
+from typing import Any, NamedTuple
+
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+
+from distcron_app.database.exact_json import same_value
+from distcron_app.errors import TimetableError
+from distcron_app.lifecycle import audit
+from distcron_app.models import TIMETABLE_FIELDS, AuditEntry, Schedule
+from distcron_app.queries.run_explanations import escape_control_characters
+
+_SENTENCE_INPUTS = (*TIMETABLE_FIELDS, "ends_at", "max_runs")
+# The fields that a sentence states in full, so that it can replace them.
+_STATED = frozenset(TIMETABLE_FIELDS) - {"timezone", "interval_anchor", "gap", "fold"}
+_MAX_LATER_EDITS = 2000
+
+
+class Changes(NamedTuple):
+    """The ``rows`` for the timing and the arguments, and the masked values of the other fields."""
+
+    rows: list[audit.Difference]
+    before: dict[str, Any]
+    after: dict[str, Any]
+
+    def differences(self, zone: tzinfo, object_type: str = "schedule") -> list[audit.Difference]:
+        """Return the rows for all fields."""
+        return [*self.rows, *audit.differences(self.before, self.after, zone, object_type)]
+
+
+def read_changes(entries: Iterable[AuditEntry]) -> dict[int, Changes]:
+    """Return the changes by entry id. This takes two queries if any entry changes a timing."""
+    entries = list(entries)
+    edits = [
+        each
+        for each in entries
+        if each.object_type == "schedule" and each.after and _STATED.intersection(each.before or ())
+    ]
+    timings = _timings_before(edits) if edits else {}
+    return {
+        each.pk: describe_changes(each.before or {}, each.after or {}, timings.get(each.pk, {}))
+        for each in entries
+    }
+
+
+def describe_changes(
+    before: Mapping[str, Any], after: Mapping[str, Any], unchanged: Mapping[str, Any]
+) -> Changes:
+    """Describe the result of ``audit.changes()``. ``unchanged`` completes the timing.
+
+    A timing keeps its stored values if it is invalid or unknown, or if its sentence is the same.
+    """
+    sides = before, after = audit.masked(before), audit.masked(after)
+    rows: list[audit.Difference] = []
+    described: set[str] = set()
+    if _STATED.intersection(after or before):
+        old, new = (_sentence({**unchanged, **side}) if side else "" for side in sides)
+        if old is not None and new is not None and old != new:
+            rows.append(audit.Difference(_("Schedule"), old, new))
+            described |= _STATED
+    if all(isinstance(side.get("arguments"), dict) for side in sides):
+        secret = audit.Difference(_("Arguments"), "", _("a secret value changed"))
+        rows += [*_argument_rows(before["arguments"], after["arguments"])] or [secret]
+        described.add("arguments")
+        if "overridden" in after:
+            # Its values would repeat all the arguments.
+            for side in sides:
+                side["overridden"] = ", ".join(sorted(side.get("overridden") or ()))
+    rest = ({name: side[name] for name in side if name not in described} for side in sides)
+    return Changes(rows, *rest)
+
+
+def _timings_before(edits: Sequence[AuditEntry]) -> dict[int, dict[str, Any]]:
+    """Return what is known of the schedule's timing before each edit, by entry id.
+
+    An entry has only the changed fields. The others come from undoing the edits since then.
+    """
+    ids = {each.object_id for each in edits if each.object_id.isdecimal()}
+    since = AuditEntry.objects.filter(
+        object_type="schedule",
+        object_id__in=ids,
+        pk__gte=min(each.pk for each in edits),
+        before__has_any_keys=_SENTENCE_INPUTS,
+    )
+    later = list(since.order_by("pk").values_list("pk", "object_id", "before")[:_MAX_LATER_EDITS])
+    current = Schedule.objects.filter(pk__in=ids if len(later) < _MAX_LATER_EDITS else ())
+    known = {str(row["pk"]): row for row in current.values("pk", *_SENTENCE_INPUTS)}
+    timings = {}
+    for pk, object_id, before in reversed(later):
+        timings[pk] = known[object_id] = known.get(object_id, {}) | before
+    return timings
+
+
+def _sentence(values: Mapping[str, Any]) -> str | None:
+    is_cron = "cron" in values and values.get("kind", "cron") == Schedule.Kind.CRON
+    if not is_cron and not values.keys() >= _STATED:
+        return None
+    schedule = Schedule(**{name: values[name] for name in _SENTENCE_INPUTS if values.get(name)})
+    try:
+        schedule.normalize_timing()
+        schedule.timetable()
+    except (TimetableError, ValidationError):
+        return None
+    return schedule.in_words()
+
+
+def _argument_rows(
+    before: Mapping[str, Any], after: Mapping[str, Any], prefix: str = ""
+) -> Iterator[audit.Difference]:
+    for name in {**before, **after}:
+        old, new = before.get(name), after.get(name)
+        if isinstance(old, dict) and isinstance(new, dict):
+            yield from _argument_rows(old, new, f"{prefix}{name}.")
+        elif (name in before) != (name in after) or not same_value(old, new):
+            # As JSON, so that 5 and "5" differ, and so do an empty value and a missing one.
+            texts = (
+                json.dumps(side[name], ensure_ascii=False) if name in side else ""
+                for side in (before, after)
+            )
+            yield audit.Difference(
+                _("Argument %s") % escape_control_characters(prefix + name), *texts
+            )

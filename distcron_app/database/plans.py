@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Any
 
 from django.db import connections
@@ -34,6 +35,16 @@ class Derived(ByIndex):
     """A slice or union for an ``in`` lookup. MySQL needs both as a derived table."""
 
     template = "(SELECT * FROM (%(subquery)s) derived)"
+
+
+class UnionOfSlices(Func):
+    """Several slices for an ``in`` lookup. On SQLite, ``union()`` refuses slices."""
+
+    template = "(SELECT * FROM (SELECT * FROM %(expressions)s slice) derived)"
+    arg_joiner = " slice UNION ALL SELECT * FROM "
+
+    def __init__(self, slices: Iterable[QuerySet[Any, Any]], index: str) -> None:
+        super().__init__(*(ByIndex(each, index) for each in slices))
 
 
 class SortedExact(Exact):

@@ -26,6 +26,8 @@ from distcron_app.models.relations import unprotected
 
 WRITE_SECONDS = 5.0
 _STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
+# The start of the last, unbounded bucket. A quantile of this value is only a lower bound.
+MAX_LAG_MS = 2 ** (LAG_BUCKETS - 2)
 _COLUMNS = (*_STATES, *(f"lag_{number}" for number in range(LAG_BUCKETS)))
 _COLUMN_INDEXES = {name: place for place, name in enumerate(_COLUMNS)}
 _FIRST_LAG = len(_STATES)

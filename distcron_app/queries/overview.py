@@ -145,6 +145,11 @@ class Overview:
         return None if milliseconds is None else milliseconds / 1000
 
     @property
+    def is_start_delay_capped(self) -> bool:
+        """Return whether ``start_delay_p99_seconds`` is only a lower bound."""
+        return totals.sum_totals(self.minutes).lag_p99_ms == totals.MAX_LAG_MS
+
+    @property
     def is_clear(self) -> bool:
         """Return whether nothing needs attention."""
         problems = (self.failures, self.broken, self.unserved, self.unreached, self.many_overdue)

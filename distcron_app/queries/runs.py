@@ -155,15 +155,6 @@ def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
     return runs.filter(state__in=states, id__gte=Coalesce(runs.newest(skip=_MAX_RECENT_RUNS), 0))
 
 
-def timed_runs(schedule_id: int, count: int = 200) -> list[Run]:
-    """Return a schedule's newest succeeded and failed runs, for duration statistics."""
-    runs = Run.objects.of_schedule(schedule_id).filter(
-        state__in=TIMED_STATES, started_at__isnull=False
-    )
-    columns = ("schedule_id", "state", "due_at", "started_at", "finished_at")
-    return list(runs.newest_few(count).only(*columns))
-
-
 class _InIdRanges(Lookup):
     """Match runs against (schedule id, minimum run id) pairs.
 

@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError
+from distcron_app.lifecycle.totals import MAX_LAG_MS
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import overview, run_explanations
@@ -59,6 +60,9 @@ class OverviewPage(Page):
             "is_healthy": summary.health.is_healthy,
             "is_quiet": not any(minute.ran or minute.skipped for minute in summary.minutes),
             "delay_units": json.dumps(_delay_units()),
+            "delay_cap_seconds": MAX_LAG_MS / 1000
+            if any(minute.lag_p99_ms == MAX_LAG_MS for minute in summary.minutes)
+            else None,
             "minute_rows": _minute_rows(summary, zone_or_default(self.display.zone)),
         }
 
@@ -116,6 +120,8 @@ def _delay_units() -> list[tuple[int, str]]:
 
 
 def _rounded(milliseconds: float | None) -> int | str:
+    if milliseconds == MAX_LAG_MS:
+        return format_html("{} {}", _("at least"), MAX_LAG_MS)
     return "" if milliseconds is None else round(milliseconds)
 
 

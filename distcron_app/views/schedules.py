@@ -22,6 +22,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.badges import signature
 from distcron_app.queries.changes import Changes, read_changes
+from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
@@ -30,7 +31,6 @@ from distcron_app.queries.runs import (
     newest_runs,
     recent_runs,
     runs_by_id,
-    timed_runs,
 )
 from distcron_app.queries.schedule_health import LastOutcomes, read_last_outcomes
 from distcron_app.queries.schedules import (
@@ -246,7 +246,10 @@ class SchedulePage(Page):
         outcomes = trends.outcomes(days)
         releases = trends.releases_by_day(deployments, days)
         urls = daily_runs_urls((day.day for day in days), schedule.pk)
+        # A shorter history is all in the chart of the recent runs.
+        medians = period_medians(schedule.pk) if len(timed) == RECENT_RUNS else []
         return {
+            "drift": trends.Drift(medians) if len(medians) > 1 else None,
             "durations": trends.durations(timed, deployments),
             "day_count": len(days),
             "strip": trends.daily_strip(days, schedule.pk, releases),

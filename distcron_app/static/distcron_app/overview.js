@@ -7,6 +7,7 @@ const compactFormat = new Intl.NumberFormat(document.documentElement.lang, {
   maximumSignificantDigits: 3,
 });
 const AXIS_CHARACTER_WIDTH = 7.5;
+const QUALIFIER = /^\D*/; // the "at least" before a capped delay
 const color = (name) => getComputedStyle(document.body).getPropertyValue(`--dc-${name}`);
 const lines = (name, style) => ({ stroke: color(name), points: { show: false }, ...style });
 const bars = (name) =>
@@ -62,9 +63,10 @@ function scaleOf(element, highest) {
 function draw(element, { at, time, release, ...columns }) {
   const names = element.dataset.dcPlot.split(" ");
   const timeOf = (_chart, timestamp) => time.texts[at.indexOf(timestamp)] ?? "";
-  const numbers = names.map((name) => columns[name].texts.map(Number));
+  const numbers = names.map((name) => columns[name].texts.map((text) => Number(text.replace(QUALIFIER, ""))));
   const { size, tick, exact } = scaleOf(element, Math.max(...numbers.flat()));
-  const value = (_chart, number) => (number === null ? "" : exact(number));
+  const value = (_chart, number, series, row) =>
+    number === null ? "" : columns[names[series - 1]].texts[row].match(QUALIFIER)[0] + exact(number);
   const series = names.map((name) => ({ label: columns[name].label, value, ...SERIES_STYLES[name]() }));
   const values = numbers.map((column) => column.map((number) => number / size || null));
   const axis = { stroke: color("soft"), ticks: { show: false } };

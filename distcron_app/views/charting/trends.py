@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from typing import Any
@@ -16,16 +17,18 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import daily_runs_urls, page_url
-from distcron_app.formatting import format_duration
+from distcron_app.formatting import format_approximate, format_duration
 from distcron_app.models import Deployment, Run
+from distcron_app.queries.durations import PeriodMedian
 from distcron_app.queries.statistics import DayCounts
 from distcron_app.timetable.text.phrases import format_day
 
 # A run is slow if it takes longer than this multiple of the median.
 _SLOW_FACTOR = 3
-_WIDTH, _HEIGHT, _PADDING = 600, 170, 9
+_WIDTH, _HEIGHT, _PADDING = 600, 220, 9
 # Cap the y axis, so that outliers do not flatten the other points.
 _MAX_P95_FACTOR = 3
+_ROUND_COUNTS = (1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 100, 200, 300, 500, 1000)
 _DAY_WIDTH, _DAY_HEIGHT = 7, 34
 _MARK_HEIGHT = 9  # the release marker below a chart
 # Point markers, centred on the origin: a dot, a ringed dot and a cross.
@@ -74,12 +77,8 @@ class Durations:
         The newest run is on the right. Failed runs are crosses and slow runs have a ring.
         """
         longest = max((_seconds(row.run) for row in self.rows), default=0.0)
-        top = min(longest, self.p95 * _MAX_P95_FACTOR) or 1.0
+        scale = _Scale(min(longest, self.p95 * _MAX_P95_FACTOR))
         pitch = (_WIDTH - 2 * _PADDING) / max(len(self.rows) - 1, 1)
-
-        def height(seconds: float) -> float:
-            share = min(seconds / top, 1.0)
-            return round(_HEIGHT - _PADDING - share * (_HEIGHT - 2 * _PADDING), 1)
 
         runs = page_url("runs")
         dots = format_html_join(
@@ -89,7 +88,7 @@ class Durations:
             (
                 (
                     *(f"{runs}{row.run.pk}/", _title(row.run), style, x),
-                    *(height(_seconds(row.run)), _MARKS[style]),
+                    *(scale.y(_seconds(row.run)), _MARKS[style]),
                 )
                 for index, row in enumerate(self.rows)
                 for style, x in [(_style(row), round(_WIDTH - _PADDING - index * pitch, 1))]
@@ -99,7 +98,12 @@ class Durations:
             "",
             '<g class="dc-release"><title>{}</title><path class="dc-level" d="M{} {}V0"/>{}</g>',
             (
-                (_("New release: %s") % row.releases, x, _HEIGHT, _triangle(x, _HEIGHT))
+                (
+                    _("New release: %s") % row.releases,
+                    x,
+                    _HEIGHT,
+                    _triangle(x, _HEIGHT - _MARK_HEIGHT),
+                )
                 for index, row in enumerate(self.rows)
                 for x in [round(_WIDTH - _PADDING - (index + 0.5) * pitch, 1)]
                 if row.releases
@@ -109,15 +113,69 @@ class Durations:
             "",
             '<path class="dc-level dc-level--{}" d="M0 {}H{}"/>',
             (
-                ("p50", height(self.median), _WIDTH),
-                ("p95", height(self.p95), _WIDTH),
+                ("p50", scale.y(self.median), _WIDTH),
+                ("p95", scale.y(self.p95), _WIDTH),
             ),
         )
-        label = _("Run durations")
-        # An element with role="img" must not contain links.
-        svg_height = _HEIGHT + _MARK_HEIGHT * self.has_releases
-        return _svg(
-            "dc-durations", _WIDTH, svg_height, label, lines + releases + dots, role="group"
+        return scale.chart("dc-durations", _("Run durations"), lines + releases + dots, longest)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Drift:
+    """At least two median durations over the kept history, oldest first."""
+
+    points: Sequence[PeriodMedian]
+
+    @property
+    def chart(self) -> SafeString:
+        """Return a line chart on a time axis."""
+        scale = _Scale(max(point.seconds for point in self.points))
+        start, length = self.points[0].at, self.points[-1].at - self.points[0].at
+        places = [
+            (
+                round(_PADDING + (at - start) / length * (_WIDTH - 2 * _PADDING), 1),
+                scale.y(seconds),
+                format_duration(seconds),
+            )
+            for at, seconds in self.points
+        ]
+        line = format_html('<polyline points="{}"/>', format_html_join(" ", "{},{}", places))
+        dots = format_html_join(
+            "", '<circle class="dc-dot" cx="{}" cy="{}" r="4"><title>{}</title></circle>', places
+        )
+        return scale.chart("dc-drift", _("Trend"), line + dots)
+
+
+class _Scale:
+    """A duration axis of two round steps from zero."""
+
+    def __init__(self, seconds: float) -> None:
+        half = max(seconds / 2, 0.001)
+        unit = next(each for each in (86_400, 3600, 60, 1, 0.001) if each <= half)
+        count = next(
+            (each for each in _ROUND_COUNTS if each * unit >= half), math.ceil(half / unit)
+        )
+        self.top = 2 * count * unit
+
+    def y(self, seconds: float) -> float:
+        share = min(seconds / self.top, 1.0)
+        return round(_HEIGHT - _PADDING - share * (_HEIGHT - 2 * _PADDING), 1)
+
+    def chart(self, name: str, label: str, content: SafeString, longest: float = 0.0) -> SafeString:
+        """Return the content with grid lines and their labels."""
+        ticks = (self.top, self.top / 2)
+        top, middle = (
+            format_approximate(each) if 1 <= each < 60 else format_duration(each) for each in ticks
+        )
+        lines = ((self.y(each), _WIDTH) for each in (*ticks, 0))
+        grid = format_html_join("", '<path class="dc-grid" d="M0 {}H{}"/>', lines)
+        return format_html(
+            '<div class="dc-scaled"><p class="dc-scale"><span>{}</span> <span>{}</span> '
+            "<span>0</span></p>{}</div>",
+            f"≥ {top}" if longest > self.top else top,
+            middle,
+            # An element with role="img" must not contain links.
+            _svg(name, _WIDTH, _HEIGHT, label, grid + content, role="group"),
         )
 
 

@@ -78,7 +78,7 @@ class AdminAction:
     action: ClassVar[actions.Action[..., Any]]
     name: ClassVar[str]
     verb: ClassVar[str]  # as in the admin's has_<verb>_permission()
-    icon: ClassVar[str]  # SVG path data, stroked, 16 by 16
+    icon: ClassVar[str]  # SVG path data, stroked, 16 by 16; without it, the label is shown
     # True if it does not apply to schedules defined in code.
     changes_definition: ClassVar[bool] = False
     # Set for actions with a preview, which must fit in one request.
@@ -136,7 +136,7 @@ class AdminAction:
 class RunNow(AdminAction):
     action = actions.RUN_NOW
     name = verb = "run"
-    icon = "M5 3.5l7 4.5-7 4.5z"
+    icon = "M9 1.5L3.5 9H7.5L7 14.5 12.5 7H8.5z"
 
     def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         return {"tested_id": schedule_ids[0] if len(schedule_ids) == 1 else None}
@@ -159,7 +159,7 @@ class Resume(AdminAction):
     action = actions.RESUME
     name = "resume"
     verb = "pause"
-    icon = "M3.5 3.5v9M6.5 3.5l6.5 4.5-6.5 4.5z"
+    icon = ""  # a triangle would be taken for "Run now"
 
     def description(self, schedule_ids: Sequence[int]) -> str:
         warning = describe_dropped_one_offs(schedule_ids)

@@ -60,6 +60,7 @@ else:
 
 # The buttons that every row shows. The other actions are in a menu.
 _PRIMARY_ACTIONS = ("run", "pause", "resume")
+_ICON = '<svg viewBox="0 0 16 16" aria-hidden="true"><path d="{}"/></svg>'
 _COLUMNS = ("name_listed", "last_run_listed", "next_run_listed", "actions_listed")
 _FIRST_COLUMNS = ("state_listed", _COLUMNS[0], "runs_listed", *_COLUMNS[1:])
 
@@ -339,8 +340,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         return format_html_join(
             "",
             '<button class="distcron-row-action" form="distcron-row-actions" formaction="{}" '
-            'name="ids" value="{}" title="{}…" aria-label="{}: {}"><svg viewBox="0 0 16 16" '
-            'aria-hidden="true"><path d="{}"/></svg></button>',
+            'name="ids" value="{}" title="{}…" aria-label="{}: {}">{}</button>',
             (
                 (
                     display.admin_url(Schedule, "act", action.name, site=self.admin_site.name),
@@ -348,7 +348,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
                     capfirst(str(action.label)),
                     capfirst(str(action.label)),
                     schedule.name,
-                    action.icon,
+                    format_html(_ICON, action.icon) if action.icon else capfirst(str(action.label)),
                 )
                 for action in available
             ),

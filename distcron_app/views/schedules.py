@@ -17,7 +17,14 @@ from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
-from distcron_app.models import AuditEntry, Deployment, Notification, Run, Schedule
+from distcron_app.models import (
+    AuditEntry,
+    Deployment,
+    Notification,
+    Run,
+    Schedule,
+    default_timezone,
+)
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.badges import signature
@@ -135,6 +142,7 @@ class SchedulesPage(Page):
         return {
             "form": form,
             "in_admin": in_admin,
+            "default_zone": default_timezone(),
             "can_select": in_admin
             or any(
                 map(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+import contextlib
 import difflib
 import getpass
 from collections.abc import Sequence
@@ -9,11 +11,14 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
 from django.contrib.auth import get_user_model
+from django.db import DatabaseError
+from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.platforms import user_id
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli import times
+from distcron_app.management.cli.arguments import object_id
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.times import parse_since
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
@@ -42,6 +47,21 @@ def find_schedules(keys: Sequence[str]) -> list[Schedule]:
         if key not in by_key:
             raise Exit(NOT_FOUND, _not_found_text(key))
     return [by_key[key] for key in dict.fromkeys(keys)]
+
+
+def run_argument(text: str) -> int:
+    """Parse a run ID for argparse. The error for a schedule's key names its latest run."""
+    try:
+        return object_id(text)
+    except argparse.ArgumentTypeError as error:
+        latest = None
+        with contextlib.suppress(DatabaseError, ValueError):  # the usage error comes first
+            newest = Run.objects.begun_or_due().of_schedule(OuterRef("pk")).newest()
+            latest = Schedule.objects.filter(key=text).values_list(newest, flat=True).first()
+        if latest is None:
+            raise
+        hint = _("The latest run of that schedule is %d.") % latest
+        raise argparse.ArgumentTypeError(f"{error}. {hint}") from None
 
 
 def find_run(run_id: int) -> Run:

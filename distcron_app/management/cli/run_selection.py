@@ -16,11 +16,16 @@ from distcron_app.management.cli.arguments import (
     add_shared_filters,
     add_yes,
     filter_text,
-    object_id,
 )
 from distcron_app.management.cli.console import Column, Console
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
-from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule, since_option
+from distcron_app.management.cli.lookup import (
+    actor_kwargs,
+    authorize,
+    find_schedule,
+    run_argument,
+    since_option,
+)
 from distcron_app.management.cli.progress import current_command_line, work_through
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
@@ -95,7 +100,7 @@ def add_run_filters(
 
 def add_run_selection(parser: CommandParser, run_states: Collection[str]) -> None:
     """Add a run ID, and ``--all`` with its filters."""
-    parser.add_argument("run", nargs="?", type=object_id, metavar="RUN", help=_("Run ID."))
+    parser.add_argument("run", nargs="?", type=run_argument, metavar="RUN", help=_("Run ID."))
     parser.add_argument(
         "--all", action="store_true", help=_("Select all runs that match the filters.")
     )

@@ -41,7 +41,7 @@ from distcron_app.management.cli.schedule_fields import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
-from distcron_app.parsing import parse_zone
+from distcron_app.parsing import parse_duration, parse_zone
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -148,6 +148,7 @@ def _import_entry(key: str, options: dict[str, Any]) -> ImportEntry:
     fields: dict[str, Any] = {"job": job, "timezone": timezone}
     target = _target(job, timezone)
     if options["rules"]:
+        _reject_interval(" ".join(options["rules"]))
         fields["cron"] = "\n".join(validate_cron_lines(options["rules"], timezone))
     arguments = merge_arguments(target, None, dict(options["arg"]))
     if arguments is not None:
@@ -159,6 +160,18 @@ def _import_entry(key: str, options: dict[str, Any]) -> ImportEntry:
         )
         raise Exit(USAGE, message)
     return ImportEntry(key=key, origin=key, columns={**fields, **assigned})
+
+
+def _reject_interval(text: str) -> None:
+    """Raise Exit with the right option for a text such as "every 90 minutes"."""
+    first, _space, rest = text.lower().partition(" ")
+    if first in ("every", "setiap", "tiap"):
+        try:
+            seconds = parse_duration(rest).total_seconds()
+        except ValueError:
+            return
+        message = _("%(text)r is an interval. Replace it with --set interval_seconds=%(seconds)d.")
+        raise Exit(USAGE, message % {"text": text, "seconds": seconds})
 
 
 def _target(job: str, timezone: str) -> Schedule:

@@ -11,10 +11,10 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.redraws import apply_redraws
-from distcron_app.management.cli.arguments import integer_between, object_id
+from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
-from distcron_app.management.cli.lookup import find_run
+from distcron_app.management.cli.lookup import find_run, run_argument
 from distcron_app.management.cli.run_display import appended_text, outcome_message
 from distcron_app.management.cli.width import display_width
 from distcron_app.models import Run, RunOutput
@@ -32,7 +32,7 @@ _POLL_SECONDS = 0.5
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("run", type=object_id, metavar="RUN", help=_("Run ID."))
+    parser.add_argument("run", type=run_argument, metavar="RUN", help=_("Run ID."))
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
         "--attempt",

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli import times
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user, object_id
+from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import REFUSED, Exit
@@ -19,6 +19,7 @@ from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
     find_run,
+    run_argument,
     until_option,
 )
 from distcron_app.models import FailureKey, Run, Schedule
@@ -55,7 +56,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def add_failure_arguments(parser: CommandParser) -> None:
     parser.add_argument(
-        "run", type=object_id, metavar="RUN", help=_("ID of a run that failed with this error.")
+        "run", type=run_argument, metavar="RUN", help=_("ID of a run that failed with this error.")
     )
     parser.add_argument(
         "--by-job", action="store_true", help=_("Apply to all schedules of the run's job.")

@@ -65,7 +65,7 @@ def describe_changes(
             rows.append(audit.Difference(_("Schedule"), old, new))
             described |= _STATED
     if all(isinstance(side.get("arguments"), dict) for side in sides):
-        secret = audit.Difference(_("Arguments"), "", _("a secret value changed"))
+        secret = audit.Difference(_("Arguments"), "", _("a masked value changed"))
         rows += [*_argument_rows(before["arguments"], after["arguments"])] or [secret]
         described.add("arguments")
         if "overridden" in after:
@@ -117,7 +117,7 @@ def _argument_rows(
         old, new = before.get(name), after.get(name)
         if isinstance(old, dict) and isinstance(new, dict):
             yield from _argument_rows(old, new, f"{prefix}{name}.")
-        elif (name in before) != (name in after) or not same_value(old, new):
+        elif (name in before) != (name in after) or not same_value([old], [new]):
             # As JSON, so that 5 and "5" differ, and so do an empty value and a missing one.
             texts = (
                 json.dumps(side[name], ensure_ascii=False) if name in side else ""

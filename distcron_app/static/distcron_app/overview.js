@@ -16,8 +16,8 @@ const SERIES_STYLES = {
   ended: () => bars("ran"),
   failed: () => bars("bad"),
   skipped: () => lines("warn", { width: 0, points: { show: true, size: 6, fill: color("card") } }),
-  p50: () => lines("busy", { width: 2 }),
-  p99: () => lines("warn", { width: 1.5, dash: [5, 4] }),
+  p50: () => lines("busy", { width: 2, points: { show: true, size: 4 } }),
+  p99: () => lines("warn", { width: 1.5, dash: [5, 4], points: { show: true, size: 4 } }),
 };
 let charts = [];
 

@@ -229,8 +229,10 @@ def test_allowed_commands_are_listed_with_the_jobs(admin_user):
 def test_pages_show_the_masked_line(stored, client):
     client.force_login(make_user(*VIEWS, "run_schedule"))
     schedule, run = stored[1], stored[1].runs.get()
+    listed = client.get(reverse("distcron:schedules")).text
+    assert MASKED in html.unescape(listed), "in the tooltip"
+    assert not leaks(listed)
     for url in (
-        reverse("distcron:schedules"),
         schedule.get_absolute_url(),
         run.get_absolute_url(),
         reverse("distcron:run_again", args=[run.pk]),

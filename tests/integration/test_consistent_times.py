@@ -114,7 +114,8 @@ def on_the_command_line(words: list[str], **options: Any) -> Found:
     stream = Stream(OutputWrapper(file), colour=False)
     given = {"count": INSTANTS, **dict.fromkeys(("start", "timezone", "tz", "gap", "fold"))}
     show_occurrences(
-        Console(stream, stream, OutputOptions(as_json=True)), {"rules": words} | given | options
+        Console(stream, stream, OutputOptions(as_json=True, is_quiet=True)),
+        {"rules": words} | given | options,
     )
     return [
         (each["scheduled_at"], ("excluded",) if each["excluded"] else tuple(each["marks"]))

@@ -170,7 +170,7 @@ def test_a_change_is_audited_and_logged_with_the_fields_that_differ(admin: Clien
     assert (entry.before, entry.after) == ({"cron": "30 2 * * *"}, {"cron": "0 4 * * *"})
     assert log.action_flag == CHANGE
     assert "cron: 30 2 * * * → 0 4 * * *" in log.change_message
-    assert "0 4 * * *" in admin.get(url(schedule, "history")).text
+    assert "At 04:00 every day" in admin.get(url(schedule, "history")).text
 
 
 def test_saving_without_a_change_writes_nothing(admin: Client) -> None:

@@ -31,7 +31,7 @@ def test_the_count_comes_first_and_nothing_changes_without_confirmation() -> Non
     refused, dry_run = ctl("retry", *MAIL), ctl("retry", *MAIL, "--dry-run")
     assert (refused.code, dry_run.code) == (5, 0)
     assert refused.error.startswith("3 runs match.")
-    assert dry_run.error.splitlines()[-1] == "3 runs would change."
+    assert "3 runs would change." in dry_run.error.splitlines()
     assert not AuditEntry.objects.exists()
 
 
@@ -98,6 +98,6 @@ def test_an_earlier_pause_outlasts_an_outage() -> None:
     assert ctl("pause", *MAIL, "--reason", "outage", "--yes").code == 0
     lines = [line.split() for line in ctl("resume", *MAIL, "--dry-run").error.splitlines()]
     assert ["2", "outage"] in lines and ["1", "on", "holiday"] in lines
-    assert lines[0][0] == lines[-1][0] == "3"
+    assert lines[0][0] == lines[-2][0] == "3"  # the last line says that no node is running
     assert ctl("resume", "--all", "--pause-reason", "outage", "--yes").code == 0
     assert Schedule.objects.get(state="paused").key == "digest-0"

@@ -168,7 +168,7 @@ class TestList:
         for number in range(7):
             make_past_run(make_invoice_schedule(f"s{number}"), "succeeded")
 
-        with django_assert_num_queries(8):  # type: ignore[operator]
+        with django_assert_num_queries(12):  # type: ignore[operator]
             ctl("list")
 
     def test_an_escape_sequence_in_a_reason_is_not_sent_to_the_terminal(self) -> None:

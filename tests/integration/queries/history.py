@@ -107,3 +107,15 @@ def counting_reads():
         finally:
             transaction.set_rollback(True)
     connection.close()
+
+
+def make_slowing_history(schedule, count):
+    """Add 28 days of successful runs that slow down from 40 to 120 seconds."""
+    end, step = database_now() - timedelta(minutes=10), 28 * 86_400 // count
+    start = end - timedelta(seconds=120)
+    run = make_run(schedule, id=_NEWEST_ID, due_at=start, started_at=start, finished_at=end)
+    values = dict.fromkeys(
+        ("due_at", "started_at"), earlier("r.started_at", f"(n * {step} - n * 80 / {count})")
+    )
+    values |= {"id": "r.id - n", "finished_at": earlier("r.finished_at", f"n * {step}")}
+    copy_rows(Run.objects.filter(pk=run.pk), range(1, count), values)

@@ -25,7 +25,7 @@ KEY = "0123456789abcdef"
 def listed(client: Client, query: str) -> list[str]:
     """Return the names in the list, in its order."""
     html = client.get(f"/cron/schedules/?{query}").text
-    return re.findall(r'<th scope="row"><a href="[^"]+"><bdi>([^<]+)</bdi>', html)
+    return re.findall(r'<th scope="row"><a href="[^>]+><bdi>([^<]+)</bdi>', html)
 
 
 @pytest.mark.tier("ci")

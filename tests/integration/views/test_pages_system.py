@@ -250,6 +250,6 @@ def test_the_audit_links_to_the_object_and_shows_the_changes(admin_client: Clien
     )
     html = admin_client.get(f"/cron/audit/?object=schedule:{own.pk}").text
     assert f'href="{own.get_absolute_url()}"' in html
-    assert "<del><bdi>0 2 * * *</bdi></del> → <ins><bdi>0 3 * * *</bdi></ins>" in html
+    assert "At 02:00 every day</bdi></del> → <ins><bdi>At 03:00 every day" in html
     assert "&lt;b&gt;bank&lt;/b&gt;" in html
     assert "secret" not in html

@@ -1,0 +1,65 @@
+"""Running a past run again with different arguments."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+from django.urls import reverse
+
+from distcron_app.models import Run
+from tests.factories import make_past_run, make_schedule
+
+pytestmark = pytest.mark.django_db
+
+NIGHT = datetime(2025, 6, 1, 6, 0, 0, 250, tzinfo=UTC)
+# Both are 01:30 in New York.
+REPEATED = [datetime(2025, 11, 2, hour, 30, tzinfo=UTC) for hour in (5, 6)]
+
+
+def open_form(client, at=NIGHT):
+    """Return the URL and the values of the form for a run with a secret of its own."""
+    schedule = make_schedule(
+        job="tests.call_api", arguments={"api_key": "present"}, timezone="America/New_York"
+    )
+    run = make_past_run(schedule, "failed", scheduled_at=at, arguments={"api_key": "hunter2"})
+    url = f"{reverse('distcron:run_now', args=[schedule.pk])}?like={run.pk}"
+    response = client.get(url)
+    assert "hunter2" not in response.text
+    form = response.context["form"]
+    panel = form.fields["arguments"].widget.panel()
+    values = {field.name: field.value() or "" for field in form}
+    return url, values | panel.hidden | {each.name: each.text for each in panel.inputs}
+
+
+@pytest.mark.parametrize("at", [NIGHT, *REPEATED])
+def test_the_new_run_keeps_the_exact_time_and_the_secret(admin_client, at):
+    url, values = open_form(admin_client, at)
+
+    admin_client.post(url, values | {"argument.batch": "7"})
+
+    run = Run.objects.get(state="queued")
+    assert (run.scheduled_time, run.arguments) == (at, {"api_key": "hunter2", "batch": 7})
+
+
+def test_an_invalid_value_is_kept_and_json_alone_is_accepted(admin_client):
+    url, values = open_form(admin_client)
+
+    refused = admin_client.post(url, values | {"argument.batch": "many"})
+    assert refused.status_code == 400
+    assert 'value="many"' in refused.text
+    assert "hunter2" not in refused.text
+
+    arguments = json.dumps(json.loads(values["arguments"]) | {"batch": 3})
+    admin_client.post(url, {"arguments": arguments, "idempotency_key": "12345678"})
+    run = Run.objects.get(state="queued")
+    assert (run.nominal_at, run.arguments) == (None, {"api_key": "hunter2", "batch": 3})
+
+
+def test_exports_end_with_the_scheduled_time(admin_client):
+    make_past_run(make_schedule(), trigger="chain", effective_at=REPEATED[0])
+
+    (row,) = json.loads(admin_client.get(reverse("distcron:runs_json")).getvalue())["runs"]
+    header = admin_client.get(reverse("distcron:runs_csv")).getvalue().splitlines()[0]
+
+    assert (row["scheduled_at"], row["scheduled_time"]) == (None, "2025-11-02T05:30:00Z")
+    assert header.endswith(b",duration_seconds,scheduled_time,node_id")

@@ -41,15 +41,6 @@ class BriefRun(NamedTuple):
     duration_seconds: float | None
 
 
-def run_arguments(run_id: int, schedule: Schedule) -> dict[str, Any] | None:
-    """Return the arguments of a run of the schedule and its present job, or None.
-
-    Another job's secrets would not be masked by the declarations of this one.
-    """
-    runs = Run.objects.filter(pk=run_id, schedule=schedule.pk, job=schedule.job)
-    return runs.values_list("arguments", flat=True).first()
-
-
 def read_run(
     run_id: int, *, has_output: bool = True
 ) -> tuple[Run | None, Sequence[Attempt], RunOutput | None]:
@@ -162,15 +153,6 @@ def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
     if not states:
         return runs
     return runs.filter(state__in=states, id__gte=Coalesce(runs.newest(skip=_MAX_RECENT_RUNS), 0))
-
-
-def timed_runs(schedule_id: int, count: int = 200) -> list[Run]:
-    """Return a schedule's newest succeeded and failed runs, for duration statistics."""
-    runs = Run.objects.of_schedule(schedule_id).filter(
-        state__in=TIMED_STATES, started_at__isnull=False
-    )
-    columns = ("schedule_id", "state", "due_at", "started_at", "finished_at")
-    return list(runs.newest_few(count).only(*columns))
 
 
 class _InIdRanges(Lookup):

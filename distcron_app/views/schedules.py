@@ -17,10 +17,19 @@ from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
-from distcron_app.models import AuditEntry, Deployment, Notification, Run, Schedule
+from distcron_app.models import (
+    AuditEntry,
+    Deployment,
+    Notification,
+    Run,
+    Schedule,
+    default_timezone,
+)
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.badges import signature
+from distcron_app.queries.changes import Changes, read_changes
+from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
@@ -29,7 +38,6 @@ from distcron_app.queries.runs import (
     newest_runs,
     recent_runs,
     runs_by_id,
-    timed_runs,
 )
 from distcron_app.queries.schedule_health import LastOutcomes, read_last_outcomes
 from distcron_app.queries.schedules import (
@@ -134,6 +142,7 @@ class SchedulesPage(Page):
         return {
             "form": form,
             "in_admin": in_admin,
+            "default_zone": default_timezone(),
             "can_select": in_admin
             or any(
                 map(
@@ -245,7 +254,10 @@ class SchedulePage(Page):
         outcomes = trends.outcomes(days)
         releases = trends.releases_by_day(deployments, days)
         urls = daily_runs_urls((day.day for day in days), schedule.pk)
+        # A shorter history is all in the chart of the recent runs.
+        medians = period_medians(schedule.pk) if len(timed) == RECENT_RUNS else []
         return {
+            "drift": trends.Drift(medians) if len(medians) > 1 else None,
             "durations": trends.durations(timed, deployments),
             "day_count": len(days),
             "strip": trends.daily_strip(days, schedule.pk, releases),
@@ -307,21 +319,23 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
     """Return recent audit entries, interleaved with deployments."""
     changes = []
     remaining = [each for each in reversed(deployments) if each.at > schedule.created_at]
-    for entry in recent_changes(schedule):
+    entries = recent_changes(schedule)
+    described = read_changes(entries)
+    for entry in entries:
         since = [each for each in remaining if each.at > entry.at]
         remaining = remaining[len(since) :]
         changes.append(
             Change(
                 deployments=since,
                 entry=entry,
-                differences=_differences(entry, schedule),
+                differences=_differences(entry, described[entry.pk], schedule),
                 may_revert=operations.can_revert(entry),
             )
         )
     return [*changes, Change(deployments=remaining)] if remaining else changes
 
 
-def _differences(entry: AuditEntry, schedule: Schedule) -> list[audit.Difference]:
+def _differences(entry: AuditEntry, changes: Changes, schedule: Schedule) -> list[audit.Difference]:
     """Return the changed fields, omitting state fields that the action already implies."""
     if entry.before is None or entry.after is None:
         return []
@@ -329,9 +343,9 @@ def _differences(entry: AuditEntry, schedule: Schedule) -> list[audit.Difference
     implied = () if is_edit else ("state", "state_reason")
     before, after = (
         {name: value for name, value in each.items() if name not in implied}
-        for each in (entry.before, entry.after)
+        for each in (changes.before, changes.after)
     )
-    return audit.differences(before, after, zone_or_default(schedule.timezone))
+    return Changes(changes.rows, before, after).differences(zone_or_default(schedule.timezone))
 
 
 def _chart_days(runs: Sequence[Run]) -> int:

@@ -121,12 +121,11 @@ def run_in_transaction(
     RunStopped if the run is stopped while it waits, NotCommitted if the transaction cannot be
     committed, and any database error other than a lost connection.
     """
-    problem = atomicity_problem()
-    if problem:
-        raise NotCommitted(_label(assignment), problem)
     fields: OutcomeFields = {}
     is_written, watch = False, _ConnectionWatch()
     try:
+        if problem := atomicity_problem():  # on MySQL, this is the first query
+            raise NotCommitted(_label(assignment), problem)
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,

@@ -35,7 +35,7 @@ from distcron_app.scheduler.outcomes import OutcomeWriter
 from distcron_app.scheduler.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.transactional import run_in_transaction
 from tests.factories import make_node, make_run, make_schedule
-from tests.services import wait_for
+from tests.services import HOST, free_port, wait_for
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.every_database]
 
@@ -579,6 +579,17 @@ def test_without_recoveries_the_retry_policy_decides(max_attempts, expected):
     run = running(schedule=schedule)
     store(run, attempt(run, disconnect))
     assert (run.state, run.reason) == expected
+
+
+@pytest.mark.databases("postgresql", "mysql")
+def test_a_connection_that_is_refused_before_the_job_counts_as_lost():
+    run, original = running(), connections["default"]
+    connections["default"] = unreachable = original.copy()
+    unreachable.settings_dict.update(HOST=HOST, PORT=free_port())
+    try:
+        assert attempt(run, write).reason == "connection_lost"
+    finally:
+        connections["default"] = original
 
 
 @pytest.mark.parametrize("closes", [False, True])

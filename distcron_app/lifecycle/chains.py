@@ -24,6 +24,7 @@ from distcron_app.lifecycle import catching_up
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.overlap import (
     POLICY_FIELDS,
+    REPLACE_CAUSE,
     OpenRuns,
     OverlapAction,
     Scope,
@@ -39,7 +40,8 @@ _CHUNK = 200
 # The fields that are read here. Any other would cost a query for each run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
-    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at", "cancel_requested_at"),
+    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *("cancel_requested_at", "cancel_cause"),
     *("schedule__key", "schedule__environments", "chain_start__depth", "chain_start__scheduled_at"),
 )
 _FOLLOWER_FIELDS = (
@@ -57,7 +59,9 @@ _EVENTS = {
 
 def chain_event(run: Run) -> str | None:
     """Return the ``ChainLink.Event`` that a finished run fires, if any."""
-    if run.cancel_requested_at is not None:  # whatever the job or its node did next
+    # A job that always overruns under "replace", but finishes, must still feed its chain.
+    is_exempt = run.state == Run.State.SUCCEEDED and run.cancel_cause == REPLACE_CAUSE
+    if run.cancel_requested_at is not None and not is_exempt:
         return None
     if run.state == Run.State.SKIPPED and run.reason in Run.NON_TRIGGERING_REASONS:
         return None

@@ -16,6 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
+from distcron_app.lifecycle.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
@@ -102,6 +103,15 @@ def test_no_link_fires_after_a_cancellation_was_requested(ending: str, delivery:
     end(run)
 
     assert (children(parent).get().state, started(followers)) == (state, {})
+
+
+def test_a_replaced_run_that_succeeds_fires_its_links() -> None:
+    parent = due_schedule()
+    followers = follower_per_event(parent)
+    run = start_next(parent, make_node())
+    lifecycle.request_cancel([run.run_id], cause=REPLACE_CAUSE)
+    lifecycle.finish([report(run)])
+    assert started(followers) == {"succeeded": 1}
 
 
 class TestTriggerEvents:

@@ -147,15 +147,14 @@ class Overview:
     @property
     def is_start_delay_capped(self) -> bool:
         """Return whether ``start_delay_p99_seconds`` is only a lower bound."""
-        return totals.sum_totals(self.minutes).lag_p99_ms == totals.MAX_LAG_MS
+        return bool(totals.sum_totals(self.minutes).lag_p99_ms == totals.MAX_LAG_MS)
 
     @property
     def is_clear(self) -> bool:
         """Return whether nothing needs attention."""
+        cannot_alert = bool(self.health.checks["cannot_alert"])
         problems = (self.failures, self.broken, self.unserved, self.unreached, self.many_overdue)
-        return not (
-            any(problems) or self.blocked or self.paused or self.health.checks["cannot_alert"]
-        )
+        return not (any(problems) or self.blocked or self.paused or cannot_alert)
 
 
 def overview(

@@ -18,7 +18,7 @@ def test_makes_a_schedule_with_typed_arguments_and_says_when_it_comes() -> None:
 
     assert answer.code == 0, answer.error
     assert answer.lines[0] == "hello  project.demo.greet"
-    assert answer.lines[1] == "when  At 09:00 every day; At 18:00 every day (Asia/Jakarta)"
+    assert answer.lines[1] == "when  At 09:00 and 18:00 every day (Asia/Jakarta)"
     assert answer.lines[2].startswith("next  ") and ":00 WIB  in " in answer.lines[2]
     schedule = Schedule.objects.get(key="hello")
     assert (schedule.cron, schedule.arguments["name"]) == ("0 9 * * *\n0 18 * * *", "12")

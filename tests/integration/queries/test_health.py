@@ -437,7 +437,7 @@ def test_every_interface_shows_a_node_that_cannot_scan(monkeypatch, admin_client
     notifier = notifications.Notifier(config=get_config(), clock=clock)
     notifier.poll(check_stalls=False)
     notifier.wait(30)
-    clock.advance(5)
+    clock.ahead += 5
     with translation.override("id"):
         Node.objects.update(alert=notifier.problem())
     clear_caches()

@@ -90,7 +90,7 @@ def _node(only: str | Collection[str] | None, *, raise_errors: bool) -> Iterator
             nodes.deregister(node.id)
 
 
-class _SilentLog:
+class SilentLog:
     def __call__(self, event: str, **fields: Any) -> None:
         pass
 
@@ -124,7 +124,7 @@ class _InlineNode:
         self._outcomes = OutcomeWriter(
             config=config,
             clock=clock,
-            log=_SilentLog(),
+            log=SilentLog(),
             totals=NodeTotals(clock),
             progress=self._progress,
             runs=self._active,
@@ -135,8 +135,9 @@ class _InlineNode:
 
     def run_due(self) -> None:
         """Work until nothing more is due at the current time."""
-        nodes.heartbeat(self._config, self.id, nodes.NodeStats())
         while True:
+            # A job may have moved the clock past the end of the lease.
+            nodes.heartbeat(self._config, self.id, nodes.NodeStats())
             self._finish_tasks()
             # A new sweeper does not prune, and one without uptime sends no alerts.
             sweeper = Sweeper(config=self._config, clock=self._clock)

@@ -16,6 +16,7 @@ from distcron_app.locks import lock
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job, run_until
 from tests.code import Code
+from tests.cost import hang_guard
 
 NINE = datetime(2024, 1, 8, 9, tzinfo=UTC)
 SECOND, DAY = timedelta(seconds=1), timedelta(days=1)
@@ -246,3 +247,11 @@ def test_job_middleware_applies(empty, settings):
     with pytest.raises(OSError, match="down"):
         run_job(fail, context=context)
     assert context.output() == "test\n"
+
+
+def test_a_job_may_move_the_clock_past_the_lease_of_the_node(clock):
+    for key in ("first", "second", "third"):
+        add(lambda: clock.move_to(20 * SECOND), key)
+    with hang_guard():
+        runs = run_due(NINE)
+    assert [run.state for run in runs] == ["succeeded"] * 3

@@ -1,6 +1,8 @@
 """Seeded scenarios that combine features, checked from the user's side.
 
-``generator`` chooses what users and jobs do. ``scenario`` applies each step to the product, through
-``driver``, and to a model of the manual: ``model`` for runs and ``alerts`` for messages. Only
-``driver`` imports distcron.
+``generator`` chooses what users and jobs do, and ``options`` what their schedules are like.
+``scenario`` applies each step to the product, through ``driver`` and ``node``, and to a model of
+the manual: ``times`` for scheduled times, ``model`` for runs and ``alerts`` for messages.
+``history``, ``contexts`` and ``predictions`` compare the two. Only ``driver`` and ``node`` import
+distcron.
 """

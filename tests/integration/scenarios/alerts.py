@@ -64,6 +64,13 @@ class Alerts:
         elif run.origin == "one-off" and reason in ("misfire", "expired", "paused"):
             self._owe(Outcome(run, "failed", now))
 
+    def paused(self, last_failure: Run, now: datetime) -> None:
+        self._owe(Outcome(last_failure, "paused", now))
+
+    def caught_up(self, run: Run) -> None:
+        """A time that a pause has dropped is no failure if the resume backfills it."""
+        self._outcomes = [each for each in self._outcomes if each.run is not run]
+
     def overlapped(self, run: Run, blocking: list[Run], now: datetime) -> None:
         """A chained run alerts if it is skipped only because of a catch-up or a backfill."""
         origins = {each.first_in_chain.origin for each in (run, *blocking)}
@@ -136,8 +143,7 @@ class Alerts:
             each
             for each in self._outcomes
             if (each.run.schedule.key, each.event) == (message.key, message.event)
-            and each.run.id in (None, message.run_id)
-            and message.scheduled_at in (None, each.run.scheduled_at)
+            and (each.event == "paused" or message.is_about(each.run))
             and recipient not in each.heard_at
         ]
         expect(unheard, f"{recipient} got a false or repeated alert: {message.text}")

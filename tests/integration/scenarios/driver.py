@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 import re
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
@@ -10,20 +11,26 @@ from typing import Any
 
 from django.conf import settings
 from django.core import mail
-from django.db import transaction
+from django.db import connection, transaction
+from django.db.models.functions import Coalesce
 from django.test import override_settings
 
-from distcron_app import GiveUp, JobContext, every, job, once, schedules
+from distcron_app import GiveUp, JobContext, RetryLater, cron, every, job, models, once, schedules
 from distcron_app.conf import get_config
+from distcron_app.database.compiled import Compiled
 from distcron_app.errors import ScheduleBusy
-from distcron_app.models import ChainLink
 from distcron_app.notifications import outbox, scanner
-from distcron_app.testing import FrozenClock, frozen_clock, run_due
+from distcron_app.queries.forecast import build_forecast
+from distcron_app.testing import FrozenClock, frozen_clock
 from tests.integration.scenarios.generator import FOLLOWER_JOBS, ROOT_JOBS
+from tests.integration.scenarios.history import History, Row
+from tests.integration.scenarios.node import Node, start_nodes
+from tests.integration.scenarios.predictions import HORIZON, UPCOMING, Prediction
+from tests.integration.scenarios.times import HOLIDAY_ZONE, HOLIDAYS, STARTS, TICK, Cron, Dates
 from tests.integration.scenarios.values import (
-    BACKOFF,
     DEFAULT_RECIPIENTS,
-    START,
+    RETRY_LATER,
+    Fleet,
     Message,
     Run,
     Schedule,
@@ -31,9 +38,6 @@ from tests.integration.scenarios.values import (
 )
 from tests.integration.schedulerctl import ctl
 from tests.receivers import WebhookServer
-
-# Receives what a job saw, and returns its exception's name, its checkpoint and its result.
-OnAttempt = Callable[[dict[str, Any]], tuple[str, Any, Any]]
 
 _REFUSED = 5
 _ERRORS = {"OSError": OSError, "KeyError": KeyError, "GiveUp": GiveUp}
@@ -48,37 +52,32 @@ _HEADLINES = {
     " failed": "failed",
     " is still failing": "failed",
     ": run lost": "lost",
+    " was paused after repeated failures": "paused",
     " recovered": "recovered",
     " was skipped or ran late": "late",
 }
-_on_attempt: list[OnAttempt] = []
+# Compiled once, because they follow every poll.
+_NEXT_RUNS = Compiled(models.Schedule.objects.values_list("pk", "next_run_at"))
+_RUNS = Compiled(
+    models.Run.objects.values_list(
+        *("pk", "schedule_id", Coalesce("effective_at", "scheduled_at", "nominal_at"), "due_at"),
+        *("state", "reason", "cancel_requested_at"),
+    )
+)
+# What the next job does, given its context, name and arguments.
+_bodies: list[Callable[[JobContext, str, dict[str, int]], Any]] = []
 
 
 def _send_alerts() -> None:
-    """Do what a node does in background threads. ``run_due()`` has no public way to."""
+    """Do what a node does in background threads."""
     scanner.scan_until_now(get_config())
     outbox.deliver(get_config())
-
-
-class _NodeKilled(BaseException):
-    """Ends ``run_due()`` without an outcome, which leaves the run to recovery."""
 
 
 def _register(name: str) -> None:
     @job(name=name)
     def perform(ctx: JobContext, number: int) -> Any:
-        try:
-            seen = _describe(ctx) | {"function": name, "arguments": {"number": number}}
-            error, checkpoint, result = _on_attempt[-1](seen)
-        except Exception as problem:
-            raise _NodeKilled from problem
-        if checkpoint is not None:
-            ctx.checkpoint(checkpoint)
-        if error == "crash":
-            raise _NodeKilled from None
-        if error:
-            raise _ERRORS[error]("as the scenario demands")
-        return result
+        return _bodies.pop()(ctx, name, {"number": number})
 
 
 for _name in (*ROOT_JOBS, *FOLLOWER_JOBS):
@@ -111,10 +110,13 @@ def new_project(webhook: WebhookServer) -> Iterator[Driver]:
     }
     mail.outbox.clear()
     webhook.posts.clear()
-    with override_settings(DISTCRON=configuration), transaction.atomic():
-        with frozen_clock(START) as clock, contextlib.ExitStack() as stack:
-            yield Driver(clock, webhook, stack)
-        transaction.set_rollback(True)
+    with override_settings(DISTCRON=configuration), contextlib.ExitStack() as stack:
+        # Not atomic(), inside which a transactional job cannot run.
+        stack.callback(transaction.savepoint_rollback, connection.savepoint())
+        # For retry jitter.
+        stack.callback(random.setstate, random.getstate())
+        random.seed(0)
+        yield Driver(stack.enter_context(frozen_clock(STARTS[0])), webhook, stack)
 
 
 class Driver:
@@ -127,22 +129,67 @@ class Driver:
         self._clock = clock
         self._webhook = webhook
         self._schedules: list[Schedule] = []
+        self._fleet = Fleet()
+        self._nodes: list[Node] = []
 
     def move_to(self, at: datetime) -> None:
         self._clock.move_to(at)
 
-    def work(self, on_attempt: OnAttempt) -> bool:
-        """Run a node until it is idle. Return False if it died."""
-        _on_attempt.append(on_attempt)
-        try:
-            run_due(self._clock.now)
-        except _NodeKilled as death:
-            if death.__cause__:
-                raise death.__cause__ from None
-            return False
-        finally:
-            _on_attempt.pop()
-        return True
+    def sweep(self) -> None:
+        self._nodes = self._nodes or start_nodes(self._fleet)
+        for node in self._nodes:
+            node.renew()
+        self._nodes[0].sweep()
+
+    def poll(self, node: int, source: str) -> list[dict[str, Any]]:
+        """Let a node poll once, and return what the jobs that it has started see."""
+        started = []
+        for assignment, context in self._nodes[node].poll(source):
+            seconds = assignment.timeout_seconds
+            timeout = None if seconds is None else timedelta(seconds=seconds)
+            started.append(
+                _describe(context) | {"arguments": assignment.arguments, "timeout": timeout}
+            )
+        return started
+
+    def finish(self, run: Run, error: str, checkpoint: Any, result: Any) -> None:
+        (node,) = (each for each in self._nodes if run.id in each.jobs)
+        calls = []
+
+        def body(ctx: JobContext, name: str, arguments: dict[str, int]) -> Any:
+            calls.append((name, arguments))
+            if checkpoint is not None:
+                ctx.checkpoint(checkpoint)
+            node.pass_on_stop(run.id, has_timed_out=error == "timeout")
+            if error in ("stopped", "timeout"):
+                ctx.check()
+            if error == "RetryLater":
+                raise RetryLater(RETRY_LATER)
+            if error:
+                raise _ERRORS[error]("as the scenario demands")
+            return result
+
+        _bodies[:] = [body]
+        node.finish(run.id)
+        expect(calls == [(run.job, run.arguments)], f"The calls for {run} were {calls}.")
+
+    def history(self) -> History:
+        rows = {row[0]: Row(*row, bool(asked_at)) for *row, asked_at in _RUNS.rows()}
+        return History(rows, dict(_NEXT_RUNS.rows()))
+
+    def predict(self, wanted: list[Schedule]) -> Iterator[Prediction]:
+        now, stored = self._clock.now, models.Schedule.objects.in_bulk()
+        forecast = {
+            runs.pk: list(runs.due_times(now + TICK, now + HORIZON))
+            for runs in build_forecast(now, hours=1).planned
+        }
+        for each in wanted:
+            upcoming = stored[each.id].upcoming(UPCOMING)
+            yield Prediction(each, now, upcoming, forecast.get(each.id, []))
+
+    def start_delay(self, schedule: Schedule, at: datetime) -> timedelta:
+        names = ("spread_seconds", "spread_by", "spread_key")
+        return models.Schedule(**{name: schedule[name] for name in names}).spread(at) - at
 
     def send_alerts(self) -> list[Message]:
         _send_alerts()
@@ -153,11 +200,17 @@ class Driver:
 
     def create(self, schedule: Schedule) -> None:
         self._schedules.append(schedule)
+        if (name := schedule["calendar"]) and not models.Calendar.objects.filter(name=name):
+            calendar = models.Calendar.objects.create(name=name, timezone=HOLIDAY_ZONE)
+            for day in HOLIDAYS[name]:
+                models.CalendarEntry.objects.create(calendar=calendar, first=day, last=day)
         schedules.apply([_entry(schedule)])
         schedule.id = schedules.get(schedule.key).pk
 
     def link(self, schedule: Schedule, event: str, follower: Schedule) -> None:
-        ChainLink.objects.create(schedule_id=schedule.id, event=event, follower_id=follower.id)
+        models.ChainLink.objects.create(
+            schedule_id=schedule.id, event=event, follower_id=follower.id
+        )
 
     def run_now(self, schedule: Schedule, arguments: dict | None, behind: bool) -> bool:
         try:
@@ -179,17 +232,17 @@ class Driver:
     def cancel(self, run: Run) -> bool:
         return _command("cancel", str(run.id), "--reason", "scenario")
 
-    def pause(self, schedule: Schedule) -> None:
-        schedules.pause(schedule.key, reason="scenario")
+    def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
+        schedules.pause(schedule.key, reason="scenario", until=until)
 
-    def resume(self, schedule: Schedule, missed: str) -> None:
+    def resume(self, schedule: Schedule, missed: str | None) -> None:
         schedules.resume(schedule.key, missed=missed)
 
     def edit(self, schedule: Schedule, options: dict[str, Any]) -> None:
         schedules.update(schedule.key, **options)
 
     def reschedule(self, schedule: Schedule, when: timedelta | datetime) -> None:
-        schedules.update(schedule.key, when=_definition(when))
+        schedules.update(schedule.key, when=_definition(schedule))
 
     def delete(self, schedule: Schedule) -> None:
         schedules.delete(schedule.key, reason="scenario")
@@ -205,31 +258,58 @@ class Driver:
         return _command("silence", str(run.id), *words)
 
     def enter(self, environment: str) -> None:
+        self._stop_nodes()
         changed = settings.DISTCRON | {"ENVIRONMENT": environment}
         self._stack.enter_context(override_settings(DISTCRON=changed))
 
     def stay_down_until(self, at: datetime) -> None:
-        """Nothing happens without a node."""
+        self._stop_nodes()
+
+    def deploy(self, fleet: Fleet) -> None:
+        self._stop_nodes()
+        self._fleet = fleet
+
+    def crash(self) -> None:
+        self._stop_nodes()
+
+    def _stop_nodes(self) -> None:
+        while self._nodes:
+            self._nodes.pop().stop()
 
 
-def _definition(when: timedelta | datetime | None) -> Any:
-    return when and (once(when) if isinstance(when, datetime) else every(when))
+def editable_fields() -> dict[str, tuple[Any, set[str]]]:
+    """Return the default and the choices of each field of Schedule that a user can set."""
+    return {
+        field.name: (field.get_default(), {value for value, _label in field.choices or ()})
+        for field in models.Schedule._meta.concrete_fields
+        if field.editable and not field.primary_key
+    }
+
+
+def given_fields(schedule: Schedule) -> dict[str, Any]:
+    timing = dict(_definition(schedule).columns) if schedule.when else {"kind": "manual"}
+    if start := timing.pop("calendar_start", None):
+        timing |= {"calendar_date": start.date(), "calendar_time": start.time()}
+    return {**timing, **schedule.options}
+
+
+def _definition(schedule: Schedule) -> Any:
+    match when := schedule.when:
+        case datetime():
+            return once(when)
+        case timedelta():
+            return every(when, start=schedule["interval_anchor"])
+        case Cron():
+            return cron(str(when))
+        case Dates():
+            return every(when.every, when.unit, start=when.first)
+    return None
 
 
 def _entry(schedule: Schedule) -> schedules.Entry:
-    options = dict(schedule.options)
-    return schedules.Entry(
-        schedule.key,
-        options.pop("job"),
-        _definition(schedule.when),
-        name=schedule.key,
-        backoff="fixed",
-        backoff_delays=[BACKOFF.seconds],
-        backoff_jitter="none",
-        # The same delay in every scenario, whatever the schedule's id.
-        spread_key="scenario",
-        **options,
-    )
+    options = {"name": schedule.key, "timezone": schedule["timezone"], **schedule.options}
+    options.pop("interval_anchor", None)
+    return schedules.Entry(schedule.key, options.pop("job"), _definition(schedule), **options)
 
 
 def _command(*words: str) -> bool:

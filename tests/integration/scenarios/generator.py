@@ -7,46 +7,40 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from tests.integration.scenarios import options
 from tests.integration.scenarios.model import Model
-from tests.integration.scenarios.values import (
+from tests.integration.scenarios.times import (
     DAY,
-    DEADLINE,
-    GRID,
-    JITTER,
-    START,
-    Run,
-    Schedule,
-    Step,
+    MINUTE,
+    SECOND,
+    STARTS,
+    Cron,
+    Dates,
+    When,
+    between,
+    is_holiday,
 )
+from tests.integration.scenarios.values import Behaviour, Fleet, Run, Schedule, Step
 
-MINUTE = timedelta(minutes=1)
+# Users choose multiples of this.
+GRID = 10 * SECOND
 # At most three schedules share a job, because an email only counts those of a larger outage.
 ROOT_JOBS = ("scenario.load", "scenario.export")
 FOLLOWER_JOBS = ("scenario.report", "scenario.archive")
-_PERIODS = (5 * MINUTE, 10 * MINUTE, 20 * MINUTE)
-_OVERLAPS = ("queue_one", "queue_all", "allow", "skip")
-_RECIPIENTS = ("", "team@example.com hook", "ops@example.com team@example.com", "hook")
+_PERIODS = (5 * MINUTE, 5 * MINUTE, 10 * MINUTE, 20 * MINUTE)
+_ERRORS = ("OSError", "OSError", "KeyError", "GiveUp", "RetryLater")
+_EDITED = ("overlap", "notify", "priority", "queue")
+_CONGESTION_SUBJECTS = ("limit", "limit", "keys", "concurrency", "retries")
 _ACTIONS = (
     *("run_now", "run_at", "backfill", "retry", "pause", "edit", "reschedule", "delete"),
-    *("prune", "silence", "environment", "short_break", "long_break"),
+    *("prune", "silence", "environment", "short_break", "long_break", "deploy", "timed_pause"),
 )
 # Most of a scenario's time goes into these.
-_NODE_TURNS = (3, 4, 4, 6)
-
-
-@dataclass(frozen=True)
-class Behaviour:
-    """What a job does in one attempt."""
-
-    # The name of its exception, "crash" if the node dies, or "" if it returns.
-    error: str
-    saves_checkpoint: bool
-    # What a user does meanwhile.
-    meanwhile: Step | None
+_NODE_TURNS = (4, 5, 6, 8)
 
 
 class Generator:
@@ -56,25 +50,39 @@ class Generator:
         favoured = rng.sample(_ACTIONS, 3)
         self._weights = [8 if name in favoured else 1 for name in _ACTIONS]
         self._failure_rate = rng.choice((0.15, 0.5, 0.9))
-        self._errors = rng.choice((["OSError"], ["OSError", "OSError", "KeyError", "GiveUp"]))
+        self._errors = rng.choice((["OSError"], _ERRORS))
         self._crash_rate = rng.choice((0, 0.05, 0.25))
         self._disturbance_rate = rng.choice((0, 0.05, 0.2))
-        self._has_retries = rng.random() < 0.6
+        self._overrun_rate = rng.choice((0, 0.3, 0.8))
+        self._late_rate = rng.choice((0, 0.15, 0.5))
+        self._action_counts = rng.choice(((0, 0, 0, 1), (0, 1, 1, 2, 3)))
+        self._subjects = rng.sample(list(options.SUBJECTS), 3)
+        self.start = rng.choice(STARTS)
+        # Separate, so that the number of polls does not change the steps.
+        self._poll_order = random.Random(seed)
         self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
         # Most schedules then run in both environments.
         self._is_shared = rng.random() < 0.25
         # Alerts are combined, held back and silenced only if schedules keep failing alike.
         self._is_outage = rng.random() < 0.12
+        # Overlap policies matter only if frequent schedules keep overrunning.
+        self._is_congested = not self._is_outage and self._chance(0.3)
+        if self._is_congested:
+            self._overrun_rate, self._crash_rate, self._action_counts = 0.9, 0, (0, 0, 0, 1)
+            self._subjects[1:] = ["overlap", "jitter", *rng.sample(_CONGESTION_SUBJECTS, 2)]
+            self._late_rate = rng.choice((0, 0.3, 0.6))
+            self._turns = max(_NODE_TURNS)
+        # Sending alerts costs about as much as everything else.
+        self.checks_alerts = self._is_outage or "alerts" in self._subjects or self._chance(0.15)
         if self._is_outage:
             self._failure_rate, self._errors, self._crash_rate = 0.9, ["OSError"], 0
-            self._has_retries, self._turns = False, max(_NODE_TURNS)
+            self._overrun_rate, self._subjects, self._action_counts = 0, ["alerts"], (0, 0, 1)
 
     def steps(self) -> Iterator[Step]:
         yield from self._set_up()
         for _ in range(self._turns):
-            counts = (0, 0, 1) if self._is_outage else (0, 1, 2, 2, 3)
-            for _ in range(self._random.choice(counts)):
+            for _ in range(self._random.choice(self._action_counts)):
                 (name,) = self._random.choices(_ACTIONS, self._weights)
                 yield from getattr(self, f"_{name}")()
             if self._is_shared and self._chance(0.6):
@@ -84,17 +92,28 @@ class Generator:
 
     def behaviour(self, run: Run) -> Behaviour:
         error = self._random.choice(self._errors) if self._chance(self._failure_rate) else ""
-        meanwhile = None
-        if self._chance(self._disturbance_rate):
-            steps = [Step("delete", run.schedule), Step("pause", run.schedule)]
-            edit = Step("edit", run.schedule, self._random.choice(self._changes(run.schedule)))
-            meanwhile = self._random.choice([*steps, edit])
-        elif self._chance(0.05):
-            meanwhile = Step("cancel", run)
-        # Otherwise no user could tell what the node had done before it died.
-        if self._chance(self._crash_rate) and not self._model.has_unseen_decisions():
-            return Behaviour("crash", False, meanwhile)
-        return Behaviour(error, self._chance(0.5), meanwhile)
+        overruns = self._chance(self._overrun_rate)
+        return Behaviour(
+            error="crash" if self._chance(self._crash_rate) else error,
+            duration=overruns * self._random.choice((130, 410, 770, 1630)) * SECOND,
+            saves_checkpoint=self._chance(0.5) and run.delivery != "transactional",
+            checks=self._chance(0.5),
+        )
+
+    def disturbance(self, run: Run) -> Step | None:
+        """Return what a user does just before a job ends."""
+        schedule = run.schedule
+        if self._chance(self._disturbance_rate) and not schedule.is_deleted:
+            edit = Step("edit", schedule, self._random.choice(self._changes(schedule)))
+            pauses = [] if schedule.is_paused else [Step("pause", schedule)]
+            return self._random.choice([Step("delete", schedule), edit, *pauses])
+        return Step("cancel", run) if self._chance(0.05) and not run.is_asked_to_stop else None
+
+    def polls(self) -> list[tuple[int, str]]:
+        """Return each node with each source of work, in the order in which they poll."""
+        nodes = range(self._model.fleet.size)
+        polls = [(node, source) for node in nodes for source in ("queue", "schedules")]
+        return self._poll_order.sample(polls, len(polls))
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -105,46 +124,37 @@ class Generator:
 
     def _set_up(self) -> Iterator[Step]:
         rng, schedules = self._random, []
-        for key in ("a", "b", "c")[: 3 if self._is_outage else rng.choice((1, 2, 2, 3))]:
-            when = self._soon() if self._chance(0.3) else rng.choice(_PERIODS)
-            schedules.append(Schedule(key, when, self._options(ROOT_JOBS[0], when)))
+        yield Step("deploy", Fleet(rng.choice((1, 2)), has_strict_locks=self._chance(0.3)))
+        for key in ("a", "b", "c")[: 3 if self._is_outage else rng.choice((1, 1, 2, 2, 3))]:
+            schedules.append(self._schedule(key, ROOT_JOBS[0], self._when()))
             yield Step("create", schedules[-1])
-        for key in ("x", "y")[: rng.choice((0, 1, 1, 2))]:
+        for key in ("x", "y")[: rng.choice((0, 0, 1, 1, 2))]:
             parent = rng.choice((schedules[0], schedules[-1]))
-            schedules.append(Schedule(key, None, self._options(FOLLOWER_JOBS[0], None)))
+            schedules.append(self._schedule(key, FOLLOWER_JOBS[0], None))
             yield Step("create", schedules[-1])
             for event in rng.sample(("succeeded", "failed", "skipped"), rng.choice((1, 2, 3))):
                 yield Step("link", parent, event, schedules[-1])
 
-    def _options(self, job: str, when: timedelta | datetime | None) -> dict[str, Any]:
+    def _when(self) -> When:
         rng = self._random
-        options: dict[str, Any] = {"job": job, "arguments": self._arguments()}
-        if self._is_shared and self._chance(0.7):
-            options["environments"] = "*"
-        if self._has_retries:
-            options["max_attempts"] = rng.choice((1, 2, 2, 3))
-        if self._chance(0.5):
-            options["delivery"] = "at_least_once"
-        if self._chance(0.5):
-            options["overlap"] = self._overlap(when)
-        if self._chance(0.25):
-            options["spread_seconds"] = JITTER.seconds
-        if self._chance(0.25):
-            options["notify"] = rng.choice(_RECIPIENTS)
-        if when is not None:
-            options["misfire"] = rng.choice(("run_latest", "run_all", "run_all", "skip"))
-        if options.get("misfire") != "run_all" and self._chance(0.25):
-            options["start_deadline_seconds"] = DEADLINE.seconds
-        if isinstance(when, timedelta) and self._chance(0.6):
-            options["catchup_window_seconds"] = 3 * when.seconds
-        return options
+        if self._is_congested and self._chance(0.7):
+            return min(_PERIODS)
+        first = self.start.replace(hour=1, minute=rng.choice((5, 55)), tzinfo=None)
+        dates = Dates(rng.choice((1, 2)), rng.choice(("days", "weeks", "months")), first)
+        cron = Cron(rng.choice(((5, 10, 55), (0, 15, 30, 45))))
+        return rng.choices((rng.choice(_PERIODS), self._soon(), cron, dates), (11, 5, 3, 1))[0]
 
-    def _overlap(self, when: timedelta | datetime | None) -> str:
-        # A one-off that is told to skip is dropped on request, which is no failure.
-        return self._random.choice(_OVERLAPS[:-1] if isinstance(when, datetime) else _OVERLAPS)
+    def _schedule(self, key: str, job: str, when: When) -> Schedule:
+        schedule = Schedule(key, when, {"job": job, "arguments": self._arguments()})
+        if self._is_shared and self._chance(0.7):
+            schedule.options["environments"] = "*"
+        options.choose(schedule, self._random, self._subjects, self.start)
+        if self._is_outage:
+            schedule.options.pop("max_attempts", None)
+        return schedule
 
     def _on_grid(self, at: datetime) -> datetime:
-        return at + (START - at) % GRID
+        return at + (self.start - at) % GRID
 
     def _soon(self) -> datetime:
         return self._on_grid(self._model.now) + self._random.choice((2, 6, 12)) * MINUTE
@@ -161,14 +171,17 @@ class Generator:
     def _failed_run(self) -> list[Run]:
         existing = self._existing()
         runs = [run for run in self._model.runs if run.state in ("failed", "lost")]
-        runs = [run for run in runs if run.schedule in existing]
+        runs = [run for run in runs if run.schedule in existing and not run.may_be_pruned]
         return [self._random.choice(runs[-3:])] if runs else []
 
     def _work(self) -> Step:
-        """Let a node do the next thing that is due. Some stop before they look for alerts."""
+        """Let the nodes do the next thing that is due, on time or late."""
         now = self._model.now
-        at = self._model.next_work_at() or now + 10 * MINUTE
-        return Step("work", self._on_grid(at) if at > now else now, not self._chance(0.15))
+        at = max(now, self._model.next_work_at() or now + 10 * MINUTE)
+        at = min(at, now + 3 * DAY)
+        if self._chance(self._late_rate):
+            at += self._random.choice((7, 7, 20, 100, 680)) * SECOND
+        return Step("work", at, self._chance(0.7))
 
     def _follow_up(self) -> Iterator[Step]:
         """Take the steps that only make sense in a state that does not last."""
@@ -181,8 +194,12 @@ class Generator:
                 yield Step("reschedule", each, self._on_grid(self._model.now) + MINUTE)
             if _is_elsewhere(each) and self._chance(0.35):
                 yield Step("edit", each, {"environments": ""})
-            if each.is_paused and not _is_elsewhere(each) and self._chance(0.35):
-                missed = ["from_now", "from_now", "misfire", "latest"]
+            if (
+                each.is_paused
+                and not _is_elsewhere(each)
+                and self._chance(0.1 if each.paused_until else 0.35)
+            ):
+                missed = [None, "from_now", "misfire", "latest"]
                 missed += ["all"] * (len(self._model.due_times(each)) < 5)
                 yield Step("resume", each, self._random.choice(missed))
 
@@ -194,44 +211,55 @@ class Generator:
     def _run_at(self) -> Iterator[Step]:
         for each in self._pick(self._existing()):
             times = [run.scheduled_at for run in self._model.runs if run.schedule is each]
-            at = self._random.choice([START - 3 * DAY, *times]).replace(microsecond=0)
+            at = self._random.choice([self.start - 3 * DAY, *times]).replace(microsecond=0)
             yield Step("run_at", each, at, self._chance(0.7))
 
     def _backfill(self) -> Iterator[Step]:
         periodic = [each for each in self._existing() if isinstance(each.when, timedelta)]
         for each in self._pick(periodic):
-            last = START - self._random.randint(1, 400) * DAY
+            last = self.start - self._random.randint(1, 400) * DAY
             if not self._model.open_runs(each) and self._chance(0.4):
                 last = each.decided_until.replace(microsecond=0)
             first = last - self._random.randint(1, 3) * each.when + GRID
-            if each.times(first, last):
+            if any(not is_holiday(each, at) for at in between(each, first, last)):
                 yield Step("backfill", each, first, last)
 
     def _retry(self) -> Iterator[Step]:
         for run in self._failed_run():
             yield Step("retry", run)
 
-    def _pause(self) -> Iterator[Step]:
-        for each in self._pick(self._existing()):
-            yield Step("pause", each)
+    def _pause(self, until: datetime | None = None) -> Iterator[Step]:
+        for each in self._pick([each for each in self._existing() if not each.is_paused]):
+            yield Step("pause", each, until)
+
+    def _timed_pause(self) -> Iterator[Step]:
+        duration = self._random.choice((6, 12, 25)) * MINUTE + GRID / 2
+        yield from self._pause(self._on_grid(self._model.now) + duration)
+
+    def _deploy(self) -> Iterator[Step]:
+        fleet = self._model.fleet
+        yield Step("deploy", replace(fleet, queues=() if fleet.queues else ("default",)))
 
     def _edit(self) -> Iterator[Step]:
         for each in self._pick(self._existing()):
+            changes = self._changes(each)
             # The manual does not say whether this one applies to an attempt that has begun.
-            attempts = {"max_attempts": self._random.choice((1, 2, 3))}
-            yield Step("edit", each, self._random.choice([*self._changes(each), attempts]))
+            if all(run.state == "queued" for run in self._model.open_runs(each)):
+                changes.append({"max_attempts": self._random.choice((1, 2, 3))})
+            yield Step("edit", each, self._random.choice(changes))
 
     def _changes(self, schedule: Schedule) -> list[dict[str, Any]]:
         rng = self._random
         return [
             {"arguments": self._arguments()},
             {"job": rng.choice(FOLLOWER_JOBS if schedule.when is None else ROOT_JOBS)},
-            {"overlap": self._overlap(schedule.when)},
-            {"notify": rng.choice(_RECIPIENTS)},
+            *({name: rng.choice(options.OPTIONS[name].values)} for name in _EDITED),
         ]
 
     def _reschedule(self) -> Iterator[Step]:
-        for each in self._pick([each for each in self._existing() if each.when]):
+        for each in self._pick(
+            [each for each in self._existing() if isinstance(each.when, timedelta | datetime)]
+        ):
             when = self._soon() if each.is_one_off else self._random.choice(_PERIODS)
             if when != each.when:
                 yield Step("reschedule", each, when)
@@ -241,7 +269,7 @@ class Generator:
             yield Step("delete", *self._pick(existing))
 
     def _prune(self) -> Iterator[Step]:
-        if self._model.now < START + DAY:
+        if self._model.now < self.start + DAY:
             yield from self._long_break()
         # Nodes prune only after they have looked for alerts.
         yield Step("work", self._model.now, True)

@@ -1,39 +1,35 @@
-"""The manual's rules for runs: which must execute, which must not, and what their jobs see.
+"""The manual's rules for runs: which start, which wait and which are skipped.
 
-The model does not predict the order of unrelated runs. It follows the attempts that jobs report,
-and checks that none is missing once the node is idle. It assumes one thing that the manual leaves
-open: a node starts queued runs, oldest first, before it decides on new scheduled times.
+The model does not predict the order of unrelated work. It is told which run or schedule a node has
+turned to, and says what must become of it, and what an idle node must not have left.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import itertools
+import math
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any
 
+from tests.integration.scenarios import retries
 from tests.integration.scenarios.alerts import Alerts
-from tests.integration.scenarios.values import (
-    BACKOFF,
-    DAY,
-    DEADLINE,
-    ENVIRONMENTS,
-    JITTER,
-    START,
-    Run,
-    Schedule,
-    expect,
-    show,
-)
+from tests.integration.scenarios.times import DAY, MINUTE, SECOND, STARTS, TICK, between, is_holiday
+from tests.integration.scenarios.values import ENVIRONMENTS, PUNCTUAL, Fleet, Run, Schedule, expect
 
-MISFIRE_GRACE = timedelta(seconds=30)
-MAX_RECOVERIES = 1
-_TICK = timedelta(microseconds=1)
-_QUEUE_LIMITS = {"skip": 0, "queue_one": 1, "queue_all": 100}
+_SKIPS_WITH_LINKS = ("overlap", "misfire", "coalesced", "expired", "calendar")
 
 
 class Model:
-    def __init__(self) -> None:
-        self.now = START
+    """``start_delay`` supplies the start jitter, of which the manual gives only the properties."""
+
+    def __init__(self, start_delay: Callable[[Schedule, datetime], timedelta] | None) -> None:
+        self._start_delay = start_delay
+        self._delays: dict[object, timedelta] = {}
+        # The runs whose links have yet to fire.
+        self._ended: list[Run] = []
+        self.now = STARTS[0]
+        self.fleet = Fleet()
         self.schedules: list[Schedule] = []
         self.runs: list[Run] = []
         # The pairs of an origin and an event that have occurred.
@@ -45,10 +41,10 @@ class Model:
 
     def create(self, schedule: Schedule) -> None:
         self.schedules.append(schedule)
+        schedule.decided_until = self.now
 
     def link(self, schedule: Schedule, event: str, follower: Schedule) -> None:
         schedule.links.append((event, follower))
-        follower.parent = schedule
 
     def run_now(self, schedule: Schedule, arguments: dict | None, behind: bool) -> bool:
         return self._request(schedule, "manual", self.now, arguments, behind)
@@ -57,15 +53,15 @@ class Model:
         return self._request(schedule, "run --at", at, None, behind)
 
     def backfill(self, schedule: Schedule, first: datetime, last: datetime) -> None:
-        for at in schedule.times(first - _TICK, last):
-            _bind(self._add(schedule, "backfill", at), self.environment)
+        for at in between(schedule, first - TICK, last):
+            if not is_holiday(schedule, at):
+                _bind(self._add(schedule, "backfill", at), self.environment)
 
     def retry(self, run: Run) -> bool:
-        schedule = run.schedule
-        if self._active(schedule) and _overlap(schedule) != "allow":
+        if len(self._active(run.scope)) >= run.schedule.max_active:
             return True
         run.state, run.due_at, run.first_started_at = "queued", self.now, None
-        run.is_asked_to_stop = False
+        run.is_asked_to_stop = run.is_replaced = False
         _bind(run, self.environment)
         for alerts in self.alerts.values():
             alerts.retried(run)
@@ -73,28 +69,21 @@ class Model:
         return False
 
     def cancel(self, run: Run) -> None:
-        """Ask a running job to stop. The jobs of scenarios ignore that."""
-        run.is_asked_to_stop = True
+        run.is_asked_to_stop, run.is_replaced = True, False
         self._cover("cancellation", [run])
 
-    def pause(self, schedule: Schedule) -> None:
-        schedule.is_paused = True
+    def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
+        schedule.is_paused, schedule.paused_until, schedule.disturbed_at = True, until, self.now
         self._cover("pause", self.open_runs(schedule))
 
-    def resume(self, schedule: Schedule, missed: str) -> None:
-        schedule.is_paused = False
-        times = self.due_times(schedule)
-        if missed == "misfire" or not times:
-            return
-        schedule.decided_until = self.now
-        if missed == "from_now":
-            self._drop(schedule, times[0])
-        else:
-            self.backfill(schedule, times[-1 if missed == "latest" else 0], times[-1])
+    def resume(self, schedule: Schedule, missed: str | None) -> None:
+        schedule.disturbed_at = self.now
+        self._resume(schedule, missed or schedule["on_resume"])
 
     def edit(self, schedule: Schedule, options: dict[str, Any]) -> None:
         self._cover("edit", self.open_runs(schedule))
         schedule.options |= options
+        schedule.disturbed_at = self.now
         for alerts in self.alerts.values():
             alerts.edited(schedule)
         if not schedule.runs_in(self.environment):
@@ -103,25 +92,23 @@ class Model:
     def reschedule(self, schedule: Schedule, when: timedelta | datetime) -> None:
         self._cover("edit", self.open_runs(schedule))
         due = self.due_times(schedule)
-        if due and schedule.is_one_off and schedule.is_paused:
-            self._drop(schedule, due[0])
-        schedule.when = when
-        is_unaffected = due and schedule.times(due[0] - _TICK, self.now) == due
-        schedule.decided_until = due[0] - _TICK if is_unaffected else self.now
+        schedule.when, schedule.disturbed_at = when, self.now
+        is_unaffected = due and between(schedule, due[0] - TICK, self.now) == due
+        if due and not is_unaffected:
+            self._drop(schedule, due[0], "paused" if schedule.is_paused else "edited")
+        schedule.decided_until = due[0] - TICK if is_unaffected else self.now
 
     def delete(self, schedule: Schedule) -> None:
-        schedule.is_deleted, schedule.links = True, []
+        schedule.is_deleted, schedule.links, schedule.disturbed_at = True, [], self.now
         for run in self.open_runs(schedule):
             self._cover("deletion during the run" if run.state == "running" else "deletion", [run])
-            if run.state == "queued":
-                run.state = "cancelled"
 
     def apply_again(self) -> None:
         """Applying the same entries changes nothing, even if a one-off has expired since."""
 
     def prune(self) -> None:
         for run in self.runs:
-            if run.state == "succeeded" and run.finished_at < self.now - DAY:
+            if not run.is_open and run.finished_at < self.now - DAY:
                 run.may_be_pruned = True
                 self._cover("pruning", [run])
         for schedule in self.schedules:
@@ -139,184 +126,319 @@ class Model:
         self.environment = environment
         self._cover("environment", self.open_runs())
 
+    def deploy(self, fleet: Fleet) -> None:
+        self.fleet = fleet
+
     # What happens in a node.
+
+    def crash(self) -> None:
+        for run in self.open_runs():
+            run.ends_at = None
 
     def stay_down_until(self, at: datetime) -> None:
         if at - self.now > DAY:
             unreported = self.alerts[self.environment].unreported_runs()
             self._cover("long break", [*self.open_runs(), *unreported])
 
-    def start_node(self) -> None:
-        """Recover the run that the last node was executing, and end those that are too late."""
+    def sweep(self) -> None:
+        """Recover and expire runs, and resume and pause schedules."""
         for run in self.open_runs():
-            if run.state != "running":
-                continue
-            self._cover("recovery", [run])
-            run.was_interrupted = True
-            may_repeat = run.delivery == "at_least_once" and run.is_wanted
-            if may_repeat and run.recoveries < MAX_RECOVERIES:
-                run.state, run.recoveries = "queued", run.recoveries + 1
-            else:
-                run.error = "node_died"
-                self._end(run, "lost", "node_died")
-        for run in self.open_runs():
-            if self._starts_here(run) and self._has_expired(run):
+            if run.state == "running" and run.ends_at is None:
+                self._recover(run)
+        self.fire_links()
+        for run in filter(_is_abandoned, self.open_runs()):
+            self._end(run, "cancelled", "deleted")
+        for run in filter(self._has_expired, self.open_runs()):
+            self._skip(run, "expired")
+        self.fire_links()
+        for each in filter(self._is_here, self.schedules):
+            if each.paused_until and each.paused_until <= self.now:
+                self._note_delay(each, each.paused_until)
+                self._resume(each, each["on_resume"])
+            if self._must_pause(each):
+                minutes = each["auto_pause_minutes"]
+                self.pause(each, minutes and self.now + minutes * MINUTE)
+                self.alerts[self.environment].paused(self._failures(each)[0], self.now)
+
+    def decide(self, schedule: Schedule) -> None:
+        """Decide on the oldest due time, and on those that are skipped or caught up with it."""
+        times = self.due_times(schedule)
+        self._note_delay(schedule, max(times[0], schedule.resumed_at))
+        if holidays := list(itertools.takewhile(lambda at: is_holiday(schedule, at), times)):
+            schedule.decided_until = holidays[-1]
+            run = self._add_scheduled(schedule, holidays[0])
+            run.planned_at = holidays[0] if holidays[0] > schedule.resumed_at else None
+            self._skip(run, "calendar")
+            return
+        kept = self._apply_misfire(schedule, [at for at in times if not is_holiday(schedule, at)])
+        rate, turn = schedule["catchup_per_minute"], self.now
+        for at in kept:
+            if self._runs_left(schedule) <= 0:
+                break
+            run = self._add_scheduled(schedule, at)
+            if self._has_expired(run):
                 self._skip(run, "expired")
+            elif at != kept[0]:
+                run.planned_at = run.due_at = turn = turn + MINUTE / rate if rate else turn
+            else:
+                run.waits_for, run.due_at = "jitter", self._with_jitter(schedule, at)
+                run.planned_at = max(run.due_at, self.now)
+                if run.due_at <= self.now:
+                    self.take(run)
 
-    def identify(self, seen: dict[str, Any]) -> Run:
-        """Return the run that a job was called for, and check everything that the job saw."""
-        schedule = next(each for each in self.schedules if each.key == seen["schedule_key"])
-        run = self._best_match(schedule, seen)
-        self._apply_delayed_policies(schedule.root, run)
-        run = self._best_match(schedule, seen)
-        if run is None:
-            self._decide(schedule.root)
-            run = self._best_match(schedule, seen)
-        expect(run, f"No run of {schedule} may start now, but its job saw {show(seen)}.")
-        for name, value in self._context(run).items():
-            expect(
-                seen[name] == value,
-                f"Attempt {run.attempt + 1} of {run} saw {name} = {show(seen[name])}, "
-                f"expected {show(value)}.",
-            )
-        self._check_identifiers(run, seen)
-        self._check_last_success(run, seen["last_success_at"])
-        return run
-
-    def begin(self, run: Run) -> None:
+    def take(self, run: Run) -> None:
+        """Apply any policy that a due run awaits, and start it if that allows."""
+        if self.awaits_policy(run):
+            if run.schedule.is_paused:
+                self._skip(run, "paused")
+                return
+            self._apply_overlap(run)
+            if run.waits_for or not run.is_open:
+                return
         run.state, run.attempt, run.waits_for = "running", run.attempt + 1, ""
-        run.first_started_at = run.first_started_at or self.now
-        run.was_interrupted, run.environment = False, self.environment
-        if run.schedule.options.get("spread_seconds"):
+        run.started_at, run.first_started_at = self.now, run.first_started_at or self.now
+        run.environment, run.times_out_at = self.environment, retries.timeout_at(run)
+        if run.schedule["spread_seconds"]:
             self._cover("jitter", [run])
         if run.is_bound:
             self._cover("environment", [run])
 
     def finish(self, run: Run, error: str, result: Any) -> None:
-        run.error = error
+        run.error, run.was_interrupted = error, False
+        if self.now - run.started_at > MINUTE:
+            self._cover("timeout" if error == "timeout" else "overrun", [run])
         if not error:
             self._end(run, "succeeded", "", result)
-            return
-        has_attempts = run.attempt - run.recoveries < run.schedule.options.get("max_attempts", 1)
-        if has_attempts and error != "GiveUp" and run.is_wanted:
-            run.state, run.due_at = "queued", self.now + BACKOFF
+        elif error == "stopped":
+            self._end(run, "cancelled", "cancelled")
+        elif period := retries.period(run, self.now, self.next_time(run.schedule)):
+            run.state, run.earliest_retry_at, run.due_at = "queued", *period
             self._cover("automatic retry", [run])
         else:
-            self._end(run, "failed", "error")
+            self._end(run, "failed", "timeout" if error == "timeout" else "error")
 
-    def next_run(self) -> Run | None:
-        """Decide on everything that is due, and return a run that a node must still start."""
-        for root in (each for each in self.schedules if each.parent is None):
-            self._apply_delayed_policies(root, None)
-            if not self._startable(root):
-                self._decide(root)
-                self._apply_delayed_policies(root, None)
-            if startable := self._startable(root):
-                return startable[0]
-        return None
+    def fire_links(self) -> None:
+        """Fire the links of the runs that have just ended together."""
+        while self._ended:
+            ended, self._ended = self._ended, []
+            for run in sorted(ended, key=self.runs.index):
+                state = "failed" if run.state == "lost" else run.state
+                for event, follower in run.schedule.links:
+                    if event == state and not follower.is_deleted:
+                        self._follow(run, follower)
 
-    # Questions of the generator.
+    # Questions.
 
     def open_runs(self, schedule: Schedule | None = None) -> list[Run]:
         return [run for run in self.runs if run.is_open and schedule in (None, run.schedule)]
 
     def due_times(self, schedule: Schedule) -> list[datetime]:
-        return schedule.times(schedule.decided_until, self.now)
+        has_runs = self._runs_left(schedule) > 0
+        return between(schedule, schedule.decided_until, self.now) if has_runs else []
+
+    def due_schedules(self) -> list[Schedule]:
+        due = [each for each in self.schedules if self._is_on(each) and self.due_times(each)]
+        return sorted(due, key=lambda each: -each["priority"])
+
+    def pending(self) -> list[Run | Schedule]:
+        """Return the runs and schedules that a node must deal with now."""
+        runs = [run for run in self.open_runs() if self.may_start(run) or self.awaits_policy(run)]
+        return [*sorted(runs, key=_place_in_queue), *self.due_schedules()]
+
+    def needs_sweep(self) -> bool:
+        return any(self._has_expired(run) or _is_abandoned(run) for run in self.open_runs()) or any(
+            self._must_pause(each) or (each.paused_until and each.paused_until <= self.now)
+            for each in filter(self._is_here, self.schedules)
+        )
 
     def next_work_at(self) -> datetime | None:
         """Return when a node next has something to do, which may be in the past."""
-        times = [
-            self.now if run.state == "running" else run.due_at
-            for run in self.open_runs()
-            if run.state == "running" or (self._starts_here(run) and not self._is_blocked(run))
-        ]
-        for each in filter(self._is_on, self.schedules):
-            until = each.when if each.is_one_off else each.decided_until + timedelta(hours=1)
-            times += each.times(each.decided_until, until)[:1]
-        return min(times, default=None)
+        times = [self.next_time(each) for each in filter(self._is_on, self.schedules)]
+        times += [each.paused_until for each in filter(self._is_here, self.schedules)]
+        for run in self.open_runs():
+            if run.state == "running":
+                times.append(run.ends_at or self.now)
+            elif self._is_served(run) and not self._is_blocked(run):
+                times.append(run.due_at)
+        return min(filter(None, times), default=None)
 
-    def has_unseen_decisions(self) -> bool:
-        """Return whether the node may or may not have skipped or queued a run by now."""
-        return any(map(self._awaits_policy, self.open_runs())) or any(
-            self._is_on(each) and self.due_times(each) for each in self.schedules
-        )
+    def awaits_policy(self, run: Run) -> bool:
+        """Return whether its jitter is over, or it is a chained run of a paused schedule."""
+        if run.attempt or not self._is_ready(run):
+            return False
+        return run.waits_for == "jitter" or (run.origin == "chain" and run.schedule.is_paused)
+
+    def may_start(self, run: Run) -> bool:
+        return self._is_ready(run) and not self.awaits_policy(run)
+
+    def overtaken_by(self, run: Run) -> Run | None:
+        """Return a run that must start before this one."""
+        others = filter(self.may_start, self._in_scope(run.scope))
+        return next((e for e in others if _place_in_queue(e) < _place_in_queue(run)), None)
+
+    def outranking(self, schedule: Schedule) -> Schedule | None:
+        """Return a due schedule that goes first, if their concurrency key is free."""
+        rivals = [each for each in self.due_schedules() if each.scope() == schedule.scope()]
+        higher = (each for each in rivals if each["priority"] > schedule["priority"])
+        return None if self._active(schedule.scope()) else next(higher, None)
+
+    def is_settled(self, schedule: Schedule) -> bool:
+        """Return whether the nodes here have nothing left to do about its past times."""
+        is_served = self._is_here(schedule) and self.fleet.serves(schedule["queue"])
+        if not schedule.when or not is_served or schedule.may_have_expired:
+            return False
+        recent = between(schedule, self.now - schedule["spread_seconds"] * SECOND, self.now)
+        is_delayed = any(self._with_jitter(schedule, at) > self.now for at in recent)
+        return not is_delayed and schedule not in self.due_schedules()
 
     # The rules.
 
     def _cover(self, event: str, runs: Iterable[Run]) -> None:
         self.covered.update((run.origin, event) for run in runs)
 
-    def _add(self, schedule: Schedule, origin: str, at: datetime) -> Run:
-        """A run keeps the job, arguments and delivery that it was created with."""
-        options = schedule.options
-        delivery = options.get("delivery", "at_most_once")
-        run = Run(schedule, origin, at, options["job"], options["arguments"], delivery, self.now)
-        run.environment = self.environment
+    def _note_delay(self, schedule: Schedule, due_at: datetime) -> None:
+        if self.now - due_at > PUNCTUAL:
+            schedule.disturbed_at = self.now
+
+    def _add(
+        self, schedule: Schedule, origin: str, at: datetime, arguments: dict | None = None
+    ) -> Run:
+        """A run keeps the options that it was created with."""
+        run = Run(
+            schedule,
+            origin,
+            at,
+            job=schedule.options["job"],
+            arguments=arguments or schedule.options["arguments"],
+            delivery=schedule["delivery"],
+            due_at=self.now,
+            created_at=self.now,
+            scope=schedule.scope(arguments),
+            queue=schedule["queue"],
+            priority=schedule["priority"],
+            environment=self.environment,
+        )
         self.runs.append(run)
         return run
 
     def _add_scheduled(self, schedule: Schedule, at: datetime) -> Run:
-        origin = "catch-up" if self.now - at > MISFIRE_GRACE else "scheduled"
+        origin = "catch-up" if self._is_missed(schedule, at) else "scheduled"
         return self._add(schedule, "one-off" if schedule.is_one_off else origin, at)
 
-    def _drop(self, schedule: Schedule, at: datetime) -> None:
-        """No node has claimed a time that a pause drops, so it belongs to no environment."""
+    def _drop(self, schedule: Schedule, at: datetime, reason: str) -> None:
+        """No node has claimed a time that is dropped, so it belongs to no environment."""
         run = self._add_scheduled(schedule, at)
         run.environment = None
-        self._skip(run, "paused")
+        self._skip(run, reason)
 
     def _request(
         self, schedule: Schedule, origin: str, at: datetime, arguments: dict | None, behind: bool
     ) -> bool:
-        is_busy = any(run.attempt or run.origin != "backfill" for run in self.open_runs(schedule))
-        if is_busy and not behind:
+        ahead = [e for e in self._in_scope(schedule.scope(arguments)) if not _waits_in_backfill(e)]
+        if ahead and not behind:
             return True
-        run = self._add(schedule, origin, at)
-        run.arguments = arguments or run.arguments
+        run = self._add(schedule, origin, at, arguments)
         _bind(run, self.environment)
-        if is_busy and _overlap(schedule) != "allow":
+        if len(ahead) >= schedule.max_active:
             run.waits_for = "overlap"
             self._cover("overlap", [run])
         return False
 
-    def _decide(self, schedule: Schedule) -> None:
-        """Apply the misfire policy to the scheduled times that are due."""
+    def _resume(self, schedule: Schedule, missed: str) -> None:
+        schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, self.now
         times = self.due_times(schedule)
-        if not times or not self._is_on(schedule):
+        if missed == "misfire" or not times:
             return
+        schedule.decided_until = self.now
+        self._drop(schedule, times[0], "paused")
+        times = [at for at in times if not is_holiday(schedule, at)]
+        if missed != "from_now" and times:
+            for alerts in self.alerts.values():
+                alerts.caught_up(self.runs[-1])
+            self.backfill(schedule, times[-1 if missed == "latest" else 0], times[-1])
+
+    def _failures(self, schedule: Schedule) -> list[Run]:
+        """Return its consecutive failed or lost runs since the last resume, latest first."""
+        runs = [run for run in reversed(self.runs) if run.schedule is schedule and run.is_automatic]
+        runs = [run for run in runs if run.state in ("succeeded", "failed", "lost")]
+        runs = [run for run in runs if run.finished_at > schedule.resumed_at and not run.is_pruned]
+        return list(itertools.takewhile(lambda run: run.state != "succeeded", runs))
+
+    def _must_pause(self, schedule: Schedule) -> bool:
+        limit = schedule["auto_pause_after"]
+        if not limit or schedule.is_paused or len(self._failures(schedule)) < limit:
+            return False
+        return schedule.when is None or self.next_time(schedule) is not None
+
+    def _recover(self, run: Run) -> None:
+        self._cover("recovery", [run])
+        run.was_interrupted = True
+        may_repeat = run.delivery != "at_most_once" and run.is_wanted
+        if may_repeat and run.recoveries < run.schedule["max_recoveries"]:
+            run.state, run.recoveries = "queued", run.recoveries + 1
+        else:
+            run.error = "node_died"
+            self._end(run, "lost", "node_died")
+
+    def _runs_left(self, schedule: Schedule) -> float:
+        """Skipped runs do not count."""
+        if schedule["max_runs"] is None:
+            return math.inf
+        runs = (run for run in self.runs if run.schedule is schedule and run.is_scheduled)
+        return schedule["max_runs"] - sum(run.state != "skipped" for run in runs)
+
+    def next_time(self, schedule: Schedule) -> datetime | None:
+        if schedule.is_paused or self._runs_left(schedule) <= 0:
+            return None
+        after = schedule.decided_until
+        periods = (between(schedule, after, after + n) for n in (30 * MINUTE, 2 * DAY, 65 * DAY))
+        return next(itertools.chain.from_iterable(periods), None)
+
+    def _is_missed(self, schedule: Schedule, at: datetime) -> bool:
+        return self.now - at > schedule.duration("misfire_grace_seconds")
+
+    def _apply_misfire(self, schedule: Schedule, times: list[datetime]) -> list[datetime]:
+        """Skip the missed times that do not run, and return the times that run now."""
+        policy = schedule["misfire"]
+        missed = [at for at in times if self._is_missed(schedule, at)]
+        if not missed:
+            schedule.decided_until = times[0]
+            return times[:1]
+        window = schedule.duration("catchup_window_seconds")
+        window = window or (DAY if schedule.is_one_off else schedule.when)
+        kept = [at for at in times if self.now - at <= window or at not in missed]
+        if policy == "skip":
+            times, kept = missed, []
+        elif policy == "run_all":
+            kept = kept[-schedule["catchup_max"] :]
         schedule.decided_until = times[-1]
-        policy = schedule.options.get("misfire", "run_latest")
-        window = DAY if schedule.is_one_off else schedule.when
-        if seconds := schedule.options.get("catchup_window_seconds"):
-            window = timedelta(seconds=seconds)
-        oldest = self.now - (MISFIRE_GRACE if policy == "skip" else window)
-        kept = [at for at in times if at >= oldest]
         if len(kept) < len(times):
             self._skip(self._add_scheduled(schedule, times[0]), "misfire")
         if policy == "run_latest" and len(kept) > 1:
             self._skip(self._add_scheduled(schedule, kept[0]), "coalesced")
-            kept = kept[-1:]
-        if not kept:
-            return
-        first = self._add_scheduled(schedule, kept[0])
-        if self._has_expired(first):
-            self._skip(first, "expired")
-        elif schedule.options.get("spread_seconds") and kept[0] + JITTER > self.now:
-            first.waits_for, first.due_at = "jitter", kept[0] + JITTER
-        else:
-            self._apply_overlap(first)
-        for at in kept[1:]:
-            self._add(schedule, "catch-up", at)
+            return kept[-1:]
+        return kept
+
+    def _with_jitter(self, schedule: Schedule, at: datetime) -> datetime:
+        if not (limit := schedule.duration("spread_seconds")):
+            return at
+        delay = self._start_delay(schedule, at) if self._start_delay else limit / 2
+        expect(timedelta() <= delay <= limit, f"The start jitter of {schedule} is {delay}.")
+        shared = (schedule["spread_key"], limit, schedule["spread_by"] == "random" and at)
+        expect(self._delays.setdefault(shared, delay) == delay, f"The delay of {schedule} varies.")
+        return at + delay
 
     def _has_expired(self, run: Run) -> bool:
-        if run.attempt or run.origin == "backfill":
+        deadline = run.schedule.duration("start_deadline_seconds")
+        if not deadline or run.attempt or run.origin == "backfill" or not self._starts_here(run):
             return False
-        since = run.due_at if run.origin in ("manual", "run --at", "chain") else run.scheduled_at
-        return "start_deadline_seconds" in run.schedule.options and self.now - since > DEADLINE
+        if run.is_scheduled:
+            return self.now > self._with_jitter(run.schedule, run.scheduled_at) + deadline
+        return self.now > run.created_at + deadline
 
     def _apply_overlap(self, run: Run) -> None:
-        policy = _overlap(run.schedule)
-        others = [each for each in self.open_runs(run.schedule) if each is not run]
+        policy, limit = run.schedule.overlap, run.schedule.max_active
+        others = [each for each in self._in_scope(run.scope) if each is not run]
         ahead = [
             each
             for each in others
@@ -324,101 +446,99 @@ class Model:
             if each.attempt or (run.origin == "chain" and not each.waits_for)
         ]
         waiting = [each for each in others if each.waits_for == "overlap" and each.is_automatic]
+        is_busy = len(ahead) >= limit
         run.waits_for = ""
-        if policy == "allow" or not (ahead or (waiting and policy != "skip")):
+        if policy == "replace":
+            self._replace(run, waiting + ahead * is_busy)
+            waiting = []
+        if not (is_busy or (waiting and policy in ("queue_one", "queue_all"))):
             return
         self._cover("overlap", [run])
+        room = {"queue_one": 1, "replace": 1, "queue_all": run.schedule["max_queued"]}
         # A backfill does not displace a scheduled run.
-        behind_backfill = all(each.origin == "backfill" for each in ahead)
-        if len(waiting) < max(_QUEUE_LIMITS[policy], behind_backfill):
+        behind_backfill = sum(each.origin != "backfill" for each in ahead) < limit
+        if len(waiting) < max(room.get(policy, 0), behind_backfill):
             run.waits_for = "overlap"
         else:
             self.alerts[run.environment].overlapped(run, ahead + waiting, self.now)
             self._skip(run, "overlap")
 
-    def _awaits_policy(self, run: Run) -> bool:
-        if run.attempt or run.due_at > self.now or not self._starts_here(run):
-            return False
-        is_paused_link = run.origin == "chain" and run.schedule.is_paused
-        return run.waits_for == "jitter" or (is_paused_link and not self._is_blocked(run))
+    def _replace(self, run: Run, older: list[Run]) -> None:
+        for each in older:
+            if each.origin == "backfill" or each.is_asked_to_stop:
+                continue
+            if each.state == "running":
+                each.is_asked_to_stop = each.is_replaced = True
+            elif each.attempt:
+                self._end(each, "cancelled", "cancelled")
+            elif each.is_automatic:
+                self.alerts[each.environment].overlapped(each, [run, *older], self.now)
+                self._skip(each, "overlap")
 
-    def _apply_delayed_policies(self, root: Schedule, before: Run | None) -> None:
-        """Decide on the runs whose jitter is over, and on chained runs of paused schedules."""
-        for run in sorted(self.open_runs(), key=lambda run: run.due_at):
-            if run is before and not _waits_in_backfill(run):
-                return
-            if run.schedule.root is root and run.is_open and self._awaits_policy(run):
-                if run.schedule.is_paused:
-                    self._skip(run, "paused")
-                else:
-                    self._apply_overlap(run)
+    def _in_scope(self, scope: str) -> list[Run]:
+        return [run for run in self.open_runs() if run.scope == scope]
 
-    def _active(self, schedule: Schedule) -> list[Run]:
-        return [run for run in self.open_runs(schedule) if run.is_active]
+    def _active(self, scope: str) -> list[Run]:
+        return [run for run in self._in_scope(scope) if run.is_active]
 
     def _starts_here(self, run: Run) -> bool:
         if run.is_bound:
             return run.environment == self.environment
         return run.schedule.runs_in(self.environment)
 
+    def _is_served(self, run: Run) -> bool:
+        return self._starts_here(run) and self.fleet.serves(run.queue)
+
+    def _is_ready(self, run: Run) -> bool:
+        is_due = run.state == "queued" and run.due_at <= self.now
+        return is_due and self._is_served(run) and not self._is_blocked(run)
+
+    def _is_here(self, schedule: Schedule) -> bool:
+        return schedule.runs_in(self.environment) and not schedule.is_deleted
+
     def _is_on(self, schedule: Schedule) -> bool:
-        is_off = schedule.is_paused or schedule.is_deleted
-        return schedule.runs_in(self.environment) and not is_off
+        is_served = self._is_here(schedule) and self.fleet.serves(schedule["queue"])
+        return is_served and not schedule.is_paused
 
     def _is_blocked(self, run: Run) -> bool:
-        if run.attempt or run.waits_for == "jitter":
+        if run.waits_for == "jitter":
             return False
-        others = self.open_runs(run.schedule)
-        is_busy = any(each.is_active for each in others)
+        active = self._active(run.scope)
+        if run.attempt:
+            return sum(each.state == "running" for each in active) >= run.schedule.max_active
         if run.origin == "backfill":
-            if is_busy:
+            if active:
                 self._cover("overlap", [run])
-            return is_busy or any(e.waits_for == "overlap" and e.is_automatic for e in others)
-        return is_busy and _overlap(run.schedule) != "allow"
-
-    def _startable(self, root: Schedule) -> list[Run]:
-        runs = [
-            run
-            for run in self.open_runs()
-            if run.schedule.root is root and run.state == "queued" and run.due_at <= self.now
-            if self._starts_here(run) and not self._is_blocked(run) and not self._awaits_policy(run)
-        ]
-        return sorted(runs, key=lambda run: (_waits_in_backfill(run), run.due_at))
-
-    def _best_match(self, schedule: Schedule, seen: dict[str, Any]) -> Run | None:
-        runs = [run for run in self._startable(schedule.root) if run.schedule is schedule]
-        if seen["attempt"] > 1:
-            return next((run for run in runs if run.id == seen["run_id"]), None)
-        if runs and _waits_in_backfill(runs[0]):
-            # Two backfills take turns.
-            runs.sort(key=lambda run: run.scheduled_at != seen["scheduled_at"])
-        return next((run for run in runs if not run.attempt), None)
+            others = self._in_scope(run.scope)
+            return bool(active) or any(e.waits_for == "overlap" and e.is_automatic for e in others)
+        return len(active) >= run.schedule.max_active
 
     def _skip(self, run: Run, reason: str) -> None:
         if reason in ("paused", "environment"):
             self._cover("pause" if reason == "paused" else reason, [run])
+        if run.planned_at and run.schedule["max_runs"] and reason != "calendar":
+            run.schedule.disturbed_at = self.now
         self._end(run, "skipped", reason)
 
     def _end(self, run: Run, state: str, reason: str, result: Any = None) -> None:
-        run.state, run.finished_at = state, self.now
+        run.state, run.reason, run.result, run.finished_at = state, reason, result, self.now
         for name in [run.environment] if run.environment else ENVIRONMENTS:
             self.alerts[name].ended(run, reason, self.now)
-        if reason in ("paused", "environment") or run.is_asked_to_stop:
+        if state == "skipped" and reason not in _SKIPS_WITH_LINKS:
             return
-        for event, follower in run.schedule.links:
-            if event == ("failed" if state == "lost" else state) and not follower.is_deleted:
-                self._follow(run, follower, reason, result)
+        if not run.is_asked_to_stop or (run.is_replaced and state == "succeeded"):
+            self._ended.append(run)
 
-    def _follow(self, parent: Run, follower: Schedule, reason: str, result: Any) -> None:
+    def _follow(self, parent: Run, follower: Schedule) -> None:
         run = self._add(follower, "chain", parent.scheduled_at)
         run.parent_run = parent
         run.parent = {
             "attempt": parent.attempt,
             "schedule_key": parent.schedule.key,
             "state": parent.state,
-            "reason": reason,
+            "reason": parent.reason,
             "scheduled_at": parent.scheduled_at,
-            "result": result,
+            "result": parent.result,
         }
         _bind(run, parent.environment)
         if not follower.runs_in(run.environment):
@@ -428,80 +548,6 @@ class Model:
         else:
             self._apply_overlap(run)
 
-    def _context(self, run: Run) -> dict[str, Any]:
-        earlier = {
-            "number": run.attempt,
-            "node": "test",
-            "reason": "node_died",
-            "progress_percent": None,
-            "progress_message": "",
-            "checkpoint": run.checkpoint,
-        }
-        return {
-            "function": run.job,
-            "job": run.job,
-            "arguments": run.arguments,
-            **({"idempotency_key": run.idempotency_key} if run.attempt else {}),
-            "scheduled_at": run.scheduled_at,
-            "schedule_id": run.schedule.id,
-            "attempt": run.attempt + 1,
-            "is_recovery": run.was_interrupted,
-            "recovered_from": earlier if run.was_interrupted else None,
-            "last_checkpoint": run.checkpoint,
-            "parent": run.parent,
-            "cancelled": False,
-            "cancel_cause": "",
-        }
-
-    def _check_identifiers(self, run: Run, seen: dict[str, Any]) -> None:
-        schedule, token, key = run.schedule, seen["fencing_token"], seen["idempotency_key"]
-        expect(token > schedule.fencing_token, f"The fencing token of {run} did not increase.")
-        expect(run.id in (None, seen["run_id"]), f"The id of {run} is not {seen['run_id']}.")
-        if run.parent_run and run.parent_run.id:
-            expect(seen["parent_id"] == run.parent_run.id, f"The parent of {run} has another id.")
-        for other in self.runs:
-            if other is not run and other.idempotency_key:
-                is_same_work = (
-                    other.schedule is schedule
-                    and other.scheduled_at == run.scheduled_at
-                    and "chain" not in (run.origin, other.origin)
-                )
-                expect(
-                    (other.idempotency_key == key) == is_same_work,
-                    f"The key of {run} is {key}, and that of {other} {other.idempotency_key}.",
-                )
-        run.id, run.idempotency_key, schedule.fencing_token = seen["run_id"], key, token
-
-    def _check_last_success(self, run: Run, seen: datetime | None) -> None:
-        allowed = list(self._last_successes(run))
-        expect(
-            seen in allowed,
-            f"Attempt {run.attempt + 1} of {run} saw last_success_at = {show(seen)}, "
-            f"expected {show(allowed[0])}.",
-        )
-
-    def _last_successes(self, run: Run) -> Iterator[datetime | None]:
-        """Yield the right value, then those that are right if pruning has deleted it."""
-        started_at = run.first_started_at or self.now
-        successes = [
-            each
-            for each in self.runs
-            if each.schedule is run.schedule and each.state == "succeeded" and each.is_automatic
-        ]
-        for each in sorted(successes, key=lambda each: each.scheduled_at, reverse=True):
-            at = each.scheduled_at
-            if at < run.scheduled_at and each.finished_at <= started_at:
-                yield at
-                is_last_of_day = not any(
-                    later.may_be_pruned and later.scheduled_at > at
-                    for later in successes
-                    if later.finished_at.date() == each.finished_at.date()
-                    or later.scheduled_at.date() == at.date()
-                )
-                if is_last_of_day or not each.may_be_pruned:
-                    return
-        yield None
-
 
 def _bind(run: Run, environment: str) -> None:
     """A requested or chained run stays in its environment, unless its schedule sees to that."""
@@ -509,8 +555,15 @@ def _bind(run: Run, environment: str) -> None:
     run.is_bound = (run.schedule.options.get("environments") or ENVIRONMENTS[0]) != environment
 
 
-def _overlap(schedule: Schedule) -> str:
-    return schedule.options.get("overlap", "queue_all" if schedule.is_one_off else "skip")
+def _place_in_queue(run: Run) -> tuple[object, ...]:
+    """Retries go first and backfills last. The manual gives no order among either."""
+    if run.attempt or run.origin == "backfill":
+        return (0 if run.attempt else 2,)
+    return 1, -run.priority, run.due_at, run.id or 0
+
+
+def _is_abandoned(run: Run) -> bool:
+    return run.state == "queued" and run.schedule.is_deleted
 
 
 def _waits_in_backfill(run: Run) -> bool:

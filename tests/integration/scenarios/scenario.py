@@ -3,29 +3,41 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from tests.integration.scenarios import contexts, history
 from tests.integration.scenarios.alerts import LONGEST_DELAY
 from tests.integration.scenarios.generator import Generator
 from tests.integration.scenarios.model import Model
-from tests.integration.scenarios.values import ENVIRONMENTS, Run, Step, expect, show
+from tests.integration.scenarios.predictions import Prediction
+from tests.integration.scenarios.values import ENVIRONMENTS, Behaviour, Run, Step, expect, show
 
 if TYPE_CHECKING:
     from tests.integration.scenarios.driver import Driver
 
 # Each step and each attempt takes this long, so that no two of them have the same time.
 _MOMENT = timedelta(milliseconds=3)
+# A node may wait half a second for a run that has just started, or after losing a lock.
+_PATIENCE = timedelta(milliseconds=600)
+# These steps replace the nodes, which first finish their jobs.
+_RESTARTS = ("enter", "deploy", "stay_down_until")
+_FOLLOW = {"queue": history.follow_queue, "schedules": history.follow_schedules}
 
 
 class Scenario:
     def __init__(self, seed: int, driver: Driver | None = None) -> None:
-        self.model = Model()
+        self.model = Model(driver and driver.start_delay)
         self.log: list[str] = []
         self._generator = Generator(seed, self.model)
         self._driver = driver
+        self._checks_alerts = driver is not None and self._generator.checks_alerts
+        self._jobs: dict[Run, Behaviour] = {}
+        self._history = history.History({}, {})
+        self._predictions: list[Prediction] = []
 
     def play(self) -> None:
         """Raise Mismatch at the first difference between the product and the model."""
+        self._move_to(self._generator.start)
         for name in reversed(ENVIRONMENTS):
             self._perform(Step("enter", name))
             self._send_alerts()
@@ -33,7 +45,7 @@ class Scenario:
             self._perform(step)
         for name, alerts in self.model.alerts.items():
             self._perform(Step("enter", name))
-            while self._driver and alerts.has_work():
+            while self._checks_alerts and alerts.has_work():
                 self._send_alerts()
                 self._move_to(self.model.now + LONGEST_DELAY)
 
@@ -41,14 +53,25 @@ class Scenario:
         self.log.append(f"{show(self.model.now)}  {text}")
 
     def _move_to(self, at: datetime) -> None:
-        self.model.now = max(at, self.model.now) + _MOMENT
+        at = max(at, self.model.now) + _MOMENT
+        self.model.now = at.replace(microsecond=at.microsecond // 1000 * 1000)
         if self._driver:
             self._driver.move_to(self.model.now)
+
+    def _compare(self, known: history.History | None = None) -> None:
+        self.model.fire_links()
+        if self._driver:
+            self._history = known or self._driver.history()
+            history.compare(self.model, self._history)
 
     def _perform(self, step: Step) -> None:
         if step.name == "work":
             self._work(*step.arguments)
             return
+        while step.name in _RESTARTS and self._jobs:
+            self._finish(next(iter(self._jobs)))
+        if step.name in _RESTARTS:
+            self._predictions.clear()
         self._move_to(self.model.now)
         if step.name == "create":
             (schedule,) = step.arguments
@@ -61,47 +84,112 @@ class Scenario:
             expect(
                 has_refused == must_refuse, f"It was {'refused' if has_refused else 'accepted'}."
             )
+        if step.name not in (*_RESTARTS, "create", "link"):
+            self._compare()
         if step.name == "stay_down_until":
             self._move_to(*step.arguments)
 
     def _work(self, at: datetime, sends_alerts: bool) -> None:
+        """Let the nodes work until they are idle, or have died."""
+        self._predict()
         self._move_to(at)
-        self._note("a node works" + ("" if sends_alerts else ", and stops before it sends alerts"))
-        self.model.start_node()
-        if not (self._driver.work(self._on_attempt) if self._driver else self._rehearse()):
-            return
-        missing = self.model.next_run()
-        expect(missing is None, f"The node is idle, but has not started {missing}.")
+        self._note("nodes work")
+        self._sweep()
+        has_waited = False
+        while True:
+            if ended := next(filter(self._has_ended, self._jobs), None):
+                if not self._finish(ended):
+                    return
+            elif self.model.needs_sweep():
+                self._sweep()
+            elif self._poll() if self._driver else self._rehearse():
+                has_waited = False
+            elif work := self.model.pending():
+                expect(not has_waited, f"The nodes are idle, but have not dealt with {work[0]}.")
+                self._move_to(self.model.now + _PATIENCE)
+                has_waited = True
+            else:
+                break
+        if self._driver:
+            history.compare_next_runs(self.model, self._history)
+        for each in self._predictions:
+            if each.holds_at(self.model.now):
+                each.check(self.model.runs, self.model.now)
         if sends_alerts:
             self._send_alerts()
 
+    def _predict(self) -> None:
+        if self._driver and (found := list(filter(self.model.is_settled, self.model.schedules))):
+            self._predictions += self._driver.predict(found)
+
+    def _sweep(self) -> None:
+        self._move_to(self.model.now)
+        self.model.sweep()
+        if self._driver:
+            self._driver.sweep()
+        self._compare()
+
+    def _poll(self) -> bool:
+        """Poll until something changes. Return False if no node finds anything to do."""
+        self._move_to(self.model.now)
+        for node, source in self._generator.polls():
+            started, after = self._driver.poll(node, source), self._driver.history()
+            if after == self._history:
+                continue
+            self._note(f"  node {node} finds work in the {source}")
+            _FOLLOW[source](self.model, self._history, after)
+            self._compare(after)
+            for seen in sorted(started, key=lambda seen: seen["fencing_token"]):
+                contexts.check(self.model.runs, seen)
+            self._begin_jobs()
+            return True
+        return False
+
     def _rehearse(self) -> bool:
-        """Stand in for a node that follows the model. Return False if it died."""
-        while run := self.model.next_run():
-            if self._attempt(run)[0] == "crash":
-                return False
+        """Stand in for a node that follows the model."""
+        if work := self.model.pending():
+            (self.model.take if isinstance(work[0], Run) else self.model.decide)(work[0])
+            self.model.fire_links()
+            self._begin_jobs()
+        return bool(work)
+
+    def _begin_jobs(self) -> None:
+        for run in self.model.open_runs():
+            if run.state == "running" and run not in self._jobs:
+                job = self._jobs[run] = self._generator.behaviour(run)
+                run.ends_at = min(filter(None, (self.model.now + job.duration, run.times_out_at)))
+                self._note(f"  attempt {run.attempt} of {run} (#{run.id}) takes {job.duration}")
+
+    def _has_ended(self, run: Run) -> bool:
+        return run.ends_at <= self.model.now or (run.is_asked_to_stop and self._jobs[run].checks)
+
+    def _finish(self, run: Run) -> bool:
+        """End a job. Return False if it takes the nodes down."""
+        job = self._jobs.pop(run)
+        if step := self._generator.disturbance(run):
+            self._perform(step)
+        if job.error == "crash":
+            self._jobs.clear()
+            self._perform(Step("crash"))
+            return False
+        self._move_to(self.model.now)
+        error = "stopped" if run.is_asked_to_stop and job.checks else job.error
+        if run.ends_at == run.times_out_at and run.ends_at <= self.model.now:
+            error = "timeout"
+        self._note(f"  #{run.id} ends: {error or 'returns'}")
+        checkpoint = {"line": len(self.log)} if job.saves_checkpoint else None
+        run.checkpoint, result = checkpoint or run.checkpoint, len(self.log)
+        self.model.finish(run, error, result)
+        if self._driver:
+            self._driver.finish(run, error, checkpoint, result)
+        self._compare()
         return True
 
-    def _on_attempt(self, seen: dict[str, Any]) -> tuple[str, Any, Any]:
-        return self._attempt(self.model.identify(seen))
-
-    def _attempt(self, run: Run) -> tuple[str, Any, Any]:
-        self.model.begin(run)
-        behaviour = self._generator.behaviour(run)
-        self._note(f"  attempt {run.attempt} of {run} (#{run.id}): {behaviour.error or 'returns'}")
-        if behaviour.meanwhile:
-            self._perform(behaviour.meanwhile)
-        self._move_to(self.model.now)
-        checkpoint = {"line": len(self.log)} if behaviour.saves_checkpoint else None
-        run.checkpoint, result = checkpoint or run.checkpoint, len(self.log)
-        if behaviour.error != "crash":
-            self.model.finish(run, behaviour.error, result)
-        return behaviour.error, checkpoint, result
-
     def _send_alerts(self) -> None:
-        if self._driver is None:
+        if not self._checks_alerts:
             return
         self._move_to(self.model.now)
+        self._note("  a node sends alerts")
         messages = self._driver.send_alerts()
         for each in messages:
             self._note(f"  {each.recipient} hears '{each.event}' of {each.key} (#{each.run_id})")

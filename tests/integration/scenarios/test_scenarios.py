@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.scenarios.driver import new_project
+from tests.integration.scenarios.driver import editable_fields, given_fields, new_project
+from tests.integration.scenarios.options import EXEMPT
 from tests.integration.scenarios.scenario import Scenario
 from tests.integration.scenarios.values import EVENTS, ORIGINS
 from tests.receivers import webhook_server
@@ -31,10 +32,10 @@ def webhook():
 
 @functools.cache
 def rehearse(seed):
-    """Return the pairs that occur in a scenario if the product follows the model."""
+    """Return the model at the end of a scenario that is played without the product."""
     scenario = Scenario(seed)
     scenario.play()
-    return scenario.model.covered
+    return scenario.model
 
 
 @functools.cache
@@ -42,8 +43,8 @@ def quick_seeds():
     """Return a few seeds that cover as many pairs as possible."""
     seeds, missing = [], set(PAIRS)
     for _ in range(QUICK_COUNT):
-        seeds.append(max(REHEARSED, key=lambda seed: len(missing & rehearse(seed))))
-        missing -= rehearse(seeds[-1])
+        seeds.append(max(REHEARSED, key=lambda seed: len(missing & rehearse(seed).covered)))
+        missing -= rehearse(seeds[-1]).covered
     return seeds
 
 
@@ -80,14 +81,24 @@ def test_many_scenarios(db, webhook, first):
 
 
 def test_the_generator_combines_each_origin_with_each_event():
-    assert set().union(*map(rehearse, REHEARSED)) == PAIRS
+    assert set().union(*(rehearse(seed).covered for seed in REHEARSED)) == PAIRS
 
 
-def test_only_the_driver_imports_the_product():
+def test_each_schedule_option_varies_or_is_exempt():
+    given = [given_fields(each) for seed in REHEARSED for each in rehearse(seed).schedules]
+    uncovered = set()
+    for name, (default, choices) in editable_fields().items():
+        values = {str(fields.get(name, default)) for fields in given}
+        if len(values) < 2 or choices - values:
+            uncovered.add(name)
+    assert uncovered == set().union(*EXEMPT.values()), "Add the option or its choice to options.py."
+
+
+def test_only_the_driver_and_its_nodes_import_the_product():
     def imports_product(path):
         nodes = ast.walk(ast.parse(path.read_text()))
         imports = (ast.unparse(n) for n in nodes if isinstance(n, ast.Import | ast.ImportFrom))
         return any("distcron_app" in line for line in imports)
 
     paths = filter(imports_product, Path(__file__).parent.glob("*.py"))
-    assert [path.name for path in paths] == ["driver.py"]
+    assert {path.name for path in paths} == {"driver.py", "node.py"}

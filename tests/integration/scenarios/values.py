@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-START = datetime(2090, 1, 2, 22, 1, tzinfo=UTC)
-DAY = timedelta(days=1)
-# A node looks at multiples of this after START. The delays below end between them, so that the
-# milliseconds that jobs take never decide what is due.
-GRID = timedelta(seconds=10)
-JITTER = timedelta(seconds=4)
-BACKOFF = timedelta(seconds=425)
-DEADLINE = timedelta(seconds=185)
+from tests.integration.scenarios import times
+from tests.integration.scenarios.options import OPTIONS
+
+# A node that is no later than this is on time.
+PUNCTUAL = timedelta(seconds=2)
+RETRY_LATER = timedelta(seconds=75)
 
 # They share the database. The first is the default of schedules.
 ENVIRONMENTS = ("production", "staging")
@@ -23,7 +22,7 @@ ORIGINS = ("scheduled", "catch-up", "one-off", "manual", "run --at", "backfill",
 EVENTS = (
     *("automatic retry", "manual retry", "recovery", "overlap", "jitter", "pause", "edit"),
     *("deletion", "deletion during the run", "pruning", "silence", "long break", "environment"),
-    "cancellation",
+    *("cancellation", "overrun", "timeout"),
 )
 
 
@@ -41,21 +40,25 @@ def show(value: object) -> str:
         return f"{value:%d %b %H:%M:%S.%f}"[:-3]
     if isinstance(value, dict):
         return "{" + ", ".join(f"{name}: {show(each)}" for name, each in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(show, value))}]"
     return str(value)
 
 
 @dataclass(eq=False)
 class Schedule:
     key: str
-    # An interval counted from 1970, a one-off's time, or None for a follower.
-    when: timedelta | datetime | None
+    when: times.When
     # The job, and the schedule options that were given.
     options: dict[str, Any]
     links: list[tuple[str, Schedule]] = field(default_factory=list)
-    parent: Schedule | None = None
     # Each scheduled time up to this one has been run or skipped.
-    decided_until: datetime = START
+    decided_until: datetime = times.EPOCH
     is_paused: bool = False
+    paused_until: datetime | None = None
+    resumed_at: datetime = times.EPOCH
+    # When something last happened that no prediction could know.
+    disturbed_at: datetime = times.EPOCH
     is_deleted: bool = False
     # A one-off that pruning may have deleted.
     may_have_expired: bool = False
@@ -64,6 +67,24 @@ class Schedule:
 
     def __str__(self) -> str:
         return self.key
+
+    def __getitem__(self, name: str) -> Any:
+        return self.options.get(name, OPTIONS[name].default)
+
+    def duration(self, name: str) -> timedelta | None:
+        return self[name] and timedelta(seconds=self[name])
+
+    @property
+    def overlap(self) -> str:
+        return self.options.get("overlap", "queue_all" if self.is_one_off else "skip")
+
+    @property
+    def max_active(self) -> float:
+        return self["max_active"] or (math.inf if self.overlap == "allow" else 1)
+
+    def scope(self, arguments: dict[str, Any] | None = None) -> str:
+        """Return the name that runs share if they can overlap."""
+        return self["concurrency_key"].format(**arguments or self.options["arguments"]) or self.key
 
     @property
     def is_one_off(self) -> bool:
@@ -76,17 +97,6 @@ class Schedule:
     def recipients(self) -> set[str]:
         return set(self.options.get("notify", "").split() or DEFAULT_RECIPIENTS)
 
-    @property
-    def root(self) -> Schedule:
-        return self.parent.root if self.parent else self
-
-    def times(self, after: datetime, until: datetime) -> list[datetime]:
-        """Return the scheduled times in (after, until]."""
-        if not isinstance(self.when, timedelta):
-            return [self.when] if self.when and after < self.when <= until else []
-        first = after - (after - datetime(1970, 1, 1, tzinfo=UTC)) % self.when + self.when
-        return [first + count * self.when for count in range((until - first) // self.when + 1)]
-
 
 @dataclass(eq=False)
 class Run:
@@ -97,7 +107,17 @@ class Run:
     arguments: dict[str, Any]
     delivery: str
     due_at: datetime
+    created_at: datetime
+    scope: str
+    queue: str
+    priority: int
     state: str = "queued"
+    reason: str = ""
+    result: Any = None
+    # When a scheduled time that was not missed would start if no other run were in its way.
+    planned_at: datetime | None = None
+    # Retry jitter chooses a time from this one to ``due_at``.
+    earliest_retry_at: datetime | None = None
     # Why a run that has not begun is queued: "jitter", "overlap" or "" for a free node.
     waits_for: str = ""
     # The expected ctx.parent, and the run that it describes.
@@ -110,12 +130,18 @@ class Run:
     recoveries: int = 0
     was_interrupted: bool = False
     is_asked_to_stop: bool = False
+    is_replaced: bool = False
+    # Of the latest attempt. It has no end if its node has died.
+    started_at: datetime | None = None
+    times_out_at: datetime | None = None
+    ends_at: datetime | None = None
     checkpoint: Any = None
     error: str = ""
     first_started_at: datetime | None = None
     finished_at: datetime | None = None
     may_be_pruned: bool = False
-    # Known once the job has seen them.
+    is_pruned: bool = False
+    # Known once the product has shown them.
     id: int | None = None
     idempotency_key: str | None = None
 
@@ -139,8 +165,35 @@ class Run:
         return self.origin not in ("manual", "run --at", "backfill")
 
     @property
+    def is_scheduled(self) -> bool:
+        return self.is_automatic and self.origin != "chain"
+
+    @property
     def first_in_chain(self) -> Run:
         return self.parent_run.first_in_chain if self.parent_run else self
+
+
+@dataclass(frozen=True)
+class Fleet:
+    size: int = 1
+    has_strict_locks: bool = False
+    # Empty for all queues.
+    queues: tuple[str, ...] = ()
+
+    def serves(self, queue: str) -> bool:
+        return not self.queues or queue in self.queues
+
+
+@dataclass(frozen=True)
+class Behaviour:
+    """What a job does in one attempt."""
+
+    # The name of its exception, "crash" if the nodes die, or "" if it returns.
+    error: str
+    duration: timedelta
+    saves_checkpoint: bool
+    # Whether it calls ctx.check(), and so stops on request.
+    checks: bool
 
 
 @dataclass(frozen=True)
@@ -153,6 +206,9 @@ class Message:
     run_id: int | None
     text: str
     scheduled_at: datetime | None = None
+
+    def is_about(self, run: Run) -> bool:
+        return self.run_id == run.id and self.scheduled_at in (None, run.scheduled_at)
 
 
 class Step:

@@ -149,7 +149,7 @@ def _model_of(entry: AuditEntry) -> type[models.Model] | None:
 
 
 def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
-    """Set ``changes`` on a page of entries, so that no row needs queries of its own."""
+    """Set ``changes`` on a page of entries, with shared queries."""
     changes = change_queries.read_changes(entries)
     for entry in entries:
         entry.changes = changes[entry.pk]

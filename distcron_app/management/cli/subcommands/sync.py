@@ -15,7 +15,9 @@ from distcron_app.management.cli.arguments import add_dry_run, add_user
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
+from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
+from distcron_app.queries.versions import old_node_warning
 from distcron_app.transfer.sync import SyncActor, SyncReport, SyncResult, defined_keys, sync
 
 HELP = gettext_lazy("Sync schedules defined in code to the database.")
@@ -84,12 +86,20 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         console.json("sync", dry_run=options["dry_run"], schedules=data)
     else:
         _show(console, report, dry_run=options["dry_run"])
+    _warn_about_old_nodes(console, report)
     for problem in report.problems:
         console.error(problem)
     if report.has("unusable"):
         raise Exit(FAILED, _skipped_message(report))
     if report.has("refused"):
         raise Exit(REFUSED, _skipped_message(report))
+
+
+def _warn_about_old_nodes(console: Console, report: SyncReport) -> None:
+    keys = {entry.key for entry in report.entries}
+    for schedule in Schedule.objects.filter(cron__icontains="L-").order_by("key"):
+        if schedule.key in keys and (warning := old_node_warning(schedule)):
+            console.info(f"⚠ {warning}", "yellow")
 
 
 def _check_adopted(keys: Sequence[str]) -> None:

@@ -35,7 +35,7 @@ _READ_ONLY_SECONDS = 2.0
 
 
 class Primary(NamedTuple):
-    """How often the process has retired its connections, and for which server, if known."""
+    """The number of times that the primary has changed, and its identity, if known."""
 
     generation: int = 0
     server: str = ""

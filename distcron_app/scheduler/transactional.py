@@ -50,6 +50,9 @@ logger = logging.getLogger("distcron.transactional")
 # How long an attempt waits for the transaction of an earlier one to end.
 LOCK_WAIT_SECONDS = 30.0
 _LOCK_POLL_SECONDS = 0.25
+# How long an attempt waits for the database to accept a connection.
+CONNECT_WAIT_SECONDS = 30.0
+_CONNECT_POLL_SECONDS = 0.5
 # How long to check for a commit whose response was lost. After that the node reports a failure,
 # which is rejected if the commit did go through.
 _READ_BACK_SECONDS = 60.0
@@ -124,7 +127,8 @@ def run_in_transaction(
     fields: OutcomeFields = {}
     is_written, watch = False, _ConnectionWatch()
     try:
-        if problem := atomicity_problem():  # on MySQL, this is the first query
+        _connect(context)
+        if problem := atomicity_problem():
             raise NotCommitted(_label(assignment), problem)
         with (
             contextlib.ExitStack() as until_committed,
@@ -163,6 +167,18 @@ def _interrupted(failure: OutcomeFields) -> OutcomeFields:
     if failure.get("reason") not in (Run.Reason.ERROR, Run.Reason.EXIT_CODE):
         return failure
     return failure | {"reason": Run.Reason.CONNECTION_LOST.value}
+
+
+def _connect(context: JobContext) -> None:
+    """Wait for a connection. A recovery would start at once, and be refused too."""
+    deadline = context.clock.monotonic() + CONNECT_WAIT_SECONDS
+    while True:
+        try:
+            return connection.ensure_connection()
+        except Error as error:
+            if not is_outage(error) or context.clock.monotonic() >= deadline:
+                raise
+        context.wait(_CONNECT_POLL_SECONDS)
 
 
 def _transaction_lock(assignment: Assignment) -> TransactionLock | None:

@@ -152,6 +152,12 @@ def find_violations(host, planned, history):
         "without_row": sorted(planned - rows.keys()) + sorted(begins.keys() - started.keys()),
         "succeeded_without_effect": sorted(succeeded - ends) + list(committed - ledger),
         "unknown_job": [run["id"] for run in runs if run["reason"] == "job_not_found"],
+        # The job itself never fails.
+        "not_recovered": [
+            (run["id"], run["error"])
+            for run in runs
+            if (run["delivery"], run["reason"]) == ("transactional", "error")
+        ],
         "forbidden_overlaps": [
             overlap
             for overlap in read_effects(host, "overlap")

@@ -582,7 +582,24 @@ def test_without_recoveries_the_retry_policy_decides(max_attempts, expected):
 
 
 @pytest.mark.databases("postgresql", "mysql")
-def test_a_connection_that_is_refused_before_the_job_counts_as_lost():
+def test_a_run_waits_until_the_database_accepts_its_connection(monkeypatch):
+    run, original = running(), connections["default"]
+    connections["default"] = late = original.copy()
+    late.settings_dict.update(HOST=HOST, PORT=free_port())
+    monkeypatch.setattr(
+        "distcron_app.jobs.context.JobContext.wait",
+        lambda *_: late.settings_dict.update(original.settings_dict),
+    )
+    try:
+        assert attempt(run, write).state == "succeeded"
+    finally:
+        late.close()
+        connections["default"] = original
+
+
+@pytest.mark.databases("postgresql", "mysql")
+def test_a_connection_that_stays_refused_before_the_job_counts_as_lost(monkeypatch):
+    monkeypatch.setattr("distcron_app.scheduler.transactional.CONNECT_WAIT_SECONDS", 0)
     run, original = running(), connections["default"]
     connections["default"] = unreachable = original.copy()
     unreachable.settings_dict.update(HOST=HOST, PORT=free_port())

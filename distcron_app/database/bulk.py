@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from operator import attrgetter
 from typing import Any, TypeVar
 
 from django.db import DEFAULT_DB_ALIAS, connection, connections
 from django.db.models import JSONField, Model
 from django.db.models.expressions import RawSQL
+
+from distcron_app.database.instants import InstantField
 
 T = TypeVar("T")
 Row = Sequence[Any]
@@ -27,6 +29,7 @@ MAX_ROWS = 500
 MAX_PARAMETERS = 30_000
 # At most 4 MB once encoded and escaped. MariaDB's default max_allowed_packet is 16 MB.
 MAX_CHARACTERS = 1_000_000
+_INSTANT = InstantField()
 
 
 def batches(items: Iterable[T], size: Callable[[T], int] = lambda item: 0) -> Iterator[list[T]]:
@@ -54,9 +57,10 @@ def inline_ids(ids: Collection[int]) -> RawSQL | tuple[()]:
     return RawSQL(id_list(ids), ()) if ids else ()  # noqa: S611 - integers only
 
 
-def as_utc(value: datetime | None) -> datetime | None:
-    """Return the aware value of an ``InstantField`` that was read with a cursor."""
-    return value and value.replace(tzinfo=UTC)
+def instant_reader() -> Callable[[datetime | None], Any]:
+    """Return a function that converts what a cursor reads from an ``InstantField`` to UTC."""
+    database = connections[DEFAULT_DB_ALIAS]
+    return lambda value: _INSTANT.from_db_value(value, None, database)
 
 
 def lock_rows(

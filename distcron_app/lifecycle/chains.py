@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from django.db import connection
-from django.db.models import Count, Exists, F, Min, OuterRef, Q
+from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import inline_ids, insert_instances
@@ -21,6 +21,7 @@ from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle import catching_up
+from distcron_app.lifecycle.admission import admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.overlap import (
     POLICY_FIELDS,
@@ -29,10 +30,10 @@ from distcron_app.lifecycle.overlap import (
     OverlapAction,
     Scope,
     ScopeIndex,
-    overlap_action,
     replace_runs,
 )
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
+from distcron_app.models.runs import IS_JITTER_PENDING
 
 # Validation rejects cycles, but rows written without it may contain one.
 MAX_CHAIN_DEPTH = 50
@@ -143,12 +144,13 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     )
     triggers = [trigger for trigger in triggers if trigger.key not in already_triggered]
     followers = Schedule.objects.filter(pk_in(follower_ids)).only(*_FOLLOWER_FIELDS).in_bulk()
-    batch = _FollowerBatch(followers, _follower_runs(followers.values()), database_now())
+    now = database_now()
+    batch = _FollowerBatch(followers, _follower_runs(followers.values()), now)
     for trigger in triggers:
         batch.add(trigger)
-    skipped = replace_runs(
-        batch.replaced, with_followers={scope.schedule_id for scope in batch.replaced}
-    ).parent_ids
+    replaced = replace_runs(batch.replaced, now)
+    uncount(replaced, now)
+    skipped = [run.pk for run in replaced]
     _insert(batch.rows)
     insert_instances(
         [trigger.start(run) for trigger, run in zip(batch.triggers, batch.rows, strict=True)]
@@ -262,16 +264,15 @@ class _FollowerBatch:
 
     def _queue(self, run: Run, schedule: Schedule) -> None:
         existing = self._open_runs.get(schedule.pk, OpenRuns())
-        action = overlap_action(schedule, existing)
-        details: dict[str, Any] = {"blocked_by": existing.blocked_by}
+        action, reason, details, replaces = admit(
+            schedule, existing, due_at=run.due_at, now=self._now
+        )
         if action == "skip":
-            waiting = {"waiting": existing.waiting} if existing.waiting else {}
-            _skip(run, Run.Reason.OVERLAP, details | waiting)
+            _skip(run, reason, details)
             return
-        if action == "queue":
-            run.reason, run.details = Run.Reason.OVERLAP, details
-            if schedule.overlap == Schedule.Overlap.REPLACE:
-                self._replace(_scope_of(schedule), existing)
+        run.reason, run.details = reason, details
+        if replaces and action == "queue":
+            self._replace(_scope_of(schedule), existing)
         self._open_runs[schedule.pk] = dataclasses.replace(
             existing,
             active=existing.active + (action == "start"),
@@ -317,13 +318,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     how quickly a node claims it. The claim checks again under the scope lock.
     """
     is_waiting = Q(state=Run.State.QUEUED, attempt=0, reason=Run.Reason.OVERLAP)
-    is_held_back = Q(
-        state=Run.State.QUEUED,
-        attempt=0,
-        reason=Run.Reason.NONE,
-        scheduled_at__isnull=False,
-        due_at__gt=F("scheduled_at"),
-    )
+    is_held_back = Q(IS_JITTER_PENDING, state=Run.State.QUEUED)
     in_queue = is_waiting & ~Q(trigger=Run.Trigger.MANUAL)
     is_active = ~Q(state=Run.State.QUEUED) | Q(attempt__gt=0)
     aggregates = {

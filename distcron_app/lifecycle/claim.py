@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import operator
 from collections.abc import Iterable, Sequence
 from uuid import UUID
@@ -24,15 +25,15 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
     1. Lock the concurrency keys, if any.
     2. If the node's lease is valid, lock the schedules that are unchanged since they were read.
     3. Advance their ``next_run_at`` and fencing tokens.
-    4. Apply the overlap policy.
+    4. Apply start jitter, the overlap policy and the run limit.
     5. Insert the runs.
 
     Schedules that another node has locked or advanced are ignored. Only the first decision per
     concurrency key is applied; the others stay due. At-least-once runs are inserted as running
     unless ``may_start`` is False.
 
-    Takes two round trips on PostgreSQL, or three with concurrency keys. After a DatabaseError the
-    result is unknown; use ``committed_claims`` to find out.
+    Ordinary runs take one statement on PostgreSQL. After a DatabaseError the result is unknown;
+    use ``committed_claims`` to find out.
     """
     if not decisions:
         return Claimed()
@@ -45,10 +46,19 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
         ordered = sorted(decisions, key=operator.attrgetter("schedule_id"))
         if not ordered:
             return Claimed()
-        write = claim_postgres.claim if connection.vendor == "postgresql" else claim_portable.claim
-        claimed = write(ordered, node_id, may_start=may_start)
+        claimed = _write(ordered, node_id, may_start=may_start)
         catching_up.mark_skips(catching_up.blockers_of(claimed.skipped))
         return claimed
+
+
+def _write(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> Claimed:
+    is_postgres = connection.vendor == "postgresql"
+    ordinary = [each for each in decisions if each.is_ordinary] if is_postgres else []
+    runs = claim_postgres.claim_ordinary(ordinary, node_id, may_start=may_start) if ordinary else []
+    claimed_ids = {run.schedule.schedule_id for run in runs}
+    rest = [each for each in decisions if each.schedule_id not in claimed_ids]
+    claimed = claim_portable.claim(rest, node_id, may_start=may_start) if rest else Claimed()
+    return dataclasses.replace(claimed, runs=(*runs, *claimed.runs))
 
 
 def first_per_scope(decisions: Iterable[Decision]) -> list[Decision]:

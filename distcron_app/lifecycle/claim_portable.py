@@ -1,7 +1,6 @@
-"""Claim due schedules on MySQL, MariaDB and SQLite, with a few statements per batch.
+"""Claim due schedules on any database, with a few statements per batch.
 
-The schedules are locked and read, the rules of ``claim_postgres._CLAIM_SQL`` are applied in Python,
-and the results are written in bulk.
+The schedules are locked and read, ``admission`` decides, and the results are written in bulk.
 """
 
 from __future__ import annotations
@@ -17,16 +16,24 @@ from uuid import UUID
 from django.db import connection
 
 from distcron_app.conf import current_environment
-from distcron_app.database.bulk import as_utc, batches, id_list, insert_rows, lock_rows, update_rows
-from distcron_app.database.instants import database_now
+from distcron_app.database.bulk import (
+    batches,
+    id_list,
+    insert_rows,
+    instant_reader,
+    lock_rows,
+    update_rows,
+)
+from distcron_app.lifecycle.admission import COUNT_FIELDS, Admission, admit, count, uncount
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
 from distcron_app.lifecycle.definitions import definition_digest_sql
+from distcron_app.lifecycle.nodes import claim_time
 from distcron_app.lifecycle.overlap import (
+    POLICY_FIELDS,
     OpenRuns,
     OverlapAction,
     Scope,
     open_runs,
-    overlap_action,
     replace_runs,
 )
 from distcron_app.lifecycle.types import (
@@ -39,12 +46,11 @@ from distcron_app.lifecycle.types import (
     SkippedRun,
     new_claimed_run,
 )
-from distcron_app.models import ChainLink, Node, Run, Schedule
+from distcron_app.models import ChainLink, Run, Schedule
 
 _GUARD_COLUMNS = ("state", "version", "next_run_at")
 _COUNTER_COLUMNS = ("fencing_token", "runs_planned", "max_runs", "state_reason")
-_POLICY_COLUMNS = ("kind", "overlap", "max_active", "max_queued")
-_ADVANCED_FIELDS = ("fencing_token", "runs_planned", "next_run_at", "state", "state_reason")
+_STATES = {"start": "claimed", "queue": "queued", "skip": "skipped"}
 
 # The states are literals because SQLite cannot match variables to a partial index.
 _WITH_OPEN_RUNS_SQL = """
@@ -73,72 +79,67 @@ class _Claim:
     def scope(self) -> Scope:
         return Scope(self.decision.schedule_id, self.decision.concurrency_key)
 
-    @property
-    def action(self) -> OverlapAction:
-        return overlap_action(self.policy, self.existing)
-
-    @property
-    def replaces(self) -> bool:
-        runs_now = self.decision.run_at is not None and not self.decision.is_jitter_pending
-        return runs_now and self.policy.overlap == Schedule.Overlap.REPLACE
-
 
 def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> Claimed:
     """Implement ``lifecycle.claim`` in the caller's transaction."""
     # Lock before reading anything else: under REPEATABLE READ, the first plain read takes the
     # snapshot, which must include the runs of the previous holders of these locks.
     claims = _lock_unchanged(decisions)
-    if not claims or not Node.objects.alive().filter(pk=node_id, state=Node.State.ACTIVE).exists():
+    if not claims or (now := claim_time(node_id)) is None:
         return Claimed()
     overlapping = _count_open_runs(claims)
-    claims = {
-        pk: each
+    admitted = {
+        pk: [(row, _admit(each, row, now)) for row in each.decision.rows]
         for pk, each in claims.items()
-        if each.existing.active or not each.decision.only_if_active
+        if each.decision.seen_next_run_at <= now
+        and (each.existing.active or not each.decision.only_if_active)
     }
-    update_rows(Schedule, _ADVANCED_FIELDS, {pk: _advanced(each) for pk, each in claims.items()})
-    replacing = {pk: each for pk, each in claims.items() if pk in overlapping and each.replaces}
-    replaced = replace_runs(
-        {each.scope: (each.action, each.existing) for each in replacing.values()},
-        with_followers=followed_schedules(replacing, ChainLink.Event.SKIPPED),
-    )
-    now, environment = database_now(), current_environment().name or None
+    advanced = {pk: _advanced(claims[pk], rows) for pk, rows in admitted.items()}
+    update_rows(Schedule, ("fencing_token", *COUNT_FIELDS), advanced)
+    replacing = {
+        claims[pk].scope: (admission.action, claims[pk].existing)
+        for pk in overlapping & admitted.keys()
+        for _row, admission in admitted[pk]
+        if admission.replaces
+    }
+    replaced = replace_runs(replacing, now)
+    environment = current_environment().name or None
     runs = insert_occurrences(
-        _new_run(each, planned, node_id, now, environment, may_start=may_start)
-        for each in claims.values()
-        for planned in each.decision.rows
+        _new_run(claims[pk], row, admission, node_id, now, environment, may_start=may_start)
+        for pk, rows in admitted.items()
+        for row, admission in rows
     )
+    uncount(replaced, now)
     owned = {pk: run for pk, run in runs.items() if run.state in Run.ACTIVE_STATES}
-    skipped = {pk: run for pk, run in runs.items() if run.state == Run.State.SKIPPED}
-    followers_skipped = queue_followers([*replaced.parent_ids, *_with_followers(skipped)])
+    skipped = {pk: run for pk, run in runs.items() if run.state == "skipped"}
+    followers_skipped = queue_followers([*(run.pk for run in replaced), *_with_followers(skipped)])
     return Claimed(
         runs=tuple(_claimed(pk, run, claims[run.schedule_id]) for pk, run in owned.items()),
         skipped=tuple(_skipped(pk, run, claims[run.schedule_id]) for pk, run in skipped.items()),
-        also_skipped=replaced.skipped_count + followers_skipped,
+        also_skipped=len(replaced) + followers_skipped,
     )
 
 
 def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     """Lock the available schedules, and return by id those that are as the node read them."""
     by_id = {decision.schedule_id: decision for decision in decisions}
-    columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *_POLICY_COLUMNS, *SNAPSHOT_COLUMNS)
+    columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *POLICY_FIELDS)
     selected = (
         definition_digest_sql(connection.vendor, Schedule._meta.db_table),
         *map(connection.ops.quote_name, columns),
     )
-    claims = {}
+    claims, as_utc = {}, instant_reader()
     for row in lock_rows(Schedule, selected, by_id, skip_locked=True):
         digest, state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
-        kind, overlap, max_active, max_queued, *row = row
-        pk, key, name, job, arguments, *others = row
+        pk, key, name, job, arguments, *others = row[: len(SNAPSHOT_COLUMNS)]
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
         if (state, version, as_utc(next_run_at)) == seen and decision.digest in (None, digest):
             claims[pk] = _Claim(
                 decision=decision,
                 schedule=ScheduleSnapshot(pk, key, name, job, json.loads(arguments), *others),
-                policy=_overlap_policy(kind, overlap, max_active, max_queued),
+                policy=_overlap_policy(*row[len(SNAPSHOT_COLUMNS) :]),
                 fencing_token=fencing_token + 1,
                 runs_planned=runs_planned,
                 max_runs=max_runs,
@@ -148,9 +149,9 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
 
 
 @functools.lru_cache
-def _overlap_policy(kind: str, overlap: str, max_active: int | None, max_queued: int) -> Schedule:
+def _overlap_policy(*values: Any) -> Schedule:
     """Return an unsaved schedule with the fields that ``overlap_action`` reads."""
-    return Schedule(kind=kind, overlap=overlap, max_active=max_active, max_queued=max_queued)
+    return Schedule(**dict(zip(POLICY_FIELDS, values, strict=True)))
 
 
 def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:
@@ -166,30 +167,34 @@ def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:
     return ids
 
 
-def _advanced(claim: _Claim) -> tuple[Any, ...]:
-    """Return the schedule's new values of ``_ADVANCED_FIELDS``."""
-    decision = claim.decision
-    planned = claim.runs_planned + len(decision.queue)
-    if decision.run_at is not None and (decision.is_jitter_pending or claim.action != "skip"):
-        planned += 1
-    counters = (claim.fencing_token, planned)
-    if decision.next_run_at is None or (claim.max_runs is not None and planned >= claim.max_runs):
-        # The lazy text is translated once, when the batch is written.
-        return (*counters, None, Schedule.State.EXHAUSTED, Schedule.EXHAUSTED_REASON)
-    return (*counters, decision.next_run_at, Schedule.State.ACTIVE, claim.state_reason)
+def _admit(claim: _Claim, row: PlannedRow, now: datetime) -> Admission:
+    if row.reason:  # decided by the planner
+        action: OverlapAction = "queue" if row.reason == Run.Reason.CATCH_UP else "skip"
+        return Admission(action, row.reason, row.details)
+    return admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
+
+
+def _advanced(claim: _Claim, rows: Iterable[tuple[PlannedRow, Admission]]) -> tuple[Any, ...]:
+    return claim.fencing_token, *count(
+        [admission for _row, admission in rows],
+        runs_planned=claim.runs_planned,
+        max_runs=claim.max_runs,
+        next_run_at=claim.decision.next_run_at,
+        state_reason=claim.state_reason,
+    )
 
 
 def _new_run(
     claim: _Claim,
     planned: PlannedRow,
+    admission: Admission,
     node_id: UUID,
     now: datetime,
     environment: str | None,
     *,
     may_start: bool,
 ) -> NewRun:
-    schedule = claim.schedule
-    state, reason, details = _initial_state(claim, planned, now)
+    schedule, state = claim.schedule, _STATES[admission.action]
     starts = (
         state == "claimed" and may_start and schedule.delivery == Schedule.Delivery.AT_LEAST_ONCE
     )
@@ -205,8 +210,8 @@ def _new_run(
         priority=schedule.priority,
         concurrency_key=planned.concurrency_key,
         state="running" if starts else state,
-        reason=reason,
-        details=details,
+        reason=admission.reason,
+        details=admission.details,
         attempt=1 if starts else 0,
         fencing_token=claim.fencing_token,
         owner_token=planned.owner_token if state == "claimed" else "",
@@ -217,25 +222,6 @@ def _new_run(
         finished_at=now if state == "skipped" else None,
         environment=environment,
     )
-
-
-def _initial_state(
-    claim: _Claim, planned: PlannedRow, now: datetime
-) -> tuple[str, str, dict[str, Any] | None]:
-    """Return the state, reason and details of a new run."""
-    if planned.reason == Run.Reason.CATCH_UP:
-        return "queued", planned.reason, None
-    if planned.reason:
-        return "skipped", planned.reason, planned.details
-    if planned.due_at > max(planned.scheduled_at, now):
-        return "queued", "", None
-    match claim.action:
-        case "queue":
-            return "queued", Run.Reason.OVERLAP, {"blocked_by": claim.existing.blocked_by}
-        case "skip":
-            return "skipped", Run.Reason.OVERLAP, claim.existing.skip_details
-        case "start":
-            return "claimed", "", None
 
 
 def _with_followers(skipped: Mapping[int, NewRun]) -> list[int]:
@@ -311,14 +297,16 @@ def insert_occurrences(runs: Iterable[NewRun]) -> dict[int, NewRun]:
     wanted = {(run.schedule_id, run.scheduled_at.astimezone(UTC)): run for run in runs}
     # In key order: two batches that insert in different orders deadlock on InnoDB.
     new = sorted(wanted.keys() - _run_ids(wanted).keys())
-    insert_rows(Run, NewRun._fields, [wanted[key] for key in new])
+    rows = [wanted[key] for key in new]
+    if returned := insert_rows(Run, NewRun._fields, rows):
+        return dict(zip(returned, rows, strict=True))
     # MySQL has no RETURNING, and the ids of one statement need not be consecutive.
     ids = _run_ids(new)
     return {ids[key]: wanted[key] for key in new}
 
 
 def _run_ids(occurrences: Iterable[_Occurrence]) -> dict[_Occurrence, int]:
-    field = Run._meta.get_field("scheduled_at")
+    field, as_utc = Run._meta.get_field("scheduled_at"), instant_reader()
     found: dict[_Occurrence, int] = {}
     with connection.cursor() as cursor:
         for batch in batches(occurrences):
@@ -333,5 +321,5 @@ def _run_ids(occurrences: Iterable[_Occurrence]) -> dict[_Occurrence, int]:
                 [field.get_db_prep_value(at, connection) for at in by_time],
             )
             for pk, schedule_id, at in cursor.fetchall():
-                found[schedule_id, at.replace(tzinfo=UTC)] = pk
+                found[schedule_id, as_utc(at)] = pk
     return found

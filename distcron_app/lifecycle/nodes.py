@@ -11,7 +11,7 @@ import dataclasses
 import os
 import socket
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 from django.db import transaction
@@ -275,3 +275,14 @@ def _suspect_after() -> timedelta:
 
 def _lease(config: Config) -> timedelta:
     return timedelta(seconds=config.node_lease_seconds)
+
+
+def claim_time(node_id: UUID) -> datetime | None:
+    """Return the database's time, or None if the node is not both alive and active."""
+    return next((now for (now,) in _claim_time(node_id).rows()), None)
+
+
+@compiled
+def _claim_time(node_id: UUID) -> QuerySet[Any, Any]:
+    node = Node.objects.alive().filter(pk=node_id, state=Node.State.ACTIVE)
+    return node.order_by().values_list(DatabaseNow())

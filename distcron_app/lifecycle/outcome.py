@@ -23,10 +23,10 @@ from django.db.models import F, QuerySet
 
 from distcron_app.database.bulk import (
     Row,
-    as_utc,
     batches,
     inline_ids,
     insert_instances,
+    instant_reader,
     lock_rows,
     update_instances,
     update_rows,
@@ -411,7 +411,7 @@ def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | 
         return set()
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])
-    now = database_now()
+    now, as_utc = database_now(), instant_reader()
     rows = {
         pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)
         for pk, (attempt, first_started_at) in owned.items()
@@ -438,6 +438,7 @@ def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
     )
     followed = followed_schedules({schedule_id for schedule_id, *_ in owned.values()} - {None})
     rows, checkpoints, accepted = {}, {}, {}
+    as_utc = instant_reader()
     for pk, (schedule_id, state, started_at, percent, has_checkpoint) in owned.items():
         report = by_id[pk]
         is_late, has_succeeded = state == "lost", report.state == "succeeded"

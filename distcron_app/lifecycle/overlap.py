@@ -1,19 +1,17 @@
-"""Overlap policies: start, queue or skip a run, depending on the open runs in its scope.
-
-``claim_postgres._CLAIM_SQL`` implements the same rules in SQL, and a test compares the two.
-"""
+"""Overlap policies: start, queue or skip a run, depending on the open runs in its scope."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
 from django.db import models
 
-from distcron_app.database.bulk import inline_ids
+from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.database.exact import ExactText
-from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
 
 # Stored in Run.cancel_cause and matched for translation, so the text must not change.
@@ -199,40 +197,45 @@ def _count_open_runs(column: str, values: object) -> dict[Any, list[_RunCounts]]
     return grouped
 
 
-class Replaced(NamedTuple):
-    """The number of skipped runs, and the ids of those that may trigger followers."""
-
-    skipped_count: int
-    parent_ids: list[int]
+# Chained runs that are not claimed yet are replaced too.
+_IS_REPLACEABLE = _IN_QUEUE | models.Q(
+    state=Run.State.QUEUED, attempt=0, reason=Run.Reason.NONE, trigger=Run.Trigger.CHAIN
+)
+_IS_STOPPABLE = models.Q(state__in=Run.ACTIVE_STATES, cancel_requested_at=None, backfill=None)
 
 
 def replace_runs(
-    overlapped: Mapping[Scope, tuple[OverlapAction, OpenRuns]], *, with_followers: Collection[int]
-) -> Replaced:
-    """Apply the "replace" policy: skip waiting runs and ask blocking runs to stop.
+    overlapped: Mapping[Scope, tuple[OverlapAction, OpenRuns]], now: datetime
+) -> list[Run]:
+    """Apply the "replace" policy: ask blocking runs to stop, and skip and return waiting ones.
 
     Queued manual runs and backfill runs are kept, since a newer occurrence is no substitute for
-    them. Ids are collected for the schedules in ``with_followers`` and for scopes with a
-    concurrency key.
+    them. The number of statements does not depend on the number of scopes.
     """
-    count = 0
-    now = database_now() if overlapped else None
-    skipped: list[int] = []
-    for scope, (action, runs) in overlapped.items():
-        existing = runs_in_scope(scope)
-        # Chained runs that are not claimed yet are replaced too.
-        chained = models.Q(reason=Run.Reason.NONE, trigger=Run.Trigger.CHAIN)
-        waiting = existing.filter(_IN_QUEUE | chained & models.Q(state=Run.State.QUEUED, attempt=0))
-        if scope.key or scope.schedule_id in with_followers:
-            skipped += waiting.select_for_update().order_by("pk").values_list("pk", flat=True)
-        count += waiting.update(
-            state=Run.State.SKIPPED,
-            reason=Run.Reason.OVERLAP,
-            finished_at=now,
-            details={"blocked_by": runs.blocked_by if runs.active else None, "replaced": True},
-        )
-        if action == "queue":
-            existing.filter(
-                state__in=Run.ACTIVE_STATES, cancel_requested_at=None, backfill=None
-            ).update(cancel_requested_at=now, cancel_cause=REPLACE_CAUSE)
-    return Replaced(count, skipped)
+    if not overlapped:
+        return []
+    index = ScopeIndex(overlapped)
+    affected = Run.objects.open().filter(_IS_REPLACEABLE | _IS_STOPPABLE).order_by()
+    rows = affected.values_list("pk", "state", "schedule_id", "concurrency_key")
+    blockers: dict[int, int | None] = {}
+    stopping: list[int] = []
+    for pk, state, schedule_id, key in (
+        *rows.filter(schedule__in=inline_ids({scope.schedule_id for scope in overlapped})),
+        *rows.filter(concurrency_key__in={scope.key for scope in overlapped if scope.key}),
+    ):
+        for scope in index.affected_by(Scope(schedule_id or 0, key)):
+            action, runs = overlapped[scope]
+            if state == Run.State.QUEUED:
+                blockers[pk] = runs.blocked_by if runs.active else None
+            if action == "queue":
+                stopping.append(pk)  # also if it is queued, since it may be claimed meanwhile
+    waiting = Run.objects.select_for_update().filter(pk_in(blockers), _IS_REPLACEABLE)
+    skipped = list(waiting.only("schedule", "trigger").order_by("pk")) if blockers else []
+    for run in skipped:
+        run.state, run.reason, run.finished_at = Run.State.SKIPPED, Run.Reason.OVERLAP, now
+        run.details = {"blocked_by": blockers[run.pk], "replaced": True}
+    update_instances(skipped, ["state", "reason", "finished_at", "details"])
+    if stopping:
+        active = Run.objects.filter(pk_in(stopping), _IS_STOPPABLE)
+        active.update(cancel_requested_at=now, cancel_cause=REPLACE_CAUSE)
+    return skipped

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
@@ -11,12 +13,13 @@ from django.db import connection, transaction
 
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
-from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lifecycle import catching_up
+from distcron_app.lifecycle.admission import Admission, admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
-from distcron_app.lifecycle.chains import has_followers, queue_followers
+from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
+from distcron_app.lifecycle.nodes import claim_time
 from distcron_app.lifecycle.overlap import (
     POLICY_FIELDS,
     OpenRuns,
@@ -35,20 +38,23 @@ from distcron_app.lifecycle.types import (
 )
 from distcron_app.models import (
     Backfill,
-    ChainLink,
-    Node,
     Run,
     Schedule,
 )
 
 
-def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
+def claim_queued(
+    owner_tokens: Mapping[int, str], node_id: UUID, *, only_if_active: Collection[int] = ()
+) -> Claimed:
     """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens.
 
     A run stays queued while its scope is at the concurrency limit, or its backfill is. A run
     delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
     paused meanwhile. Scopes and schedules are locked first, as in ``claim``, so each function sees
     the other's runs.
+
+    The node has no lock or slot for the run ids in ``only_if_active``. They are never claimed, but
+    get their overlap decision if another run is in their way.
     """
     if not owner_tokens:
         return Claimed()
@@ -60,8 +66,8 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
         rows = {
             pk: schedule_id for pk, schedule_id, key, _backfill in candidates if key in locked_keys
         }
-        schedules = _lock_schedules(set(rows.values()), node_id)
-        if not schedules:
+        schedules = _lock_schedules(set(rows.values()))
+        if not schedules or (now := claim_time(node_id)) is None:
             return Claimed()
         counts = open_runs(
             [Scope(pk or 0, key) for _id, pk, key, _backfill in candidates if key in locked_keys]
@@ -70,13 +76,13 @@ def claim_queued(owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
         run_ids = [pk for pk, schedule_id in rows.items() if schedule_id in schedules]
         locked = (
             Run.objects.select_for_update(skip_locked=_can_skip_locked())
-            .filter(pk_in(run_ids), state="queued", due_at__lte=DatabaseNow())
+            .filter(pk_in(run_ids), state="queued", due_at__lte=now)
             .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
             .order_by("id")
         )
-        batch = _Batch(schedules, counts, backfills)
+        batch = _Batch(schedules, counts, backfills, now)
         for run in locked:
-            batch.decide(run)
+            batch.decide(run, may_claim=run.pk not in only_if_active)
         return batch.write(owner_tokens, node_id)
 
 
@@ -88,23 +94,20 @@ class _Batch:
         schedules: Mapping[int, Schedule],
         counts: dict[Scope, OpenRuns],
         backfills: dict[int, Backfill],
+        now: datetime,
     ) -> None:
         self.schedules, self.counts, self.backfills = schedules, counts, backfills
         self.backfill_counts = Counter(active_counts(backfills))
         self.scopes = ScopeIndex(counts)
-        self.now = database_now()
+        self.now = now
         self.claimed: list[Run] = []
         self.decided: list[Run] = []
-        self.ended: list[int] = []
-        self.also_skipped = 0
+        self.replacing: dict[Scope, tuple[OverlapAction, OpenRuns]] = {}
 
-    def decide(self, run: Run) -> None:
+    def decide(self, run: Run, *, may_claim: bool) -> None:
         """Claim the run, skip it or leave it queued."""
         schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
         backfill_id = run.backfill_id or 0
-        action = overlap_action(
-            schedule, existing, has_begun=run.attempt > 0, was_queued=not run.is_jitter_pending
-        )
         if run.is_undecided and schedule.state == Schedule.State.PAUSED:
             self._skip(run, Run.Reason.PAUSED, None)
             return
@@ -113,42 +116,43 @@ class _Batch:
         ):
             return
         if run.is_jitter_pending:
-            self._apply_overlap(run, schedule, action, existing)
-        if action == "start":
+            admission = admit(schedule, existing, due_at=run.due_at, now=self.now)
+            action = admission.action
+            if may_claim or action != "start":
+                self._apply(run, admission, existing)
+        else:
+            action = overlap_action(schedule, existing, has_begun=run.attempt > 0, was_queued=True)
+        if may_claim and action == "start":
             self.claimed.append(run)
             self._count_as_active(run)
             self.backfill_counts[backfill_id] += 1
 
     def write(self, owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
         """Store the decisions, and queue the followers of the runs that they ended."""
-        schedules = self.schedules
+        schedules, now = self.schedules, self.now
+        runs = _write_queued_claims(self.claimed, schedules, owner_tokens, node_id, now)
+        # Before the replacing runs are stored as waiting, or they would replace themselves.
+        replaced = replace_runs(self.replacing, now)
         update_instances(self.decided, ["state", "reason", "details", "finished_at"])
         skipped = [run for run in self.decided if run.state == Run.State.SKIPPED]
+        uncount([*replaced, *skipped], now)
         reported = tuple(_to_skipped_run(run, schedules[run.schedule_id or 0]) for run in skipped)
         catching_up.mark_skips(catching_up.blockers_of(reported))
-        followed = _with_skip_followers(schedules)
-        parents = [*self.ended, *(run.pk for run in skipped if run.schedule_id in followed)]
+        followers_skipped = queue_followers([run.pk for run in (*replaced, *skipped)])
         return Claimed(
-            also_skipped=self.also_skipped + queue_followers(parents),
-            runs=tuple(_write_queued_claims(self.claimed, schedules, owner_tokens, node_id)),
-            skipped=reported,
+            runs=tuple(runs), skipped=reported, also_skipped=len(replaced) + followers_skipped
         )
 
-    def _apply_overlap(
-        self, run: Run, schedule: Schedule, action: OverlapAction, existing: OpenRuns
-    ) -> None:
-        if schedule.overlap == Schedule.Overlap.REPLACE:
-            replaced = replace_runs(
-                {_scope_of(run): (action, existing)},
-                with_followers=_with_skip_followers(self.schedules),
-            )
-            self.ended += replaced.parent_ids
-            self.also_skipped += replaced.skipped_count
-        if action == "queue":
-            run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": existing.blocked_by}
+    def _apply(self, run: Run, admission: Admission, existing: OpenRuns) -> None:
+        scope = _scope_of(run)
+        if admission.replaces:
+            self.replacing[scope] = (admission.action, existing)
+        if admission.action == "skip":
+            self._skip(run, admission.reason, admission.details)
+        elif admission.action == "queue":
+            run.reason, run.details = admission.reason, admission.details
             self.decided.append(run)
-        elif action != "start":
-            self._skip(run, Run.Reason.OVERLAP, existing.skip_details)
+            self.counts[scope] = dataclasses.replace(existing, waiting=existing.waiting + 1)
 
     def _count_as_active(self, run: Run) -> None:
         """Add a claimed run to the counts that the rest of the batch is checked against."""
@@ -192,23 +196,15 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
     )
 
 
-def _lock_schedules(schedule_ids: Collection[int | None], node_id: UUID) -> dict[int, Schedule]:
-    """Lock the available schedules in key order, or none if the node is not alive and active."""
-    if not Node.objects.alive().filter(pk=node_id, state=Node.State.ACTIVE).exists():
-        return {}
+def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]:
+    """Lock the available schedules in key order."""
     rows = (
         Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
         .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
         .only(*SCHEDULE_FIELDS, *POLICY_FIELDS, "state", "fencing_token")
-        .annotate(is_followed=has_followers("pk", ChainLink.Event.SKIPPED))
         .order_by("pk")
     )
     return {schedule.pk: schedule for schedule in rows}
-
-
-def _with_skip_followers(schedules: Mapping[int, Any]) -> set[int]:
-    """Return the ids of the schedules whose skipped runs trigger another schedule."""
-    return {pk for pk, schedule in schedules.items() if schedule.is_followed}
 
 
 def _can_skip_locked() -> bool:
@@ -220,8 +216,9 @@ def _write_queued_claims(
     schedules: Mapping[int, Schedule],
     owner_tokens: Mapping[int, str],
     node_id: UUID,
+    now: datetime,
 ) -> list[ClaimedRun]:
-    now, environment = database_now(), current_environment().name or None
+    environment = current_environment().name or None
     for run in runs:
         schedule = schedules[run.schedule_id or 0]
         schedule.fencing_token += 1

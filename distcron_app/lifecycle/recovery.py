@@ -17,6 +17,7 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
+from distcron_app.lifecycle.admission import uncount
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.interruptions import report_interrupted
 from distcron_app.lifecycle.outcome import lock_owned, store_attempts
@@ -260,6 +261,7 @@ def expire() -> int:
         for run in expired:
             run.state, run.reason, run.finished_at = Run.State.SKIPPED, Run.Reason.EXPIRED, now
         _write(expired)
+        uncount(expired, now)
         return len(expired) + queue_followers([run.pk for run in expired])
 
     return sum(change_each(Run.objects.filter(state=Run.State.QUEUED, attempt=0), late, skip))

@@ -36,6 +36,10 @@ from distcron_app.models.schedules import Schedule
 
 # Sorts after every priority.
 _LAST_RANK = 1000
+# ``Run.is_jitter_pending`` as a filter.
+IS_JITTER_PENDING = Q(
+    scheduled_at__isnull=False, due_at__gt=models.F("scheduled_at"), attempt=0, reason=""
+)
 
 
 @compat.old_members
@@ -209,10 +213,9 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         has_no_key = Q(concurrency_key="")
         is_at_limit = Q(has_no_key, schedule__in=schedules) | Q(~has_no_key, exactly__in=scopes)
         has_capacity = Q(attempt__gt=0) | ~is_at_limit
-        has_jitter = Q(due_at__gt=models.F("scheduled_at"), attempt=0, reason="")
         return self.annotate(
             executing_count=Coalesce(count, 0), limit=limit, exactly=exact_key
-        ).filter(has_jitter | Q(has_capacity, executing_count__lt=models.F("limit")))
+        ).filter(IS_JITTER_PENDING | Q(has_capacity, executing_count__lt=models.F("limit")))
 
     def orphaned(self) -> RunQuerySet:
         """Return claimed and running runs whose node is dead or stopped."""

@@ -168,7 +168,8 @@ class Dispatcher:
         """Claim the queued runs (manual, requeued, recovered or backfill) that are due.
 
         ``capacity`` and ``reserved`` are as in ``tick``. All nodes read the same runs, so a node
-        that gets none of the first batch tries the next one.
+        that gets none of the first batch tries the next one. Even without capacity, it decides
+        the overlaps of its active runs with those whose start jitter has ended.
         """
         blocked_levels = self.gate.blocked_levels()
         self._locked_runs.refresh()
@@ -178,6 +179,10 @@ class Dispatcher:
         backfill_rows = self._reader.backfill_runs(wanted, reserved, without=blocked_levels)
         # Last, so that the regular runs of the same schedule go first.
         rows += backfill_rows
+        if capacity <= 0:
+            rows += self._reader.queued_when_full(
+                self._leases.schedules(), scopes=self._holds_scopes, without=blocked_levels
+            )
         self.has_queued = bool(rows)
         if rows:
             self._database_time = rows[0].now
@@ -186,7 +191,8 @@ class Dispatcher:
             self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
         )
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
-        claimed = Claimed()
+        overlapping = dict.fromkeys(self._select_overlapping(due), "")
+        claimed = self._write_runs(overlapping, node_id) if overlapping else Claimed()
         for _batch in range(batches):
             if claimed.runs or not (selected := self._select_queued(due, capacity, reserved)):
                 break
@@ -211,6 +217,10 @@ class Dispatcher:
         runs = lifecycle.committed_claims(list(self._unconfirmed), node_id)
         return list(self._confirm([Claimed(runs=tuple(runs))], active_here).runs)
 
+    @property
+    def _holds_scopes(self) -> bool:
+        return any(map(is_scope_lock, self._leases.names()))
+
     def _read_due(self, capacity: int, reserved: int, shard: Shard) -> list[DueSchedule]:
         blocked_levels = self.gate.blocked_levels()
         self._locked_schedules.refresh()
@@ -223,9 +233,11 @@ class Dispatcher:
                 shard=shard,
                 at=self._database_time,
             )
-        scopes = any(map(is_scope_lock, self._leases.names()))
         return self._reader.schedules_when_full(
-            self._leases.schedules(), scopes=scopes, urgent=reserved > 0, without=blocked_levels
+            self._leases.schedules(),
+            scopes=self._holds_scopes,
+            urgent=reserved > 0,
+            without=blocked_levels,
         )
 
     def _due_and_wait(self, rows: Sequence[DueSchedule]) -> tuple[list[DueSchedule], float]:
@@ -239,8 +251,8 @@ class Dispatcher:
             return [row for row in due if row.lock_name not in finishing], 0.0
         return due, wait
 
-    def _finishing(self, due: Sequence[DueSchedule]) -> set[str]:
-        """Return the locks of due schedules that an ended job still holds, which is no overlap."""
+    def _finishing(self, due: Sequence[DueSchedule | QueuedRun]) -> set[str]:
+        """Return the locks of due work that an ended job still holds, which is no overlap."""
         held = self._leases.names().keys() & (row.lock_name for row in due)
         return held and held & self._leases.names_of(self._ended_runs())
 
@@ -256,7 +268,9 @@ class Dispatcher:
                 continue
             if row.lock_name in held:
                 delay = delays.get(row.lock_name, 0.0)
-                if not _waits_for_predecessor(row, held[row.lock_name], delay, self._config):
+                if not _waits_for_predecessor(
+                    row.next_run_at, row.now, held[row.lock_name], delay, self._config
+                ):
                     overlapping.append(row)
             elif not self.gate.is_backing_off(row):
                 free.append(row)
@@ -280,6 +294,27 @@ class Dispatcher:
         if own or len(rows) <= self._config.slots:
             return own or rows
         return [row for row in rows if row.now - row.next_run_at > HEAD_START]
+
+    def _select_overlapping(self, due: Sequence[QueuedRun]) -> list[QueuedRun]:
+        """Return the first run of each scope whose start jitter ended during a run on this node."""
+        pending = [row for row in due if row.is_jitter_pending]
+        held = self._leases.names() if pending else {}
+        pending = [row for row in pending if row.lock_name in held]
+        if not pending:
+            return []
+        finishing, delays = self._finishing(pending), self._leases.start_delays()
+        selected = [
+            row
+            for name, row in {row.lock_name: row for row in reversed(pending)}.items()
+            if name not in finishing
+            and not _waits_for_predecessor(
+                row.due_at, row.now, held[name], delays.get(name, 0.0), self._config
+            )
+        ]
+        if len(selected) < len(pending):
+            wait = BACKLOG_BACKOFF_SECONDS if selected or finishing else BACKOFF_SECONDS
+            self.queued_wait_seconds = min(self.queued_wait_seconds, wait)
+        return selected
 
     def _select_queued(
         self, due: Sequence[QueuedRun], capacity: int, reserved: int
@@ -306,10 +341,10 @@ class Dispatcher:
         due_count: int,
         wait: float,
     ) -> Tick:
-        foreign = self._planner.for_other_nodes(selected)
-        if foreign and self._reader.skip_unknown_jobs():
+        unknown = self._planner.for_other_nodes(selected)
+        if unknown and self._reader.skip_unknown_jobs():
             wait = 0.0
-        rows = {row.pk: row for row in selected if row.pk not in foreign}
+        rows = {row.pk: row for row in selected if row.pk not in unknown}
         decisions, errors = self._planner.decide(list(rows.values()))
         invalid = self._mark_invalid(rows, errors)
         claimed, lost_races, rejected, met_locks = self._claim_schedules(
@@ -405,25 +440,32 @@ class Dispatcher:
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
         acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
-        tokens: dict[int, str] = {}
+        tokens: dict[QueuedRun, str] = {}
         for row, request in requests.items():
             grant = acquired.get(request.owner_token)
             if grant or self.gate.may_bypass(request, (row.now - row.due_at).total_seconds()):
-                tokens[row.pk] = request.owner_token
+                tokens[row] = request.owner_token
                 self._unconfirmed[request.owner_token] = grant or request
         if not tokens:
             # The holders of the locks are about to release them or to start these runs.
             self.queued_wait_seconds = min(self.queued_wait_seconds, backoff_seconds())
+        return self._write_runs(tokens, node_id)
+
+    def _write_runs(self, tokens: Mapping[QueuedRun, str], node_id: UUID) -> Claimed:
+        """Claim runs with their owner tokens. One without a token gets only an overlap decision."""
+        unlocked = {row.pk for row, token in tokens.items() if not token}
         parts: list[Claimed] = []
         self._locked_runs.writes.write(
-            list(tokens.items()),
-            lambda batch: parts.append(lifecycle.claim_queued(dict(batch), node_id)),
+            [(row.pk, token) for row, token in tokens.items()],
+            lambda batch: parts.append(
+                lifecycle.claim_queued(dict(batch), node_id, only_if_active=unlocked)
+            ),
             key=operator.itemgetter(0),
             settle=lambda item, cause: fail_queued(item[0], cause),
         )
-        left = tokens.keys() - {run.run_id for part in parts for run in part.runs}
+        claimed = {run.run_id for part in parts for run in part.runs}
         if self._locked_runs.examine(
-            {row.pk: row.concurrency_key for row in rows if row.pk in left}
+            {row.pk: row.concurrency_key for row in tokens if row.pk not in claimed}
         ):
             self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
         return self._confirm(parts)
@@ -458,9 +500,9 @@ class Dispatcher:
 
 
 def _waits_for_predecessor(
-    row: DueSchedule, running_since: datetime, delay_seconds: float, config: Config
+    due_at: datetime, now: datetime, running_since: datetime, delay_seconds: float, config: Config
 ) -> bool:
-    """Return True if the schedule was already due when its active run began a moment ago.
+    """Return True if a run was already due when the active run began a moment ago.
 
     That is a backlog and not an overlap: after a stall, the runs of a short job execute
     sequentially. A longer run does count as overlapping, or a slow job would never catch up.
@@ -468,11 +510,11 @@ def _waits_for_predecessor(
     Runs that have waited for a trigger get its interval to catch up. A later run also waits for
     as long as the trigger delayed the active one, which overlaps only if it would have anyway.
     """
-    if row.late_seconds < min(delay_seconds, config.trigger_interval_seconds):
+    if (now - due_at).total_seconds() < min(delay_seconds, config.trigger_interval_seconds):
         return True
-    active_seconds = (row.now - running_since).total_seconds()
+    active_seconds = (now - running_since).total_seconds()
     limit = OVERLAP_GRACE_SECONDS + config.trigger_interval_seconds
-    return row.next_run_at <= running_since and active_seconds <= limit
+    return due_at <= running_since and active_seconds <= limit
 
 
 def _highest_priority(rows: Iterable[DueSchedule], count: int) -> list[DueSchedule]:

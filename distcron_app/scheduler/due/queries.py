@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, NamedTuple
 
@@ -23,6 +23,7 @@ from django.db.models.functions import Mod
 from django.db.models.lookups import Exact
 
 from distcron_app.conf import Environment
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.jobs import registry
@@ -37,7 +38,7 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
-from distcron_app.models.runs import next_backfill_runs, unindexed
+from distcron_app.models.runs import IS_JITTER_PENDING, next_backfill_runs, unindexed
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
     QueuedRun,
@@ -55,6 +56,7 @@ _QUEUED_COLUMNS = (
     "schedule__overlap",
     "schedule__max_active",
     "job",
+    "pending",
 )
 
 
@@ -147,11 +149,16 @@ class RunFilter(NamedTuple):
     environment: Environment = Environment()
 
     def runs(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
+        return self.columns(queued.startable())
+
+    def columns(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
+        """Select the fields of ``QueuedRun``, whether or not other runs are in the way."""
         # An inner join, so that a poll can skip locked schedules.
         queued = self.candidates(queued).filter(schedule__state__isnull=False)
         queued = queued.filter(self.lane.condition("schedule__"))
-        startable = queued.startable().exclude(schedule__lock_level__in=self.without)
-        return startable.annotate(now=DatabaseNow()).values_list(*_QUEUED_COLUMNS)
+        queued = queued.exclude(schedule__lock_level__in=self.without)
+        annotated = queued.annotate(now=DatabaseNow(), pending=unindexed(IS_JITTER_PENDING))
+        return annotated.values_list(*_QUEUED_COLUMNS)
 
     def candidates(self, queued: RunQuerySet) -> RunQuerySet:
         """Apply the conditions that need no lookup for each run."""
@@ -168,6 +175,15 @@ class RunFilter(NamedTuple):
 @compiled
 def queued_runs(startable: RunFilter) -> QuerySet[Any, Any]:
     return startable.runs(Run.objects.queued_due(startable.within_seconds))
+
+
+def delayed_runs(
+    wanted: RunFilter, schedule_ids: Collection[int], *, scopes: bool
+) -> Compiled[Any]:
+    """Select the runs with start jitter of these schedules and, with ``scopes``, of all keys."""
+    own = Q(schedule__in=inline_ids(schedule_ids))
+    delayed = Run.objects.queued_due(wanted.within_seconds).filter(IS_JITTER_PENDING)
+    return Compiled(wanted.columns(delayed.filter(own | ~Q(concurrency_key="") if scopes else own)))
 
 
 @compiled

@@ -26,6 +26,7 @@ from distcron_app.scheduler.due.queries import (
     RunFilter,
     ScheduleFilter,
     active_backfills,
+    delayed_runs,
     due_above_priority,
     due_in_shard,
     due_with_concurrency_key,
@@ -242,6 +243,15 @@ class DueReader:
         return read_registered(
             self._run_filter(capacity, without), lambda wanted: self._read_queue(wanted, limit)
         )
+
+    def queued_when_full(
+        self, schedule_ids: Collection[int], *, scopes: bool, without: Sequence[str]
+    ) -> list[QueuedRun]:
+        """Like ``schedules_when_full``, but for the runs whose start jitter is ending."""
+        if not schedule_ids:
+            return []
+        delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)
+        return self._read_runs(delayed.rows, self._config.batch_size)
 
     def backfill_runs(
         self, capacity: int, reserved: int, *, without: Sequence[str]

@@ -179,6 +179,7 @@ class QueuedRun(NamedTuple):
     overlap: str
     max_active: int | None
     job: str
+    is_jitter_pending: bool = False
 
     @property
     def scope(self) -> tuple[int, str]:

@@ -39,10 +39,10 @@ def install() -> None:
     from distcron_app.locks.redis import RedisLockBackend
     from distcron_app.scheduler import transactional
 
-    claim_postgres = importlib.import_module("distcron_app.lifecycle.claim_postgres")
+    claim = importlib.import_module("distcron_app.lifecycle.claim")
     outcome = importlib.import_module("distcron_app.lifecycle.outcome")
     _wrap(RedisLockBackend, "acquire", before="before_lock", after="after_lock")
-    _wrap(claim_postgres, "claim", after="in_claim_transaction")
+    _wrap(claim, "_write", after="in_claim_transaction")
     _wrap(lifecycle, "claim", after="after_claim_commit")
     _wrap(lifecycle, "start", after="after_start")
     _wrap(outcome, "_finish_postgres", after="in_finish")

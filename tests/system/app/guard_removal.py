@@ -1,4 +1,4 @@
-"""Remove guards from the claim statements, to show that the remaining ones are sufficient.
+"""Remove guards from PostgreSQL's fast claim, to show that the remaining ones are sufficient.
 
 DISTCRON_SYSTEM_WITHOUT lists the guards to remove, separated by commas. For "unique_row", the
 test also has to drop the constraint.
@@ -12,12 +12,10 @@ import os
 # (statement, SQL fragment) pairs for each guard, as names in claim_postgres.
 GUARDS = {
     "cursor": [
-        ("_LOCK_SQL", "NEXT_RUN_GUARD"),
         ("_CLAIM_ORDINARY_SQL", "NEXT_RUN_GUARD"),
         ("_CLAIM_ORDINARY_SQL", "FENCING_GUARD"),
     ],
     "unique_row": [
-        ("_CLAIM_SQL", "UNIQUE_RUN_GUARD"),
         ("_CLAIM_ORDINARY_SQL", "UNIQUE_RUN_GUARD"),
     ],
 }

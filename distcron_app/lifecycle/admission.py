@@ -1,0 +1,94 @@
+"""Apply start jitter, the overlap policy and the run limit to a new run.
+
+The claim of a scheduled time calls ``admit()``. If start jitter delays the run, its claim from the
+queue calls it again. A scheduled run counts towards the limit unless it is skipped, so whatever
+skips a queued one must call ``uncount()``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from distcron_app.database.bulk import update_instances
+from distcron_app.database.rowlocks import lock_available
+from distcron_app.errors import TimetableError
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.overlap import OpenRuns, OverlapAction, overlap_action
+from distcron_app.models import Run, Schedule
+from distcron_app.models.replanning import History
+
+# The fields of a schedule that change when its runs are counted.
+COUNT_FIELDS = ("runs_planned", "next_run_at", "state", "state_reason")
+
+
+class Admission(NamedTuple):
+    """What to do with a run. If it ``replaces`` others, pass its scope to ``replace_runs()``."""
+
+    action: OverlapAction
+    reason: str = ""
+    details: dict[str, Any] | None = None
+    replaces: bool = False
+
+
+_DELAYED = Admission("queue")
+
+
+def admit(policy: Schedule, existing: OpenRuns, *, due_at: datetime, now: datetime) -> Admission:
+    """Decide for a run whose start jitter, if any, ends at ``due_at``. Runs no query."""
+    if due_at > now:
+        return _DELAYED
+    action = overlap_action(policy, existing)
+    if action == "skip":
+        return Admission(action, Run.Reason.OVERLAP, existing.skip_details)
+    replaces = policy.overlap == Schedule.Overlap.REPLACE
+    if action == "queue":
+        return Admission(action, Run.Reason.OVERLAP, {"blocked_by": existing.blocked_by}, replaces)
+    return Admission(action, replaces=replaces)
+
+
+def count(
+    admissions: Iterable[Admission],
+    *,
+    runs_planned: int,
+    max_runs: int | None,
+    next_run_at: datetime | None,
+    state_reason: str,
+) -> tuple[Any, ...]:
+    """Return the ``COUNT_FIELDS`` of an active schedule after these new scheduled runs."""
+    runs_planned += sum([each.action != "skip" for each in admissions])
+    if next_run_at is None or (max_runs is not None and runs_planned >= max_runs):
+        # The lazy text is translated once, when the batch is written.
+        return runs_planned, None, Schedule.State.EXHAUSTED, Schedule.EXHAUSTED_REASON
+    return runs_planned, next_run_at, Schedule.State.ACTIVE, state_reason
+
+
+def uncount(skipped: Iterable[Run], now: datetime) -> None:
+    """Stop counting queued runs that this transaction skipped, after it has inserted any new ones.
+
+    A schedule that had reached its limit continues after its last scheduled time.
+    """
+    counts = Counter(
+        run.schedule_id for run in skipped if run.schedule_id and run.trigger == "timetable"
+    )
+    if not counts:
+        return
+    rows = Schedule.objects.filter(pk_in(counts)).order_by("pk")
+    schedules = list(lock_available(rows))
+    if len(schedules) < len(counts):
+        # Waiting can deadlock with a claim, which is worth a retry only if there is a limit.
+        others = rows.exclude(pk_in([each.pk for each in schedules])).exclude(max_runs=None)
+        limited = Schedule.objects.filter(pk_in(list(others.values_list("pk", flat=True))))
+        schedules += limited.select_for_update().order_by("pk")
+    history = History(schedules)
+    for schedule in schedules:
+        schedule.runs_planned = max(0, schedule.runs_planned - counts[schedule.pk])
+        if schedule.state == Schedule.State.EXHAUSTED and schedule.max_runs is not None:
+            with contextlib.suppress(TimetableError):
+                schedule.next_run_at = schedule.first_after(schedule.planning_start(now, history))
+            if schedule.next_run_at is not None:
+                schedule.reactivate()
+    update_instances(schedules, COUNT_FIELDS)

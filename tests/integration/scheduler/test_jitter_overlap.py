@@ -1,0 +1,105 @@
+"""The overlap policy and the run limit, with and without start jitter, through the dispatcher."""
+
+import pytest
+
+from distcron_app import lifecycle, schedules
+from distcron_app.models import Run
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Counting, Member
+
+pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+
+JITTER = {"spread_seconds": 20, "spread_key": "reports"}
+
+
+@pytest.fixture
+def member(frozen_clock):
+    member = Member(Counting())
+    type(member.row).objects.update(expires_at="2090-01-01T00:00Z")
+    return member
+
+
+@pytest.fixture
+def minute(member, frozen_clock):
+    """Poll at the scheduled time, unless the node is late, and after the jitter."""
+
+    def poll(capacity):
+        queued = member.dispatcher.claim_queued(member.row.pk, capacity)
+        return [*queued.runs, *member.tick(capacity).claimed.runs]
+
+    def play(capacity=10, *, is_late=False):
+        runs = [] if is_late else poll(capacity)
+        frozen_clock.advance(21)
+        runs += poll(capacity)
+        frozen_clock.advance(39)
+        return runs
+
+    return play
+
+
+def states():
+    return [
+        "stopping" if run.cancel_requested_at else run.state for run in Run.objects.order_by("pk")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("overlap", "expected"),
+    [
+        ("skip", ["claimed", "skipped", "skipped"]),
+        ("queue_one", ["claimed", "queued", "skipped"]),
+        ("replace", ["stopping", "skipped", "queued"]),
+    ],
+)
+@pytest.mark.parametrize(
+    ("options", "node"),
+    [({}, {}), (JITTER, {}), (JITTER, {"capacity": 0}), (JITTER, {"is_late": True})],
+    ids=["plain", "jitter", "full", "late"],
+)
+def test_the_policy_applies_and_skipped_runs_do_not_count(minute, overlap, expected, options, node):
+    schedule = due_schedule(ago=0, overlap=overlap, max_runs=3, **options)
+
+    minute(), minute(**node), minute(**node)
+
+    schedule.refresh_from_db()
+    assert states() == expected
+    assert (schedule.state, schedule.runs_planned) == ("active", 3 - expected.count("skipped"))
+    assert (schedule.next_run_at - schedule.interval_anchor).total_seconds() == 180
+
+
+def test_a_full_node_decides_for_another_schedule_with_its_concurrency_key(
+    member, minute, frozen_clock
+):
+    due_schedule(ago=0, concurrency_key="books", interval_seconds=3600)
+    minute()
+    due_schedule(ago=0, concurrency_key="books", **JITTER)
+    minute(capacity=0)
+    assert states() == ["claimed", "skipped"]
+
+
+def test_a_run_is_not_claimed_without_its_lock(member, minute):
+    due_schedule(ago=0, **JITTER)
+    minute()
+    Run.objects.update(state="lost")  # while its job continues here
+    assert minute() == []
+    assert states() == ["lost", "queued"]
+
+
+def test_an_expired_run_does_not_use_up_the_limit(member, frozen_clock):
+    schedule = due_schedule(ago=0, max_runs=1, start_deadline_seconds=5, **JITTER)
+    member.tick()
+    frozen_clock.advance(30)
+
+    assert lifecycle.expire() == 1
+
+    schedule.refresh_from_db()
+    assert (schedule.state, schedule.state_reason, len(schedule.upcoming(5))) == ("active", "", 1)
+
+
+def test_a_run_that_a_pause_skips_does_not_count(member, minute):
+    schedule = due_schedule(ago=0, max_runs=2, **JITTER)
+    member.tick()
+    schedules.pause(schedule.key)
+    minute()
+    schedule.refresh_from_db()
+    assert (states(), schedule.state, schedule.runs_planned) == (["skipped"], "paused", 0)

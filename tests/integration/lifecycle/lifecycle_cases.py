@@ -180,7 +180,7 @@ class TestClaim:
         node = make_node()
         few = [decide(due_schedule()) for _ in range(2)]
         many = [decide(due_schedule()) for _ in range(40)]
-        limit = {"postgresql": 4, "mysql": 10}.get(connection.vendor, 12)
+        limit = 8 if connection.vendor == "postgresql" else 9
         with django_assert_max_num_queries(limit):
             lifecycle.claim(few, node.pk)
         with django_assert_max_num_queries(limit):

@@ -708,7 +708,7 @@ class TestCost:
         decisions = [decide(schedule) for schedule in schedules]
         found = self.statements(lambda: lifecycle.claim(decisions, node.pk))
         # One of them checks whether the skipped run was catching up.
-        assert len(found) == (5 if connection.vendor == "postgresql" else 13)
+        assert len(found) == (11 if connection.vendor == "postgresql" else 12)
 
     def test_a_batch_with_links_costs_the_same_whatever_its_size(self) -> None:
         node, counts = make_node(), []

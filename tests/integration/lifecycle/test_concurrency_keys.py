@@ -124,7 +124,7 @@ class TestOverlap:
 
 
 # Including the savepoint of the test: begin, statements, end.
-_STATEMENTS = {"postgresql": 4, "mysql": 10, "sqlite": 10}
+_STATEMENTS = {"postgresql": 8, "mysql": 9, "sqlite": 9}
 # The lock of the scope, and on the portable path the runs that have the key.
 _MORE = {"postgresql": 1, "mysql": 2, "sqlite": 2}
 

@@ -3,7 +3,7 @@
 import pytest
 
 from distcron_app import lifecycle, schedules
-from distcron_app.models import Run
+from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Counting, Member
 
@@ -15,7 +15,7 @@ JITTER = {"spread_seconds": 20, "spread_key": "reports"}
 @pytest.fixture
 def member(frozen_clock):
     member = Member(Counting())
-    type(member.row).objects.update(expires_at="2090-01-01T00:00Z")
+    Node.objects.update(expires_at="2090-01-01T00:00Z")
     return member
 
 
@@ -99,7 +99,7 @@ def test_an_expired_run_does_not_use_up_the_limit(member, frozen_clock):
 def test_a_run_that_a_pause_skips_does_not_count(member, minute):
     schedule = due_schedule(ago=0, max_runs=2, **JITTER)
     member.tick()
-    schedules.pause(schedule.key)
+    schedules.pause(schedule.key, reason="Audit")
     minute()
     schedule.refresh_from_db()
     assert (states(), schedule.state, schedule.runs_planned) == (["skipped"], "paused", 0)

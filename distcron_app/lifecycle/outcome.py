@@ -259,7 +259,6 @@ def _finish_alone(report: Finished) -> bool:
         return False
     connection = connections[DEFAULT_DB_ALIAS]
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
-    report = report._replace(result=_storable(report.result))
     sql, params = _finish_statement(report, connection, "%s", [finished_at])
     with connection.cursor() as cursor:
         cursor.execute(f"{sql} AND NOT {_IS_FOLLOWED}", params)
@@ -518,7 +517,7 @@ def _finish_statement(
     report: Finished, connection: Any, now: str, now_params: Sequence[Any]
 ) -> tuple[str, list[Any]]:
     greatest = "MAX" if connection.vendor == "sqlite" else "GREATEST"
-    result = Run._meta.get_field("result").get_db_prep_save(report.result, connection)
+    result = Run._meta.get_field("result").get_db_prep_save(_storable(report.result), connection)
     values = (str(report.state), str(report.reason), result, report.error)
     guard = (report.run_id, report.fencing_token, report.owner_token)
     return _COMMIT_SQL.format(greatest=greatest, now=now), [*now_params, *values, *guard]

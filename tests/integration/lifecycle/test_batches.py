@@ -223,12 +223,21 @@ def nested(depth: int) -> Any:
     return json.loads("[" * depth + "1" + "]" * depth)
 
 
-def test_a_result_that_the_database_refuses_is_stored_as_its_repr(node: Node) -> None:
+@pytest.mark.parametrize(
+    "finish",
+    [
+        lifecycle.finish,
+        lambda reports: [lifecycle.finish([each]) for each in reports],
+        lambda reports: [lifecycle.finish_in_transaction(each) for each in reports],
+    ],
+    ids=["batch", "alone", "transactional"],
+)
+def test_a_result_that_the_database_refuses_is_stored_as_its_repr(node, finish) -> None:
     results = [nested(31), nested(32), nested(100), nested(101), 10**400]
     refused = {"MariaDB": {1, 2, 3}, "MySQL": {3, 4}}.get(connection.display_name, set())
     runs = running(len(results), node)
 
-    lifecycle.finish([report(run, result=each) for run, each in zip(runs, results, strict=True)])
+    finish([report(run, result=each) for run, each in zip(runs, results, strict=True)])
 
     for index, run in enumerate(Run.objects.order_by("schedule_id")):
         assert run.state == "succeeded"

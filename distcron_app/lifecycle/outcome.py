@@ -23,10 +23,10 @@ from django.db.models import F, QuerySet
 
 from distcron_app.database.bulk import (
     Row,
-    as_utc,
     batches,
     inline_ids,
     insert_instances,
+    instant_reader,
     lock_rows,
     update_instances,
     update_rows,
@@ -259,7 +259,6 @@ def _finish_alone(report: Finished) -> bool:
         return False
     connection = connections[DEFAULT_DB_ALIAS]
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
-    report = report._replace(result=_storable(report.result))
     sql, params = _finish_statement(report, connection, "%s", [finished_at])
     with connection.cursor() as cursor:
         cursor.execute(f"{sql} AND NOT {_IS_FOLLOWED}", params)
@@ -411,7 +410,7 @@ def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | 
         return set()
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])
-    now = database_now()
+    now, as_utc = database_now(), instant_reader()
     rows = {
         pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)
         for pk, (attempt, first_started_at) in owned.items()
@@ -438,6 +437,7 @@ def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
     )
     followed = followed_schedules({schedule_id for schedule_id, *_ in owned.values()} - {None})
     rows, checkpoints, accepted = {}, {}, {}
+    as_utc = instant_reader()
     for pk, (schedule_id, state, started_at, percent, has_checkpoint) in owned.items():
         report = by_id[pk]
         is_late, has_succeeded = state == "lost", report.state == "succeeded"
@@ -517,7 +517,7 @@ def _finish_statement(
     report: Finished, connection: Any, now: str, now_params: Sequence[Any]
 ) -> tuple[str, list[Any]]:
     greatest = "MAX" if connection.vendor == "sqlite" else "GREATEST"
-    result = Run._meta.get_field("result").get_db_prep_save(report.result, connection)
+    result = Run._meta.get_field("result").get_db_prep_save(_storable(report.result), connection)
     values = (str(report.state), str(report.reason), result, report.error)
     guard = (report.run_id, report.fencing_token, report.owner_token)
     return _COMMIT_SQL.format(greatest=greatest, now=now), [*now_params, *values, *guard]

@@ -31,7 +31,7 @@ from distcron_app.forms.widgets import (
     TimeOfDayInput,
     ZoneInput,
 )
-from distcron_app.models import Schedule
+from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing import parse_zone
@@ -68,30 +68,13 @@ _DURATION_FIELDS = [name for name in _NUMBER_FIELDS if name.endswith("_seconds")
 # The data key for the command of a pasted crontab line, which the preview displays.
 CRONTAB_COMMAND = "_command"
 # If blank, these take the model's default. If omitted, they keep the stored value.
-_DEFAULTED = (
-    "calendar_unit",
-    "calendar_action",
-    "spread_seconds",
-    "spread_by",
-    "gap",
-    "fold",
-    "delivery",
-    "overlap",
-    "max_queued",
-    "misfire",
-    "catchup_max",
-    "max_attempts",
-    "backoff",
-    "backoff_delays",
-    "backoff_longest_seconds",
-    "backoff_jitter",
-    "on_resume",
-    "queue",
-    "priority",
-    "max_recoveries",
-    "kill_grace_seconds",
-    "isolation",
-)
+_DEFAULTED = [
+    field.name
+    for field in Schedule._meta.fields
+    if field.name in {*DEFINED_FIELDS} - {"kind", "timezone", "lock_level"}
+    and isinstance(field, models.CharField | models.IntegerField)
+    and field.get_default() not in (None, "")
+]
 _FREE_TEXT = {"name", "notes", "owner", "cron", "retry_on", "give_up_on"}
 
 

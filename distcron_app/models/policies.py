@@ -14,44 +14,6 @@ from distcron_app.models.policy_validation import MAX_BACKOFF_SECONDS, policy_er
 from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 DEFAULT_MAX_QUEUED = 100
-POLICY_FIELDS = (
-    "overlap",
-    "max_active",
-    "max_queued",
-    "misfire",
-    "misfire_grace_seconds",
-    "catchup_window_seconds",
-    "catchup_max",
-    "catchup_per_minute",
-    "start_deadline_seconds",
-    "max_attempts",
-    "backoff",
-    "backoff_delays",
-    "backoff_longest_seconds",
-    "backoff_jitter",
-    "retry_on",
-    "give_up_on",
-    "retry_stops_at_next",
-    "on_resume",
-    "auto_pause_after",
-    "auto_pause_minutes",
-    "run_timeout_seconds",
-    "total_timeout_seconds",
-    "kill_grace_seconds",
-    "retry_on_timeout",
-    "isolation",
-    "memory_limit_mb",
-    "max_recoveries",
-    "concurrency_key",
-    "queue",
-    "priority",
-    "lock_level",
-    "keep_days",
-    "keep_succeeded",
-    "keep_failed",
-    "notify",
-    "notify_on",
-)
 
 
 class Policies(PrimaryModel):
@@ -374,6 +336,10 @@ class Policies(PrimaryModel):
             "notify_on": events_problem(self.notify_on),
         }
         return {name: [problem] for name, problem in problems.items() if problem}
+
+
+# The form, the CLI, the HTTP API, documents, the sync and the audit log all read this list.
+POLICY_FIELDS = tuple(field.name for field in Policies._meta.fields)
 
 
 def is_exclusive(overlap: str, max_active: int | None) -> bool:

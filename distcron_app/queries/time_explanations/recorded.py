@@ -25,7 +25,7 @@ from distcron_app.queries.run_explanations import (
 from distcron_app.queries.runs import blocking_schedule, read_chain_start
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
 from distcron_app.queries.time_explanations.types import (
-    POLICY_FIELDS,
+    FIELD_BY_SKIP_REASON,
     Detail,
     TimeExplanation,
     maintenance_details,
@@ -199,9 +199,9 @@ def _range_details(first: datetime, last: datetime, count: int) -> Iterator[Deta
 
 def _policy_details(schedule: Schedule, run: Run) -> Iterator[Detail]:
     """Yield the current value of the schedule's policy for this skip reason."""
-    if run.state != Run.State.SKIPPED or run.reason not in POLICY_FIELDS:
+    if run.state != Run.State.SKIPPED or run.reason not in FIELD_BY_SKIP_REASON:
         return
-    name = POLICY_FIELDS[Run.Reason(run.reason)]
+    name = FIELD_BY_SKIP_REASON[Run.Reason(run.reason)]
     value = getattr(schedule, name)
     if value in (None, ""):
         return

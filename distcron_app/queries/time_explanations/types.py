@@ -13,7 +13,7 @@ from distcron_app.models import (
 from distcron_app.queries.run_explanations import MaintenancePeriod
 
 # The schedule field that controls each skip reason.
-POLICY_FIELDS = {
+FIELD_BY_SKIP_REASON = {
     Run.Reason.OVERLAP: "overlap",
     Run.Reason.MISFIRE: "misfire",
     Run.Reason.COALESCED: "misfire",
@@ -22,7 +22,9 @@ POLICY_FIELDS = {
     Run.Reason.ENVIRONMENT: "environments",
 }
 # The schedule field behind each explanation code.
-_FIELD_BY_CODE = {f"skipped_{reason.value}": name for reason, name in POLICY_FIELDS.items()} | {
+_FIELD_BY_CODE = {
+    f"skipped_{reason.value}": name for reason, name in FIELD_BY_SKIP_REASON.items()
+} | {
     "not_in_rule": "cron",
     "no_timetable": "kind",
     "before_start": "starts_at",

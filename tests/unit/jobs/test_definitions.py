@@ -6,8 +6,10 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import pytest
+from django.contrib.admin.utils import flatten_fieldsets
 
 from distcron_app import cron, every, job, once
+from distcron_app.admin import fieldsets
 from distcron_app.jobs import registry
 from distcron_app.jobs.definitions import Definition, Options, default_key
 from distcron_app.models import DEFINED_FIELDS, TIMETABLE_FIELDS, Schedule
@@ -48,6 +50,10 @@ def _close_books(batch: int = 100, day: date | None = None) -> None:
 def test_the_options_are_the_editable_fields() -> None:
     made_by_the_call = {*TIMETABLE_FIELDS} - {"timezone", "gap", "fold"}
     assert set(Options.__annotations__) == {*DEFINED_FIELDS} - made_by_the_call - {"job"}
+
+
+def test_each_option_has_a_place_in_the_admin() -> None:
+    assert set(Options.__annotations__) <= set(flatten_fieldsets(fieldsets.editable(None)))
 
 
 @pytest.mark.parametrize("function", CALLED)

@@ -12,17 +12,12 @@ import copy
 import dataclasses
 import functools
 import inspect
-import json
-import logging
 import os
 import re
-import reprlib
 import subprocess
 import threading
-import traceback
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from datetime import datetime, timedelta
-from types import TracebackType
 from typing import Any, Literal, NamedTuple
 
 from asgiref.sync import async_to_sync
@@ -38,7 +33,7 @@ from distcron_app.errors import (
     UnknownJob,
 )
 from distcron_app.jobs import memory, registry, stop_signal
-from distcron_app.jobs.capture import OutputBuffer, captured, clean_text, write
+from distcron_app.jobs.capture import captured, write
 from distcron_app.jobs.connections import (
     clean_up_connections,
     prepare_connections,
@@ -55,23 +50,22 @@ from distcron_app.jobs.context import (
     use_context,
 )
 from distcron_app.jobs.environment import new_context
+from distcron_app.jobs.error_text import (
+    ERROR_LENGTH,
+    error_line,
+    exception_names,
+    fingerprint,
+    traceback_text,
+    with_hint,
+)
 from distcron_app.jobs.failure_log import FailureRecord
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.masking import MASK, masker
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
-from distcron_app.jobs.stack_cache import use_cached_frames
+from distcron_app.jobs.results import cleaned, storable_result
 
 # Keyword arguments for Outcome.
 OutcomeFields = dict[str, Any]
-
-ERROR_LENGTH = 500
-FINGERPRINT_LENGTH = 100
-TRACEBACK_LIMIT_BYTES = 65_536
-# Innermost frames kept; a deep recursion has hundreds of thousands.
-FRAME_LIMIT = 100
-# A larger or non-JSON result is kept as its short repr.
-RESULT_LIMIT_BYTES = 65_536
-RESULT_REPR_LENGTH = 500
 _TIMED_OUT = RunTimedOut.__name__
 _NOT_MAIN_THREAD = "only works in main thread"
 # What asyncio raises if a connection or lock is used after the loop that created it has ended.
@@ -80,22 +74,10 @@ _STALE_LOOP = re.compile(
     re.MULTILINE,
 )
 
-# Frames from these modules are stripped from the top of a traceback.
-_RUNNER_MODULES = re.compile(
-    r"(distcron_app\.jobs\.(runner|middleware|shared_loop)|asgiref|asyncio|concurrent\.futures)"
-    r"(\.|$)"
-)
-
-_LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
-
-logger = logging.getLogger("distcron.runner")
-
 _UNLIMITED = contextlib.nullcontext()
 # Cached because many runs share a scheduled time.
 _format_datetime = functools.lru_cache(256)(datetime.isoformat)
 _parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
-_SHORT = reprlib.Repr()
-_SHORT.maxstring = _SHORT.maxother = RESULT_REPR_LENGTH
 
 
 # Named tuples are faster to create than frozen dataclasses, and each run needs both.
@@ -187,7 +169,7 @@ class Assignment(NamedTuple):
     def _report_progress(
         self, on_progress: Callable[[int, float, str], None], percent: float, message: str
     ) -> None:
-        on_progress(self.run_id, percent, _cleaned(message, self.masker()))
+        on_progress(self.run_id, percent, cleaned(message, self.masker()))
 
     def masker(self) -> Callable[[str], str]:
         """Return a function that masks this attempt's secrets in a text."""
@@ -484,12 +466,6 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
     return {"state": "succeeded", "result": storable_result(result, assignment.masker())}
 
 
-def with_hint(error: str, hint: str) -> str:
-    """Append a sentence to an error line, which is shortened if both do not fit."""
-    room = max(ERROR_LENGTH // 2, ERROR_LENGTH - len(hint) - len(". "))
-    return f"{error[:room].removesuffix('.')}. {hint}"[:ERROR_LENGTH]
-
-
 def error_fields(
     error: BaseException, assignment: Assignment, context: JobContext
 ) -> OutcomeFields:
@@ -513,7 +489,7 @@ def _stopped(error: RunStopped, assignment: Assignment, context: JobContext) -> 
         return _failure("error", error, assignment, with_traceback=True)
     state = "failed" if context.cancel_reason in (TIMEOUT, WORKER_DIED) else "cancelled"
     # The traceback of a timeout shows where the job was blocked.
-    trace = _traceback_text(error, assignment.masker()) if state == "failed" else ""
+    trace = traceback_text(error, assignment.masker()) if state == "failed" else ""
     fields = _failure(context.cancel_reason, error, assignment)
     return fields | {"state": state, "traceback": trace}
 
@@ -565,111 +541,9 @@ def _failure(
         "state": "failed",
         "reason": reason,
         "exception": error,
-        "error": _error_line(error, mask),
-        "traceback": _traceback_text(error, mask) if with_traceback else "",
-        "fingerprint": _fingerprint(error) if with_traceback else "",
-        "exceptions": _exception_names(error) if with_traceback else (),
+        "error": error_line(error, mask),
+        "traceback": traceback_text(error, mask) if with_traceback else "",
+        "fingerprint": fingerprint(error) if with_traceback else "",
+        "exceptions": exception_names(error) if with_traceback else (),
         "retry_seconds": error.delay_seconds if isinstance(error, RetryLater) else None,
     }
-
-
-def _exception_names(error: BaseException) -> tuple[str, ...]:
-    """Return the dotted names of the exception's classes in method resolution order."""
-    bases = [kind for kind in type(error).__mro__ if issubclass(kind, BaseException)]
-    return tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in bases)[:20]
-
-
-def _fingerprint(error: BaseException) -> str:
-    """Return the exception type and innermost project function: ``OSError in shop.send``.
-
-    Falls back to the innermost library function. There is no line number, so that unrelated edits
-    do not change the fingerprint.
-    """
-    location, in_project = "", False
-    for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
-        module = str(frame.f_globals.get("__name__", ""))
-        in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
-        if not (in_project and in_library):
-            location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library
-    return clean_text(type(error).__name__ + location)[:FINGERPRINT_LENGTH]
-
-
-def is_library(path: str) -> bool:
-    """Return whether the path belongs to the standard library or an installed package."""
-    return _LIBRARY.search(path) is not None
-
-
-def _error_line(error: BaseException, mask: Callable[[str], str]) -> str:
-    if isinstance(error, SystemExit) and isinstance(error.code, int):
-        message = _("exit code %s") % error.code
-    else:
-        message = _safe_str(error)
-    # Truncate before masking too, which is slow on megabytes of text.
-    line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
-    line = " ".join(clean_text(mask(line)).split())
-    return line if len(line) <= ERROR_LENGTH else line[: ERROR_LENGTH - 1] + "…"
-
-
-def _safe_str(error: BaseException) -> str:
-    try:
-        return str(error)
-    except Exception:  # noqa: BLE001 - __str__ of a foreign exception
-        return _("(error message unavailable)")
-
-
-def _traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
-    """Format ``error`` with its innermost frames, in memory bounded by the limit."""
-    job_frames = _strip_runner_frames(error.__traceback__)
-    buffer = OutputBuffer(TRACEBACK_LIMIT_BYTES)
-    try:
-        depth = sum(1 for _frame in traceback.walk_tb(job_frames))
-        if depth > FRAME_LIMIT:
-            buffer.write(_("[%s outer frames omitted]") % (depth - FRAME_LIMIT) + "\n")
-        formatted = traceback.TracebackException(
-            type(error), error, job_frames, limit=-FRAME_LIMIT, compact=True
-        )
-        use_cached_frames(formatted)
-        for line in formatted.format():
-            buffer.write(line)
-    except Exception as problem:  # noqa: BLE001 - for example MemoryError
-        logger.warning("traceback_failed error=%s", type(problem).__name__)
-        buffer.write(_("(the traceback cannot be formatted)") + "\n")
-    return mask(buffer.text())
-
-
-def _strip_runner_frames(top: TracebackType | None) -> TracebackType | None:
-    current = top
-    while current is not None and _RUNNER_MODULES.match(
-        str(current.tb_frame.f_globals.get("__name__", ""))
-    ):
-        current = current.tb_next
-    return current
-
-
-def storable_result(result: object, mask: Callable[[str], str]) -> Any:
-    if result is None:
-        return None
-    try:
-        text = json.dumps(result, allow_nan=False)
-        if len(text) <= RESULT_LIMIT_BYTES:
-            return _cleaned(json.loads(text), mask)
-    except (TypeError, ValueError, RecursionError, MemoryError):
-        pass
-    return {"repr": _cleaned(_short_repr(result), mask)}
-
-
-def _cleaned(value: Any, mask: Callable[[str], str]) -> Any:
-    if isinstance(value, str):
-        return clean_text(mask(value))
-    if isinstance(value, list):
-        return [_cleaned(item, mask) for item in value]
-    if isinstance(value, dict):
-        return {_cleaned(key, mask): _cleaned(item, mask) for key, item in value.items()}
-    return value
-
-
-def _short_repr(value: object) -> str:
-    try:
-        return _SHORT.repr(value)[:RESULT_REPR_LENGTH]
-    except Exception:  # noqa: BLE001 - __repr__ of a foreign value
-        return f"<{type(value).__name__}>"

@@ -57,7 +57,6 @@ from distcron_app.lifecycle.outcome import (
     finish_in_transaction,
     has_succeeded,
     prepare_connection,
-    start,
 )
 from distcron_app.lifecycle.partition_pruning import (
     PartitionChanges,
@@ -102,6 +101,7 @@ from distcron_app.lifecycle.recovery import (
     requeue_unstarted,
 )
 from distcron_app.lifecycle.retention import PruneOptions, schedules_kept_forever
+from distcron_app.lifecycle.starting import start
 from distcron_app.lifecycle.types import (
     TRANSITIONS,
     Claimed,

@@ -14,7 +14,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database import instances
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle.outcome import store_attempts
+from distcron_app.lifecycle.output import store_attempts
 from distcron_app.lifecycle.overlap import (
     Scope,
     ScopeIndex,

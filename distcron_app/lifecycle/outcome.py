@@ -1,7 +1,7 @@
-"""Start claimed runs, write their outcomes and output, and queue automatic retries.
+"""Write the outcomes of attempts.
 
-The portable functions, for MySQL, MariaDB and SQLite, must match ``_START_SQL`` and
-``_FINISH_SQL``. A transactional run writes its success in the job's own transaction.
+``_finish_portable`` does on MySQL, MariaDB and SQLite what ``_FINISH_SQL`` does on PostgreSQL. A
+transactional run writes its success in the job's own transaction.
 """
 
 from __future__ import annotations
@@ -12,49 +12,36 @@ import math
 import reprlib
 import sys
 import weakref
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Iterable, Sequence
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, connection, connections, models, transaction
-from django.db.models import F, QuerySet
+from django.db.models import F
 
 from distcron_app.database.bulk import (
-    Row,
-    batches,
-    inline_ids,
-    insert_instances,
     instant_reader,
-    lock_rows,
-    update_instances,
     update_rows,
 )
 from distcron_app.database.compiled import Placeholder, compiled
-from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.jobs.runner import RESULT_REPR_LENGTH
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.jobs.results import RESULT_REPR_LENGTH
 from distcron_app.lifecycle import claim_postgres
 from distcron_app.lifecycle.arrays import (
     array_literal,
     datetime_array_literal,
     force_index_scan,
-    pk_in,
 )
 from distcron_app.lifecycle.chains import followed_schedules, has_followers, queue_followers
-from distcron_app.lifecycle.retries import POLICY_FIELDS, decide_retry, retry_policy
-from distcron_app.lifecycle.types import Accepted, ClaimedRun, Failure, Finished
-from distcron_app.models import Attempt, Node, Run, RunOutput, Schedule, ended_attempt
+from distcron_app.lifecycle.output import store_output
+from distcron_app.lifecycle.ownership import lock_owned, lock_owned_rows, tokens_of
+from distcron_app.lifecycle.retrying import queue_retries
+from distcron_app.lifecycle.starting import start_batch
+from distcron_app.lifecycle.types import Accepted, Finished
+from distcron_app.models import Attempt, Run, RunOutput
 
-_START_FIELDS = (
-    "state",
-    "node_id",
-    "attempt",
-    "started_at",
-    "first_started_at",
-    "over_limit_at",
-    "finished_at",
-)
 _FINISH_FIELDS = (
     "state",
     "reason",
@@ -103,48 +90,6 @@ class FinishResult:
     uncommitted: frozenset[int] = frozenset()
 
 
-START_ASSIGNMENTS = """
-state = 'running', node_id = %(node)s, started_at = statement_timestamp(), attempt = r.attempt + 1,
-first_started_at = coalesce(r.first_started_at, statement_timestamp()),
-over_limit_at = NULL, finished_at = NULL, owner_token = coalesce(%(new_token)s, r.owner_token)
-"""
-NODE_IS_ALIVE = """
-EXISTS (SELECT 1 FROM distcron_node n
-        WHERE n.id = %(node)s AND n.state IN ('active', 'draining')
-          AND n.expires_at > statement_timestamp())
-"""
-# CASE hides the state condition from the planner. Its statistics say that almost no run is open, so
-# it might otherwise scan once per run instead of using the primary key.
-_START_SQL = f"""
-UPDATE distcron_run r SET {START_ASSIGNMENTS}
-FROM unnest(%(ids)s::bigint[], %(fencing)s::bigint[], %(tokens)s::text[])
-     AS p(id, fencing_token, owner_token)
-WHERE r.id = ANY (%(ids)s::bigint[]) AND CASE WHEN r.state = 'claimed' THEN true END
-  AND r.id = p.id AND r.fencing_token = p.fencing_token AND r.owner_token = p.owner_token
-  AND {NODE_IS_ALIVE}
-RETURNING r.id
-"""  # noqa: S608
-
-
-def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = None) -> set[int]:
-    """Mark claimed runs as running on this node, and return the ids that may be executed.
-
-    At most one caller succeeds per claim. Runs that were recovered, cancelled or claimed again are
-    excluded, as are all runs if the node's lease has expired. ``new_token`` replaces the owner
-    token of the started runs.
-    """
-    if not runs:
-        return set()
-    retry_ids = {run.run_id for run in runs if run.attempt}
-    if not retry_ids:
-        return _start(runs, node_id, new_token)
-    with transaction.atomic():
-        started = _start(runs, node_id, new_token)
-        # The earlier attempt's text is kept in its Attempt row.
-        RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
-    return started
-
-
 def prepare_connection(node_id: UUID) -> None:
     """Warm up a PostgreSQL connection, once, by claiming, starting and finishing empty batches.
 
@@ -153,32 +98,13 @@ def prepare_connection(node_id: UUID) -> None:
     if connection.vendor != "postgresql" or connection.connection in _prepared:
         return
     claim_postgres.claim_ordinary((), node_id)
-    _start((), node_id)
+    start_batch((), node_id)
     with transaction.atomic():
         _finish_postgres(())
     _prepared.add(connection.connection)
 
 
 _prepared: weakref.WeakSet[Any] = weakref.WeakSet()
-
-
-def _start(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None = None) -> set[int]:
-    if connection.vendor == "postgresql":
-        with transaction.atomic(), connection.cursor() as cursor:
-            force_index_scan(cursor, len(runs))
-            cursor.execute(
-                _START_SQL,
-                {
-                    "ids": array_literal([run.run_id for run in runs]),
-                    "fencing": array_literal([run.fencing_token for run in runs]),
-                    "tokens": array_literal([run.owner_token for run in runs]),
-                    "node": node_id,
-                    "new_token": new_token,
-                },
-            )
-            return {run_id for (run_id,) in cursor.fetchall()}
-    with transaction.atomic():
-        return _start_portable(runs, node_id, new_token)
 
 
 # A column that has only default values is sent as an empty array, which unnests to NULL.
@@ -220,9 +146,9 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
     with transaction.atomic():
         committed = _store_committed_output([report for report in reports if report.committed])
         missing = [each for each in reports if each.committed and each.run_id not in committed]
-        uncommitted = frozenset(lock_owned(_tokens(missing), ["running"]) if missing else ())
+        uncommitted = frozenset(lock_owned(tokens_of(missing), ["running"]) if missing else ())
         reports = [report for report in reports if not report.committed]
-        retried = _retry([report for report in reports if report.failure is not None])
+        retried = queue_retries([report for report in reports if report.failure is not None])
         final = [report for report in reports if report.run_id not in retried]
         accepted = _write_outcomes(final)
         followers_skipped = queue_followers(
@@ -278,13 +204,9 @@ def _store_committed_output(reports: Sequence[Finished]) -> frozenset[int]:
     """Store the output of runs whose success is already committed, and return their ids."""
     if not reports:
         return frozenset()
-    accepted = frozenset(lock_owned(_tokens(reports), ["succeeded"]))
+    accepted = frozenset(lock_owned(tokens_of(reports), ["succeeded"]))
     _store_output(report for report in reports if report.run_id in accepted)
     return accepted
-
-
-def _tokens(reports: Collection[Finished]) -> dict[int, tuple[int, str]]:
-    return {report.run_id: (report.fencing_token, report.owner_token) for report in reports}
 
 
 def _store_output(reports: Iterable[Finished]) -> None:
@@ -293,61 +215,6 @@ def _store_output(reports: Iterable[Finished]) -> None:
         for report in reports
         if report.output or report.traceback
     )
-
-
-def _retry(reports: Sequence[Finished]) -> dict[int, datetime]:
-    """Requeue the runs that have retries left, and return their due times."""
-    if not reports:
-        return {}
-    by_id = {report.run_id: report for report in reports}
-    owned = lock_owned(_tokens(reports), ["running"])
-    now = database_now()
-    retried: dict[int, datetime] = {}
-    rows: list[Run] = []
-    attempts: list[Attempt] = []
-    runs = Run.objects.filter(pk_in(owned)).select_related("schedule").only(*_RETRY_INPUTS)
-    for run in runs.order_by("pk"):
-        due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
-        if due_at is None:
-            continue
-        retried[run.pk] = due_at
-        report = by_id[run.pk]
-        attempt = ended_attempt(run, report.reason, now, report.error)
-        attempt.output, attempt.traceback = report.output, report.traceback
-        attempts.append(attempt)
-        run.state, run.reason = Run.State.QUEUED, Run.Reason.RETRY
-        run.postpone(due_at)
-        run.error, run.owner_token, run.node_id = by_id[run.pk].error, "", None
-        run.progress_percent, run.progress_message, run.details = None, "", None
-        rows.append(run)
-    store_attempts(attempts)
-    update_instances(rows, _RETRY_FIELDS)
-    return retried
-
-
-def _next_attempt_at(run: Run, failure: Failure | None, now: datetime) -> datetime | None:
-    schedule = run.schedule
-    if schedule is None or failure is None or run.cancel_requested_at is not None:
-        return None
-    decision = decide_retry(
-        retry_policy(schedule),
-        attempt=run.attempt - run.recoveries,
-        exceptions=failure.exceptions,
-        wanted_delay=failure.retry_seconds,
-        timed_out=failure.timed_out,
-        now=now,
-        next_run_at=schedule.next_run_at if schedule.runs_here else None,
-        stop_at=_retry_deadline(run, schedule),
-    )
-    return decision.due_at
-
-
-def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
-    """Return when the total timeout expires, if there is one."""
-    if schedule.total_timeout_seconds is None or run.first_started_at is None:
-        return None
-    first: datetime = run.first_started_at
-    return first + timedelta(seconds=schedule.total_timeout_seconds)
 
 
 def _finish_postgres(reports: Sequence[Finished]) -> dict[int, Accepted]:
@@ -379,46 +246,8 @@ def _unless_all_default(values: list[str | None], default: str | None) -> list[s
     return [] if values.count(default) == len(values) else values
 
 
-# The fields that ``_retry`` reads. Any other would cost a query for each run.
-_RETRY_INPUTS = (
-    *("trigger", "scheduled_at", "nominal_at", *Run.POSTPONED_FIELDS),
-    *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
-    *("started_at", "first_started_at", "cancel_requested_at"),
-    *(f"schedule__{name}" for name in POLICY_FIELDS),
-    *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
-)
-_RETRY_FIELDS = (
-    "state",
-    "reason",
-    *Run.POSTPONED_FIELDS,
-    "error",
-    "owner_token",
-    "node_id",
-    "progress_percent",
-    "progress_message",
-    "details",
-)
-
-
 def _json(value: Any) -> str | None:
     return None if value is None else json.dumps(value, cls=DjangoJSONEncoder)
-
-
-def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:
-    """Mark claimed runs as running in the caller's transaction, and return their ids."""
-    if not Node.objects.alive().filter(pk=node_id).exists():
-        return set()
-    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
-    owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])
-    now, as_utc = database_now(), instant_reader()
-    rows = {
-        pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)
-        for pk, (attempt, first_started_at) in owned.items()
-    }
-    update_rows(Run, _START_FIELDS, rows)
-    if new_token is not None:
-        update_rows(Run, ("owner_token",), dict.fromkeys(rows, (new_token,)))
-    return set(rows)
 
 
 def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
@@ -527,51 +356,3 @@ def _finish_statement(
 def _followed() -> models.QuerySet[Run, Any]:
     run = Placeholder("run", models.BigIntegerField())
     return Run.objects.filter(has_followers("schedule"), pk=run).order_by().values_list("pk")
-
-
-def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list[int]:
-    """Lock the runs that are in one of ``states`` under exactly these tokens; return their ids."""
-    if connection.vendor != "postgresql":
-        return list(lock_owned_rows(tokens, states))
-    rows: QuerySet[Run] = (
-        Run.objects.select_for_update().filter(pk_in(tokens), state__in=states).order_by("pk")
-    )
-    found = rows.values_list("pk", "fencing_token", "owner_token")
-    return [pk for pk, fencing, owner in found if tokens[pk] == (fencing, owner)]
-
-
-def lock_owned_rows(
-    tokens: Mapping[int, tuple[int, str]], states: list[str], *, columns: Iterable[str] = ()
-) -> dict[int, Row]:
-    """Lock runs as ``lock_owned`` does, and return their ``columns`` by id. Not for PostgreSQL."""
-    rows = lock_rows(Run, ["id", "state", "fencing_token", "owner_token", *columns], tokens)
-    return {
-        pk: values
-        for pk, state, fencing, owner, *values in rows
-        if state in states and tokens[pk] == (fencing, owner)
-    }
-
-
-def store_output(rows: Iterable[RunOutput]) -> None:
-    """Replace the output and traceback of runs."""
-    for batch in batches(rows, lambda row: len(row.output) + len(row.traceback)):
-        unique = None if connection.vendor == "mysql" else ["run"]
-        RunOutput.objects.bulk_create(
-            batch,
-            update_conflicts=True,
-            update_fields=["output", "traceback"],
-            unique_fields=unique,
-        )
-
-
-def store_attempts(attempts: Sequence[Attempt]) -> None:
-    """Insert attempts. One without text gets its run's, which the next start will clear."""
-    run_ids = inline_ids([attempt.run_id for attempt in attempts])
-    texts = RunOutput.objects.filter(run__in=run_ids).in_bulk()
-    for attempt in attempts:
-        if text := texts.get(attempt.run_id):
-            attempt.output = attempt.output or text.output
-            attempt.traceback = attempt.traceback or text.traceback
-    # Not bulk_create(), which needs a statement for every 80 rows on SQLite.
-    for batch in batches(attempts, lambda each: len(each.output or "") + len(each.traceback or "")):
-        insert_instances(batch)

@@ -20,7 +20,8 @@ from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lo
 from distcron_app.lifecycle.admission import uncount
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.interruptions import report_interrupted
-from distcron_app.lifecycle.outcome import lock_owned, store_attempts
+from distcron_app.lifecycle.output import store_attempts
+from distcron_app.lifecycle.ownership import lock_owned
 from distcron_app.lifecycle.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt

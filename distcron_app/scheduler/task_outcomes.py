@@ -11,7 +11,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
-from distcron_app.jobs import celery_tasks, django_tasks, registry, runner
+from distcron_app.jobs import celery_tasks, django_tasks, error_text, registry, results
 from distcron_app.jobs.capture import clean_text
 from distcron_app.jobs.celery_app import project_app
 from distcron_app.jobs.masking import masker
@@ -108,9 +108,9 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
         state=outcome.state,
         finished_at=database_now(),
         reason=outcome.reason,
-        result=runner.storable_result(outcome.result, mask),
-        error=" ".join(clean_text(mask(outcome.error)).split())[: runner.ERROR_LENGTH],
-        fingerprint=fingerprint[: runner.FINGERPRINT_LENGTH],
-        traceback=clean_text(mask(outcome.traceback))[-runner.TRACEBACK_LIMIT_BYTES :],
+        result=results.storable_result(outcome.result, mask),
+        error=" ".join(clean_text(mask(outcome.error)).split())[: error_text.ERROR_LENGTH],
+        fingerprint=fingerprint[: error_text.FINGERPRINT_LENGTH],
+        traceback=clean_text(mask(outcome.traceback))[-error_text.TRACEBACK_LIMIT_BYTES :],
         failure=failure if outcome.state == "failed" else None,
     )

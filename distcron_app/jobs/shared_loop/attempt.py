@@ -13,7 +13,7 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 
 from distcron_app.conf import get_config
 from distcron_app.errors import RunStopped, UnknownJob
-from distcron_app.jobs import finished_threads, registry, runner
+from distcron_app.jobs import finished_threads, registry, results, runner
 from distcron_app.jobs.capture import captured
 from distcron_app.jobs.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.context import JobContext, use_context
@@ -123,7 +123,7 @@ class LoopAttempt:
         result: Any = call()
         if inspect.iscoroutine(result):  # a synchronous decorator may have returned early
             result = await result
-        result = runner.storable_result(result, self._assignment.masker())
+        result = results.storable_result(result, self._assignment.masker())
         return {"state": "succeeded", "result": result}
 
     def _has_validator(self) -> bool:

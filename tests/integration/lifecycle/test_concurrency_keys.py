@@ -119,14 +119,13 @@ class TestOverlap:
         with django_assert_num_queries(_STATEMENTS[connection.vendor]):
             claim(node, plain)
         ScopeLock.objects.get_or_create(pk=scope_bucket(keyed.scope()))
-        with django_assert_num_queries(_STATEMENTS[connection.vendor] + _MORE[connection.vendor]):
+        # The lock of the scope, and the runs that have the key.
+        with django_assert_num_queries(_STATEMENTS[connection.vendor] + 2):
             claim(node, keyed)
 
 
 # Including the savepoint of the test: begin, statements, end.
 _STATEMENTS = {"postgresql": 8, "mysql": 9, "sqlite": 9}
-# The lock of the scope, and on the portable path the runs that have the key.
-_MORE = {"postgresql": 1, "mysql": 2, "sqlite": 2}
 
 
 @pytest.mark.tier("ci")

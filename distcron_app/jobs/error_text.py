@@ -1,0 +1,109 @@
+"""Describe a job's exception: its error line, traceback and fingerprint."""
+
+from __future__ import annotations
+
+import logging
+import re
+import traceback
+from collections.abc import Callable
+from types import TracebackType
+
+from django.utils.translation import gettext as _
+
+from distcron_app.jobs.capture import OutputBuffer, clean_text
+from distcron_app.jobs.stack_cache import use_cached_frames
+
+ERROR_LENGTH = 500
+FINGERPRINT_LENGTH = 100
+TRACEBACK_LIMIT_BYTES = 65_536
+# Innermost frames kept; a deep recursion has hundreds of thousands.
+FRAME_LIMIT = 100
+
+# Frames from these modules are stripped from the top of a traceback.
+_RUNNER_MODULES = re.compile(
+    r"(distcron_app\.jobs\.(runner|middleware|shared_loop)|asgiref|asyncio|concurrent\.futures)"
+    r"(\.|$)"
+)
+
+_LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
+
+logger = logging.getLogger("distcron.runner")
+
+
+def with_hint(error: str, hint: str) -> str:
+    """Append a sentence to an error line, which is shortened if both do not fit."""
+    room = max(ERROR_LENGTH // 2, ERROR_LENGTH - len(hint) - len(". "))
+    return f"{error[:room].removesuffix('.')}. {hint}"[:ERROR_LENGTH]
+
+
+def exception_names(error: BaseException) -> tuple[str, ...]:
+    """Return the dotted names of the exception's classes in method resolution order."""
+    bases = [kind for kind in type(error).__mro__ if issubclass(kind, BaseException)]
+    return tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in bases)[:20]
+
+
+def fingerprint(error: BaseException) -> str:
+    """Return the exception type and innermost project function: ``OSError in shop.send``.
+
+    Falls back to the innermost library function. There is no line number, so that unrelated edits
+    do not change the fingerprint.
+    """
+    location, in_project = "", False
+    for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
+        module = str(frame.f_globals.get("__name__", ""))
+        in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
+        if not (in_project and in_library):
+            location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library
+    return clean_text(type(error).__name__ + location)[:FINGERPRINT_LENGTH]
+
+
+def is_library(path: str) -> bool:
+    """Return whether the path belongs to the standard library or an installed package."""
+    return _LIBRARY.search(path) is not None
+
+
+def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
+    if isinstance(error, SystemExit) and isinstance(error.code, int):
+        message = _("exit code %s") % error.code
+    else:
+        message = _safe_str(error)
+    # Truncate before masking too, which is slow on megabytes of text.
+    line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
+    line = " ".join(clean_text(mask(line)).split())
+    return line if len(line) <= ERROR_LENGTH else line[: ERROR_LENGTH - 1] + "…"
+
+
+def _safe_str(error: BaseException) -> str:
+    try:
+        return str(error)
+    except Exception:  # noqa: BLE001 - __str__ of a foreign exception
+        return _("(error message unavailable)")
+
+
+def traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
+    """Format ``error`` with its innermost frames, in memory bounded by the limit."""
+    job_frames = _strip_runner_frames(error.__traceback__)
+    buffer = OutputBuffer(TRACEBACK_LIMIT_BYTES)
+    try:
+        depth = sum(1 for _frame in traceback.walk_tb(job_frames))
+        if depth > FRAME_LIMIT:
+            buffer.write(_("[%s outer frames omitted]") % (depth - FRAME_LIMIT) + "\n")
+        formatted = traceback.TracebackException(
+            type(error), error, job_frames, limit=-FRAME_LIMIT, compact=True
+        )
+        use_cached_frames(formatted)
+        for line in formatted.format():
+            buffer.write(line)
+    except Exception as problem:  # noqa: BLE001 - for example MemoryError
+        logger.warning("traceback_failed error=%s", type(problem).__name__)
+        buffer.write(_("(the traceback cannot be formatted)") + "\n")
+    return mask(buffer.text())
+
+
+def _strip_runner_frames(top: TracebackType | None) -> TracebackType | None:
+    current = top
+    while current is not None and _RUNNER_MODULES.match(
+        str(current.tb_frame.f_globals.get("__name__", ""))
+    ):
+        current = current.tb_next
+    return current

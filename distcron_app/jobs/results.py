@@ -1,0 +1,45 @@
+"""Convert a job's return value to masked JSON of a limited size."""
+
+from __future__ import annotations
+
+import json
+import reprlib
+from collections.abc import Callable
+from typing import Any
+
+from distcron_app.jobs.capture import clean_text
+
+# A larger or non-JSON result is kept as its short repr.
+RESULT_LIMIT_BYTES = 65_536
+RESULT_REPR_LENGTH = 500
+_SHORT = reprlib.Repr()
+_SHORT.maxstring = _SHORT.maxother = RESULT_REPR_LENGTH
+
+
+def storable_result(result: object, mask: Callable[[str], str]) -> Any:
+    if result is None:
+        return None
+    try:
+        text = json.dumps(result, allow_nan=False)
+        if len(text) <= RESULT_LIMIT_BYTES:
+            return cleaned(json.loads(text), mask)
+    except (TypeError, ValueError, RecursionError, MemoryError):
+        pass
+    return {"repr": cleaned(_short_repr(result), mask)}
+
+
+def cleaned(value: Any, mask: Callable[[str], str]) -> Any:
+    if isinstance(value, str):
+        return clean_text(mask(value))
+    if isinstance(value, list):
+        return [cleaned(item, mask) for item in value]
+    if isinstance(value, dict):
+        return {cleaned(key, mask): cleaned(item, mask) for key, item in value.items()}
+    return value
+
+
+def _short_repr(value: object) -> str:
+    try:
+        return _SHORT.repr(value)[:RESULT_REPR_LENGTH]
+    except Exception:  # noqa: BLE001 - __repr__ of a foreign value
+        return f"<{type(value).__name__}>"

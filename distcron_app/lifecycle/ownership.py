@@ -1,0 +1,45 @@
+"""Lock the runs that a node still owns."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from django.db import connection
+from django.db.models import QuerySet
+
+from distcron_app.database.bulk import (
+    Row,
+    lock_rows,
+)
+from distcron_app.lifecycle.arrays import (
+    pk_in,
+)
+from distcron_app.lifecycle.types import Finished
+from distcron_app.models import Run
+
+
+def tokens_of(reports: Collection[Finished]) -> dict[int, tuple[int, str]]:
+    return {report.run_id: (report.fencing_token, report.owner_token) for report in reports}
+
+
+def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list[int]:
+    """Lock the runs that are in one of ``states`` under exactly these tokens; return their ids."""
+    if connection.vendor != "postgresql":
+        return list(lock_owned_rows(tokens, states))
+    rows: QuerySet[Run] = (
+        Run.objects.select_for_update().filter(pk_in(tokens), state__in=states).order_by("pk")
+    )
+    found = rows.values_list("pk", "fencing_token", "owner_token")
+    return [pk for pk, fencing, owner in found if tokens[pk] == (fencing, owner)]
+
+
+def lock_owned_rows(
+    tokens: Mapping[int, tuple[int, str]], states: list[str], *, columns: Iterable[str] = ()
+) -> dict[int, Row]:
+    """Lock runs as ``lock_owned`` does, and return their ``columns`` by id. Not for PostgreSQL."""
+    rows = lock_rows(Run, ["id", "state", "fencing_token", "owner_token", *columns], tokens)
+    return {
+        pk: values
+        for pk, state, fencing, owner, *values in rows
+        if state in states and tokens[pk] == (fencing, owner)
+    }

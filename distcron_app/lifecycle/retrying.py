@@ -1,0 +1,95 @@
+"""Queue the automatic retries of failed attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from distcron_app.database.bulk import (
+    update_instances,
+)
+from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.arrays import (
+    pk_in,
+)
+from distcron_app.lifecycle.output import store_attempts
+from distcron_app.lifecycle.ownership import lock_owned, tokens_of
+from distcron_app.lifecycle.retries import POLICY_FIELDS, decide_retry, retry_policy
+from distcron_app.lifecycle.types import Failure, Finished
+from distcron_app.models import Attempt, Run, Schedule, ended_attempt
+
+
+def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
+    """Requeue the runs that have retries left, and return their due times."""
+    if not reports:
+        return {}
+    by_id = {report.run_id: report for report in reports}
+    owned = lock_owned(tokens_of(reports), ["running"])
+    now = database_now()
+    retried: dict[int, datetime] = {}
+    rows: list[Run] = []
+    attempts: list[Attempt] = []
+    runs = Run.objects.filter(pk_in(owned)).select_related("schedule").only(*_RETRY_INPUTS)
+    for run in runs.order_by("pk"):
+        due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
+        if due_at is None:
+            continue
+        retried[run.pk] = due_at
+        report = by_id[run.pk]
+        attempt = ended_attempt(run, report.reason, now, report.error)
+        attempt.output, attempt.traceback = report.output, report.traceback
+        attempts.append(attempt)
+        run.state, run.reason = Run.State.QUEUED, Run.Reason.RETRY
+        run.postpone(due_at)
+        run.error, run.owner_token, run.node_id = by_id[run.pk].error, "", None
+        run.progress_percent, run.progress_message, run.details = None, "", None
+        rows.append(run)
+    store_attempts(attempts)
+    update_instances(rows, _RETRY_FIELDS)
+    return retried
+
+
+def _next_attempt_at(run: Run, failure: Failure | None, now: datetime) -> datetime | None:
+    schedule = run.schedule
+    if schedule is None or failure is None or run.cancel_requested_at is not None:
+        return None
+    decision = decide_retry(
+        retry_policy(schedule),
+        attempt=run.attempt - run.recoveries,
+        exceptions=failure.exceptions,
+        wanted_delay=failure.retry_seconds,
+        timed_out=failure.timed_out,
+        now=now,
+        next_run_at=schedule.next_run_at if schedule.runs_here else None,
+        stop_at=_retry_deadline(run, schedule),
+    )
+    return decision.due_at
+
+
+def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
+    """Return when the total timeout expires, if there is one."""
+    if schedule.total_timeout_seconds is None or run.first_started_at is None:
+        return None
+    first: datetime = run.first_started_at
+    return first + timedelta(seconds=schedule.total_timeout_seconds)
+
+
+# The fields that ``queue_retries`` reads. Any other would cost a query for each run.
+_RETRY_INPUTS = (
+    *("trigger", "scheduled_at", "nominal_at", *Run.POSTPONED_FIELDS),
+    *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
+    *("started_at", "first_started_at", "cancel_requested_at"),
+    *(f"schedule__{name}" for name in POLICY_FIELDS),
+    *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
+)
+_RETRY_FIELDS = (
+    "state",
+    "reason",
+    *Run.POSTPONED_FIELDS,
+    "error",
+    "owner_token",
+    "node_id",
+    "progress_percent",
+    "progress_message",
+    "details",
+)

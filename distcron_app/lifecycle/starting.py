@@ -1,0 +1,112 @@
+"""Start claimed runs: with one statement on PostgreSQL, and otherwise under row locks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from uuid import UUID
+
+from django.db import connection, transaction
+
+from distcron_app.database.bulk import (
+    inline_ids,
+    instant_reader,
+    update_rows,
+)
+from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.arrays import (
+    array_literal,
+    force_index_scan,
+)
+from distcron_app.lifecycle.ownership import lock_owned_rows
+from distcron_app.lifecycle.types import ClaimedRun
+from distcron_app.models import Node, Run, RunOutput
+
+_START_FIELDS = (
+    "state",
+    "node_id",
+    "attempt",
+    "started_at",
+    "first_started_at",
+    "over_limit_at",
+    "finished_at",
+)
+
+
+START_ASSIGNMENTS = """
+state = 'running', node_id = %(node)s, started_at = statement_timestamp(), attempt = r.attempt + 1,
+first_started_at = coalesce(r.first_started_at, statement_timestamp()),
+over_limit_at = NULL, finished_at = NULL, owner_token = coalesce(%(new_token)s, r.owner_token)
+"""
+NODE_IS_ALIVE = """
+EXISTS (SELECT 1 FROM distcron_node n
+        WHERE n.id = %(node)s AND n.state IN ('active', 'draining')
+          AND n.expires_at > statement_timestamp())
+"""
+# CASE hides the state condition from the planner. Its statistics say that almost no run is open, so
+# it might otherwise scan once per run instead of using the primary key.
+_START_SQL = f"""
+UPDATE distcron_run r SET {START_ASSIGNMENTS}
+FROM unnest(%(ids)s::bigint[], %(fencing)s::bigint[], %(tokens)s::text[])
+     AS p(id, fencing_token, owner_token)
+WHERE r.id = ANY (%(ids)s::bigint[]) AND CASE WHEN r.state = 'claimed' THEN true END
+  AND r.id = p.id AND r.fencing_token = p.fencing_token AND r.owner_token = p.owner_token
+  AND {NODE_IS_ALIVE}
+RETURNING r.id
+"""  # noqa: S608
+
+
+def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = None) -> set[int]:
+    """Mark claimed runs as running on this node, and return the ids that may be executed.
+
+    At most one caller succeeds per claim. Runs that were recovered, cancelled or claimed again are
+    excluded, as are all runs if the node's lease has expired. ``new_token`` replaces the owner
+    token of the started runs.
+    """
+    if not runs:
+        return set()
+    retry_ids = {run.run_id for run in runs if run.attempt}
+    if not retry_ids:
+        return start_batch(runs, node_id, new_token)
+    with transaction.atomic():
+        started = start_batch(runs, node_id, new_token)
+        # The earlier attempt's text is kept in its Attempt row.
+        RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
+    return started
+
+
+def start_batch(
+    runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None = None
+) -> set[int]:
+    if connection.vendor == "postgresql":
+        with transaction.atomic(), connection.cursor() as cursor:
+            force_index_scan(cursor, len(runs))
+            cursor.execute(
+                _START_SQL,
+                {
+                    "ids": array_literal([run.run_id for run in runs]),
+                    "fencing": array_literal([run.fencing_token for run in runs]),
+                    "tokens": array_literal([run.owner_token for run in runs]),
+                    "node": node_id,
+                    "new_token": new_token,
+                },
+            )
+            return {run_id for (run_id,) in cursor.fetchall()}
+    with transaction.atomic():
+        return _start_portable(runs, node_id, new_token)
+
+
+def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:
+    """Mark claimed runs as running in the caller's transaction, and return their ids."""
+    if not Node.objects.alive().filter(pk=node_id).exists():
+        return set()
+    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
+    owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])
+    now, as_utc = database_now(), instant_reader()
+    rows = {
+        pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)
+        for pk, (attempt, first_started_at) in owned.items()
+    }
+    update_rows(Run, _START_FIELDS, rows)
+    if new_token is not None:
+        update_rows(Run, ("owner_token",), dict.fromkeys(rows, (new_token,)))
+    return set(rows)

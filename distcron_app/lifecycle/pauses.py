@@ -9,10 +9,9 @@ from typing import Any
 from distcron_app import timetable
 from distcron_app.database import instances
 from distcron_app.models import Run, Schedule
+from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.replanning import Dropped
 
-# Cancelled and skipped runs say nothing about the job's health.
-_OUTCOMES = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
 _TICK = timedelta(microseconds=1)
 
 
@@ -63,15 +62,9 @@ def last_consecutive_failure(schedule: Schedule, count: int) -> Run | None:
 
     Manual runs do not count, nor do runs that ended before the schedule's last state change.
     """
-    runs = Run.objects.filter(
-        schedule=schedule, trigger__in=Run.AUTOMATIC_TRIGGERS, state__in=_OUTCOMES
-    ).order_by("-id")
-    newest = list(runs.defer("result", "arguments")[:count])
-    if len(newest) < count or any(run.state not in Run.BROKEN_STATES for run in newest):
-        return None
+    runs = Run.objects.filter(is_counted(Run), schedule=schedule).order_by("-id")
+    newest: list[Run] = list(runs.defer("result", "arguments")[:count])
     since = schedule.state_at
-    if since is not None and any(
-        run.finished_at is None or run.finished_at <= since for run in newest
-    ):
+    if len(newest) < count or failure_streaks(newest, since) != [newest]:
         return None
-    return newest[0]
+    return newest[0] if since is None or (newest[0].finished_at or since) > since else None

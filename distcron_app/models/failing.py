@@ -9,7 +9,9 @@ The functions take the models as arguments, because the models' querysets use th
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+from itertools import groupby
 from typing import Any
 
 from django.db.models import Exists, F, OuterRef, Q, Subquery
@@ -24,6 +26,25 @@ _FINISHED_PERIOD = timedelta(hours=24)
 def outcomes(run_model: Any) -> Any:
     """Return the runs that count as outcomes. Skipped, cancelled and open runs do not."""
     return run_model.objects.filter(state__in=("succeeded", *run_model.BROKEN_STATES))
+
+
+def is_counted(run_model: Any) -> Q:
+    """Return the condition for the outcomes that extend or end a streak of failures."""
+    states = ("succeeded", *run_model.BROKEN_STATES)
+    return Q(state__in=states, trigger__in=run_model.AUTOMATIC_TRIGGERS)
+
+
+def failure_streaks(runs: Iterable[Any], state_at: datetime | None) -> list[list[Any]]:
+    """Split a schedule's counted outcomes, which are sorted by id, into consecutive failures.
+
+    A success ends a streak, and so does the schedule's last pause or resume at ``state_at``.
+    """
+
+    def kind(run: Any) -> tuple[bool, bool]:
+        is_current = state_at is None or (run.finished_at or state_at) > state_at
+        return run.state != "succeeded", is_current
+
+    return [list(streak) for (has_failed, _), streak in groupby(runs, kind) if has_failed]
 
 
 def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subquery:

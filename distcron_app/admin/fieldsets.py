@@ -42,7 +42,7 @@ _RETRIES = (
 )
 _POLICIES = (
     (gettext_lazy("Retries and timeout"), _RETRIES),
-    (gettext_lazy("Alerts"), ("notify", "notify_on")),
+    (gettext_lazy("Alerts"), ("notify", "notify_on", "alert_after")),
 )
 _ADVANCED = (
     (

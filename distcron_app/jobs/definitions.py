@@ -87,6 +87,7 @@ class ScheduleOptions(TypedDict, total=False):
     keep_failed: int | None
     notify: str | Sequence[str]
     notify_on: str | Sequence[str]
+    alert_after: int
     notes: str
     owner: str
     tags: str

@@ -16,7 +16,10 @@ from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import runs_here
 
 # Named as on Schedule, so that one condition applies to both models.
-_COLUMNS = ("id", "notify", "notify_on", "environments", "kind", "overlap", "max_queued")
+_COLUMNS = (
+    *("id", "notify", "notify_on", "alert_after", "environments"),
+    *("kind", "overlap", "max_queued"),
+)
 _DETAILS = ("key", "name", "job", "timezone", "owner", "runbook_url")
 
 
@@ -62,6 +65,7 @@ class DeletedSchedule(PrimaryModel):
     id = models.BigIntegerField(primary_key=True)
     notify = models.CharField(max_length=500)
     notify_on = models.CharField(max_length=60)
+    alert_after = models.PositiveSmallIntegerField(db_default=1)
     environments = models.CharField(max_length=200)
     kind = models.CharField(max_length=10)
     overlap = models.CharField(max_length=10)

@@ -14,6 +14,7 @@ from distcron_app.models.policy_validation import MAX_BACKOFF_SECONDS, policy_er
 from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 DEFAULT_MAX_QUEUED = 100
+_MAX_ALERT_AFTER = 100
 
 
 class Policies(PrimaryModel):
@@ -300,6 +301,16 @@ class Policies(PrimaryModel):
         db_default="",
         help_text=_("Leave blank to use the project setting."),
     )
+    alert_after = models.PositiveSmallIntegerField(
+        _("alert after (failures)"),
+        blank=True,  # for a project's forms that have no input for it
+        default=1,
+        db_default=1,
+        help_text=_(
+            "Alerts only after this many consecutive failed or lost runs, or if the final run "
+            "fails. Retries and manual runs do not count."
+        ),
+    )
 
     class Meta:
         abstract = True
@@ -335,6 +346,8 @@ class Policies(PrimaryModel):
             "notify": recipients_problem(self.notify, get_config()),
             "notify_on": events_problem(self.notify_on),
         }
+        if self.alert_after not in range(1, _MAX_ALERT_AFTER + 1):
+            problems["alert_after"] = _("Enter a number from 1 to %d.") % _MAX_ALERT_AFTER
         return {name: [problem] for name, problem in problems.items() if problem}
 
 

@@ -24,6 +24,7 @@ from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet,
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
 from distcron_app.models.runs import unindexed
+from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 
 Event = Notification.Event
@@ -62,6 +63,17 @@ class _PastNotification(NamedTuple):
     cause: str
     at: datetime
     ended_at: datetime | None
+
+
+class _Failure(NamedTuple):
+    """A run that can open an alert."""
+
+    schedule_id: int
+    state: str
+    finished_at: datetime
+    pk: int
+    trigger: str
+    fingerprint: str | None
 
 
 def has_recipients(config: Config) -> bool:
@@ -151,11 +163,13 @@ class _Search:
 
         ``recovered_at`` maps schedules that have just recovered to the time of recovery.
         """
+        failures = self._unsilenced(self._failed_run_ids())
+        audience = self._audience({run.schedule_id for run in failures})
         newest: dict[tuple[int, str], tuple[datetime, int]] = {}
-        for pk, state, at, run_id in self._unsilenced(self._failed_run_ids()):
-            newest[pk, state if state in Run.BROKEN_STATES else Event.FAILED.value] = at, run_id
-        ids = {pk for pk, _event in newest}
-        audience, history = self._audience(ids), self._history(ids)
+        for run in _reportable(failures, audience):
+            event = run.state if run.state in Run.BROKEN_STATES else Event.FAILED.value
+            newest[run.schedule_id, event] = run.finished_at, run.pk
+        history = self._history({pk for pk, _event in newest})
         for (pk, event), (at, run_id) in newest.items():
             alerts = [each for each in history[pk] if each.event in Notification.FAILURE_EVENTS]
             if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
@@ -206,18 +220,37 @@ class _Search:
             unindexed(is_dropped | is_failed_stand_in),
             state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES),
         )
-        ids = failed.values_list("pk").union(one_offs.values_list("pk"), all=True).order_by()
-        return [pk for (pk,) in ids]
+        others = (runs.values_list("pk") for runs in (one_offs, self._left_unreported()))
+        return [pk for (pk,) in failed.values_list("pk").union(*others, all=True).order_by()]
 
-    def _unsilenced(self, run_ids: Collection[int]) -> list[tuple[int, str, datetime, int]]:
-        """Return the schedule, state, end and id of each run that is not silenced, oldest first."""
+    def _left_unreported(self) -> RunQuerySet:
+        """Return the last failures of the schedules with ``alert_after`` that have just finished.
+
+        Such a failure can be old, if the runs that it waited for were skipped or cancelled.
+        """
+        if self._schedules.model is DeletedSchedule:
+            return Run.objects.order_by().none()
+        ended = Run.objects.filter(
+            schedule=OuterRef("pk"), state__in=Run.ENDED_STATES, finished_at__gte=self._since
+        )
+        finished = self._subscribed.filter(
+            Exists(ended), alert_after__gt=1, state=Schedule.State.EXHAUSTED
+        )
+        return Run.objects.order_by().filter(
+            is_own_run(),
+            unindexed(Q(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)),
+            pk__in=finished.values_list(latest_outcome(Run, OuterRef("pk"))),
+        )
+
+    def _unsilenced(self, run_ids: Collection[int]) -> list[_Failure]:
+        """Return those of the runs that are not silenced, oldest first."""
         if not run_ids:
             return []
         runs = Run.objects.filter(pk__in=inline_ids(run_ids), finished_at__isnull=False)
         rows = (
             runs.not_silenced(when_finished=True)
             .order_by("finished_at", "pk")
-            .values_list("schedule", "state", "finished_at", "pk", "fingerprint")
+            .values_list(*_Failure._fields)
         )
         deleted = {}
         if self._schedules.model is DeletedSchedule:
@@ -225,9 +258,10 @@ class _Search:
                 each.pk: each for each in self._schedules.filter(pk__in=runs.values("schedule"))
             }
         return [
-            (pk, state, at, run_id)
-            for pk, state, at, run_id, fingerprint in rows
-            if not (pk in deleted and deleted[pk].has_silenced(fingerprint, at))
+            run
+            for run in map(_Failure._make, rows)
+            if run.schedule_id not in deleted
+            or not deleted[run.schedule_id].has_silenced(run.fingerprint, run.finished_at)
         ]
 
     def _covers(self, past: _PastNotification, event: str, at: datetime) -> bool:
@@ -356,14 +390,14 @@ class _Search:
         """Return who is notified about each schedule."""
 
         @functools.cache
-        def resolve(notify: str, notify_on: str) -> _Audience:
-            config = self._config
-            return _Audience(resolve_recipients(notify, config), resolve_events(notify_on, config))
+        def resolve(notify: str, notify_on: str, alert_after: int) -> _Audience:
+            names = resolve_recipients(notify, self._config)
+            return _Audience(names, resolve_events(notify_on, self._config), alert_after)
 
-        columns = ("pk", "notify", "notify_on")
+        columns = ("pk", "notify", "notify_on", "alert_after")
         rows = self._schedules.filter(pk__in=inline_ids(ids)).values_list(*columns) if ids else ()
         # A schedule that was deleted a moment ago is left to the search of the deleted ones.
-        return defaultdict(_Audience, {pk: resolve(*texts) for pk, *texts in rows})
+        return defaultdict(_Audience, {pk: resolve(*values) for pk, *values in rows})
 
     def _history(self, ids: Collection[int]) -> Mapping[int, list[_PastNotification]]:
         """Return each schedule's open alerts, and its notifications that can cover an event."""
@@ -384,10 +418,26 @@ class _Audience(NamedTuple):
 
     names: Sequence[str] = ()
     events: Sequence[str] = ()
+    alert_after: int = 1
 
     def of(self, *events: str) -> Sequence[str]:
         """Return who is notified of any of the events."""
         return self.names if any(event in self.events for event in events) else ()
+
+
+def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience]) -> list[_Failure]:
+    """Leave out the failures that ``alert_after`` holds back. A dropped one-off is never held."""
+    counted = {
+        run.pk: run.schedule_id
+        for run in failures
+        if audience[run.schedule_id].alert_after > 1
+        and run.state in Run.BROKEN_STATES
+        and run.trigger in Run.AUTOMATIC_TRIGGERS
+    }
+    first_runs = {counted[run_id]: run_id for run_id in sorted(counted, reverse=True)}
+    limits = {pk: audience[pk].alert_after for pk in first_runs}
+    held = counted.keys() - reportable_failures(first_runs, limits)
+    return [run for run in failures if run.pk not in held]
 
 
 def _opened_at(alerts: Iterable[_PastNotification], recipient: str) -> datetime | None:

@@ -107,7 +107,7 @@ def _urls():
 
 def _work_as_node():
     config, now = get_config(), database_now()
-    Schedule.objects.update(auto_pause_after=5, start_deadline_seconds=600)
+    Schedule.objects.update(auto_pause_after=5, alert_after=3, start_deadline_seconds=600)
     check_incidents(config)
     find_events(config, now - timedelta(minutes=1), now)
     for search in searches(next_schedules(0)[0]):

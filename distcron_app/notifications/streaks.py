@@ -1,0 +1,86 @@
+"""Decide which failures are reported for the schedules whose ``alert_after`` is above 1.
+
+Failures are counted in the history, so runs need no counter, and it does not matter which node ran
+them or how many have ended since the last scan.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any
+
+from django.db.models import Exists, OuterRef, Q
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.lifecycle.retention import PruneOptions, group_by_retention
+from distcron_app.models import Run, Schedule
+from distcron_app.models.failing import failure_streaks, is_counted
+from distcron_app.models.runs import unindexed
+
+# Each is one condition, and SQLite limits the depth of an expression.
+_SCHEDULES_PER_QUERY = 200
+
+
+def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> set[int]:
+    """Return the ids of the failures that have reached their limit, or that no run will follow.
+
+    The arguments map schedule ids to the first run in question, and to ``alert_after``.
+    """
+    if not first_runs:
+        return set()
+    # Pruning would keep a longer streak from ever being seen.
+    limits = {
+        pk: min(limits[pk], retention.failed or limits[pk])
+        for retention, ids in group_by_retention(list(first_runs), PruneOptions()).items()
+        for pk in ids
+    }
+    # Read before the outcomes, so that a last run that ends in between is seen in one of the two.
+    open_runs = Run.objects.open().filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
+    rows = (
+        Schedule.objects.filter(pk__in=inline_ids(first_runs))
+        .annotate(has_open_run=Exists(open_runs.filter(schedule=OuterRef("pk"))))
+        .values_list("pk", "state", "state_at", "state_by", "has_open_run", named=True)
+    )
+    schedules = {row.pk: row for row in rows.order_by()}
+    reportable: set[int] = set()
+    for pk, runs in _outcomes(first_runs, limits).items():
+        schedule = schedules.get(pk)
+        for streak in failure_streaks(runs, schedule.state_at if schedule else None):
+            # Concurrent runs end in any order.
+            streak.sort(key=lambda run: run.finished_at)
+            reportable.update(run.pk for run in streak[limits[pk] - 1 :])
+        if runs[-1].state in Run.BROKEN_STATES and _is_final(schedule, runs[-1].finished_at):
+            reportable.add(runs[-1].pk)
+    return reportable
+
+
+def _is_final(schedule: Any, failed_at: datetime) -> bool:
+    """Return whether the latest failure cannot wait for more. A deleted schedule is None."""
+    if schedule is None:
+        return True
+    if schedule.state == Schedule.State.PAUSED:
+        # A user's pause acknowledges the failures before it.
+        is_automatic = schedule.state_by == Schedule.SCHEDULER_ACTOR
+        return bool(is_automatic or (schedule.state_at or failed_at) <= failed_at)
+    return schedule.state != Schedule.State.ACTIVE and not schedule.has_open_run
+
+
+def _outcomes(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> dict[int, list[Any]]:
+    """Return each schedule's outcomes by id, from as far back as its first run's count needs."""
+    counted = Run.objects.filter(unindexed(is_counted(Run) & Q(finished_at__isnull=False)))
+    earlier = counted.of_schedule(OuterRef("schedule")).filter(pk__lte=OuterRef("pk"))
+    ranges = []
+    for limit in set(limits.values()):
+        ids = [run_id for pk, run_id in first_runs.items() if limits[pk] == limit]
+        firsts = Run.objects.filter(pk__in=inline_ids(ids)).order_by()
+        starts = firsts.values_list("schedule", earlier.newest(skip=limit - 1))
+        ranges += [Q(schedule=pk, pk__gte=start or 0) for pk, start in starts]
+    outcomes = defaultdict[int, list[Any]](list)
+    for index in range(0, len(ranges), _SCHEDULES_PER_QUERY):
+        runs = counted.filter(Q(*ranges[index : index + _SCHEDULES_PER_QUERY], _connector=Q.OR))
+        rows = runs.order_by().values_list("pk", "schedule", "state", "finished_at", named=True)
+        for run in sorted(rows):
+            outcomes[run.schedule].append(run)
+    return outcomes

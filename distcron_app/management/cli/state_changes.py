@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
+from django.db.models import Exists, OuterRef, Q
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -21,7 +22,7 @@ from distcron_app.management.cli.lookup import (
     find_schedules,
 )
 from distcron_app.management.cli.progress import current_command_line, work_through
-from distcron_app.models import Schedule
+from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.json_schema import (
@@ -61,7 +62,9 @@ def change_state(
 ) -> None:
     dry_run, refused = options["dry_run"], Batch(ids=[])
     selected = selected_schedules(options)
-    eligible = [schedule for schedule in selected if schedule.state in action.states]
+    is_named_pause = action is actions.PAUSE and not options["all"]
+    unfinished = _unfinished_one_offs(selected) if is_named_pause else set()
+    eligible = [each for each in selected if each.state in action.states or each.pk in unfinished]
     eligible = action.permitted(action_options["user"], eligible, refused)
     paused = [schedule for schedule in eligible if schedule.state == Schedule.State.PAUSED]
     reasons = Counter(schedule.state_reason for schedule in paused).most_common()
@@ -120,6 +123,15 @@ def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
     matching = filter_schedules(options)
     is_catch_up = options.get("missed") in Schedule.CatchUp.values
     return list(matching if is_catch_up else matching.select_related(None).only(*_COLUMNS))
+
+
+def _unfinished_one_offs(schedules: Sequence[Schedule]) -> set[int]:
+    """Return the finished one-offs whose run can still give them a new time, or just has."""
+    ids = [each.pk for each in schedules if each.state == Schedule.State.EXHAUSTED]
+    has_open_run = Exists(Run.objects.open().filter(schedule=OuterRef("pk")))
+    one_offs = Schedule.objects.filter(pk__in=ids, kind=Schedule.Kind.ONCE)
+    unfinished = one_offs.filter(has_open_run | Q(state=Schedule.State.ACTIVE))
+    return set(unfinished.values_list("pk", flat=True))
 
 
 def _change_all(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import re
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -13,10 +14,10 @@ from django.db.models import Value
 from django.db.models.functions import Concat
 
 import distcron_app
-from distcron_app import models
+from distcron_app import models, schedules
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import actions
-from tests.factories import make_past_run, make_schedule, make_user
+from tests.factories import make_past_run, make_run, make_schedule, make_user
 from tests.integration.actions.cases import (
     CASES,
     EXEMPT,
@@ -190,12 +191,30 @@ def test_a_finished_schedule_is_paused_only_if_it_is_named(case, name):
     request = case.requests[name]
     target = request if callable(request) else request.format(s=close)
     INTERFACES[name](user_in("owner", case.action), target, {"reason": "why"})
-    # The released CLI reports a finished schedule as unchanged, even if it is named.
+    # The released CLI reports a finished schedule without an open run as unchanged.
     is_paused = not case.is_selection and name != "cli"
     assert states() == {
         "close": "paused" if is_paused else "exhausted",
         "open": "paused" if case.is_selection else "active",
     }
+
+
+@pytest.mark.parametrize(
+    ("selection", "run_state", "expected"),
+    [
+        ("poll", "running", "paused"),
+        ("poll", "queued", "paused"),
+        ("poll", "succeeded", "active"),
+        ("--all", "running", "active"),
+    ],
+)
+def test_the_cli_stops_a_one_off_that_reschedules_itself(selection, run_state, expected):
+    schedules.run_once("tests.fail", timedelta(minutes=5), key="poll")
+    Schedule.objects.update(state="exhausted", next_run_at=None)
+    make_run(schedule=Schedule.objects.get(), state=run_state)
+    ctl("pause", selection, "--reason=done", "--yes")
+    schedules.run_once("tests.fail", timedelta(minutes=10), key="poll")
+    assert states() == {"poll": expected}
 
 
 def test_selecting_all_in_the_admin_is_a_filter(admin_client):

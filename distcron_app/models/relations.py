@@ -43,6 +43,7 @@ _EFFECTS: dict[object, _Effect] = {
     if hasattr(models, name)
 }
 _is_check_deferred = ContextVar("distcron_is_check_deferred", default=False)
+_ignores_receivers = ContextVar("distcron_ignores_receivers", default=False)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,12 +126,24 @@ def called_by_project() -> Iterator[None]:
         _is_check_deferred.reset(token)
 
 
+@contextlib.contextmanager
+def ignoring_receivers() -> Iterator[None]:
+    """Let ``DO_NOTHING`` protect a row even if a signal's receiver might remove the reference."""
+    token = _ignores_receivers.set(True)
+    try:
+        yield
+    finally:
+        _ignores_receivers.reset(token)
+
+
 def _may_be_cleaned_up(model: Model) -> bool:
     """Return whether the project's own code may deal with a ``DO_NOTHING`` key to the model."""
     # Pruning sends no signals.
     sends_signals = model._meta.label == "distcron.Schedule" or not _is_own(model)
     is_watched = pre_delete.has_listeners(model) or post_delete.has_listeners(model)
-    return _is_check_deferred.get() or (sends_signals and is_watched)
+    return _is_check_deferred.get() or (
+        sends_signals and is_watched and not _ignores_receivers.get()
+    )
 
 
 def _is_own(model: Model) -> bool:

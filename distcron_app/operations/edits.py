@@ -8,12 +8,14 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from django.db import IntegrityError, connection, transaction
 from django.db.models.signals import post_delete, pre_delete
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
+from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.saving import prepare_write, save_with_audit
@@ -146,16 +148,21 @@ def delete_schedules(
     refusals: dict[int, str] = {}
 
     def delete(rows: Locked) -> list[Schedule]:
-        refusals.update(protections(row for row in rows if not row.is_in_code))
-        chosen = [row for row in rows if not row.is_in_code and row.pk not in refusals]
+        deletable = [row for row in rows if not row.is_in_code]
+        with ignoring_receivers():
+            refusals.update(protections(deletable))
+        protected = protected_ids(Schedule, [row.pk for row in deletable if row.pk in refusals])
+        chosen = [row for row in deletable if row.pk not in protected]
         chains = read_chains([row.pk for row in chosen])
-        drafts = []
+        drafts = {}
         for row in chosen:
             before = audit.snapshot(row) | {"links": _links_text(row, chains)}
-            drafts.append(author.draft("delete", row, before=before, idempotency_key=rows[row]))
-        audit.record_all(drafts)
-        _delete(chosen)
-        return chosen
+            drafts[row.pk] = author.draft("delete", row, before=before, idempotency_key=rows[row])
+        free = [row for row in chosen if row.pk not in refusals]
+        referenced = [row for row in chosen if row.pk in refusals]
+        audit.record_all([drafts[row.pk] for row in free])
+        _delete(free)
+        return [*free, *(row for row in referenced if _try_deleting(row, drafts[row.pk]))]
 
     result = change_in_batches(schedules, "delete", delete, idempotency_key)
     return StateChange(
@@ -184,6 +191,24 @@ def _delete(schedules: Sequence[Schedule]) -> None:
     Schedule.objects.filter(pk__in=[schedule.pk for schedule in schedules]).delete()
     for schedule in schedules:
         schedule.pk = None  # as after Model.delete()
+
+
+def _try_deleting(schedule: Schedule, draft: audit.Draft) -> bool:
+    """Delete a schedule if receivers remove the references to it. Only trying shows that."""
+    pk = schedule.pk
+    with ignoring_receivers():
+        related = related_rows(Schedule, [pk]).values()
+    tables = {model._meta.db_table for each in related for model, _pk in each.protecting}
+    try:
+        with transaction.atomic():
+            audit.record_all([draft])
+            schedule.delete()
+            if connection.features.can_defer_constraint_checks:
+                connection.check_constraints(sorted(tables))
+    except IntegrityError:
+        schedule.pk = pk
+        return False
+    return True
 
 
 def _free_names(schedule: Schedule) -> dict[str, str]:

@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
 from distcron_app.models import Schedule
-from distcron_app.models.relations import Model, Row, related_rows
+from distcron_app.models.relations import Model, Row, ignoring_receivers, related_rows
 from distcron_app.timetable.text.phrases import group_digits
 
 _MAX_NAMED = 10  # rows of each model
@@ -29,8 +29,9 @@ class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
 
 
 def protecting_objects(row: models.Model) -> set[models.Model]:
-    """Return the objects that forbid the deletion of the row."""
-    related = related_rows(type(row), [row.pk]).get(row.pk)
+    """Return the objects for which the deletion of the row was refused."""
+    with ignoring_receivers():
+        related = related_rows(type(row), [row.pk]).get(row.pk)
     return set(load(related.protecting if related else ()).values())
 
 

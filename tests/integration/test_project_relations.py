@@ -13,7 +13,7 @@ from django.contrib.contenttypes.models import ContentType
 from django.core import serializers
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection, models, transaction
-from django.db.models.signals import pre_delete
+from django.db.models.signals import post_delete, pre_delete
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.urls import clear_url_caches, include, path
@@ -207,6 +207,28 @@ class TestSchedules:
         finally:
             pre_delete.disconnect(remove, sender=Schedule)
         assert keys() == set()
+
+    @pytest.mark.every_database
+    def test_an_unrelated_receiver_does_not_hide_a_refusal(self, project):
+        schedule, user = make_schedule("close"), make_user(is_superuser=True)
+        invoice = project.invoice(schedule, models.DO_NOTHING)
+
+        def ignore(**_):
+            pass
+
+        post_delete.connect(ignore)
+        try:
+            url = "/admin/distcron/schedule/act/delete/"
+            confirm(browser(user), url, schedule, make_schedule("free"))
+            for delete in INTERFACES:
+                assert "Invoices (1): paid" in delete(user, schedule), delete
+            with pytest.raises(models.ProtectedError) as caught:
+                schedules.delete("close", reason="old")
+        finally:
+            post_delete.disconnect(ignore)
+        assert caught.value.protected_objects == {invoice}
+        assert keys() == {"close"}
+        assert AuditEntry.objects.filter(verb="delete").count() == 1
 
     @pytest.mark.parametrize("delete", [by_python, by_apply])
     def test_the_callers_transaction_can_remove_a_do_nothing_reference(self, project, delete):

@@ -9,7 +9,7 @@ from typing import Any
 from distcron_app import timetable
 from distcron_app.database import instances
 from distcron_app.models import Run, Schedule
-from distcron_app.models.failing import counted_outcomes, failure_streaks
+from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.replanning import Dropped
 
 _TICK = timedelta(microseconds=1)
@@ -62,7 +62,7 @@ def last_consecutive_failure(schedule: Schedule, count: int) -> Run | None:
 
     Manual runs do not count, nor do runs that ended before the schedule's last state change.
     """
-    runs = counted_outcomes(Run).filter(schedule=schedule).order_by("-id")
+    runs = Run.objects.filter(is_counted(Run), schedule=schedule).order_by("-id")
     newest: list[Run] = list(runs.defer("result", "arguments")[:count])
     since = schedule.state_at
     if len(newest) < count or failure_streaks(newest, since) != [newest]:

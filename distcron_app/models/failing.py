@@ -28,9 +28,10 @@ def outcomes(run_model: Any) -> Any:
     return run_model.objects.filter(state__in=("succeeded", *run_model.BROKEN_STATES))
 
 
-def counted_outcomes(run_model: Any) -> Any:
-    """Return the outcomes that extend or end a streak of failures."""
-    return outcomes(run_model).filter(trigger__in=run_model.AUTOMATIC_TRIGGERS)
+def is_counted(run_model: Any) -> Q:
+    """Return the condition for the outcomes that extend or end a streak of failures."""
+    states = ("succeeded", *run_model.BROKEN_STATES)
+    return Q(state__in=states, trigger__in=run_model.AUTOMATIC_TRIGGERS)
 
 
 def failure_streaks(runs: Iterable[Any], state_at: datetime | None) -> list[list[Any]]:

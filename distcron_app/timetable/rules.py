@@ -238,9 +238,9 @@ def plan(
     """Decide which of the occurrences from ``due_from`` to ``now`` run.
 
     1. If the oldest is at most ``misfire_grace`` late, it runs and later ones stay due.
-    2. Otherwise, those older than ``catchup_window`` are misfires. Of the rest, "run_latest"
-       coalesces all into the latest, "run_all" runs the latest ``catchup_max`` in order, and
-       "skip" drops all that are beyond the grace period.
+    2. Otherwise, those beyond both that and ``catchup_window`` are misfires. Of the rest,
+       "run_latest" coalesces all into the latest, "run_all" runs the latest ``catchup_max`` in
+       order, and "skip" drops all that are beyond the grace period.
     3. ``next`` is the first undecided occurrence, or None after ``ends_at``. It comes from the
        timetable, so late runs cause no drift.
     4. Once ``max_runs`` is reached, including ``runs_so_far``, ``next`` is None.
@@ -286,9 +286,10 @@ def _unlimited_plan(
     if catchup_window is None:
         catchup_window = _default_catchup(timetable, due_from)
     before = due_from - MICROSECOND
-    cutoff = max(before, min(now - catchup_window - MICROSECOND, until))
+    # A time within the grace period is not missed, however short the window is.
+    allowed = misfire_grace if misfire == SKIP else max(misfire_grace, catchup_window)
+    cutoff = max(before, min(now - allowed - MICROSECOND, until))
     if misfire == SKIP:
-        cutoff = max(cutoff, min(now - misfire_grace - MICROSECOND, until))
         # Occurrences within the grace period stay due and run on the next poll.
         return Plan(
             run=None,

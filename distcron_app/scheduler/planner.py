@@ -135,7 +135,9 @@ def _apply_policies(
         catchup_max=rules.catchup_max,
         ends_at=rules.ends_at,
     )
-    plan = dataclasses.replace(plan, then=plan.then[: row.runs_left])
+    if (left := row.runs_left) is not None and left < len(plan.then):
+        # The rest stay due, since an earlier run that is skipped leaves room for them.
+        plan = dataclasses.replace(plan, then=plan.then[:left], next=plan.then[left])
     expired = [at for at in (plan.run, *plan.then) if at and row.has_expired(at)]
     run_at = None if plan.run in expired else plan.run
     spans = ((plan.misfired, Run.Reason.MISFIRE), (plan.coalesced, Run.Reason.COALESCED))

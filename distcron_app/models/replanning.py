@@ -110,7 +110,7 @@ def settle_due(
     )
     due = _undecided(before, now, history)
     if due is not None:
-        if may_keep and (is_same or _occurrences(after, due.first - TICK, now) == due):
+        if may_keep and (is_same or occurrences(after, due.first - TICK, now) == due):
             return due.first - TICK
         history.drop(before, due, _SKIP_REASONS[before.state], now)
     if changed & {"kind", "run_at"} or before.state == before.State.INVALID:
@@ -162,7 +162,7 @@ def _past_one_off(schedule: Schedule, now: datetime) -> timetable.Span | None:
     # A past once() stays in the code, and must not run or alert in each new database.
     if schedule.kind != schedule.Kind.ONCE or schedule.is_in_code:
         return None
-    return _occurrences(schedule, timetable.EPOCH - TICK, now)
+    return occurrences(schedule, timetable.EPOCH - TICK, now)
 
 
 def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable.Span | None:
@@ -172,19 +172,19 @@ def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable
     first = schedule.next_run_at if schedule.state == schedule.State.ACTIVE else None
     if first is None:
         # planning_start() costs a query, which most edits do not need.
-        if _occurrences(schedule, schedule.planned_from or now, now) is None:
+        if occurrences(schedule, schedule.planned_from or now, now) is None:
             return None
-        return _occurrences(schedule, schedule.planning_start(now, history), now)
+        return occurrences(schedule, schedule.planning_start(now, history), now)
     if first > now:
         return None
     # The stored time counts even if the calendar that produced it has just been changed.
-    rest = _occurrences(schedule, first, now)
+    rest = occurrences(schedule, first, now)
     return timetable.Span(
         first=first, last=rest.last if rest else first, count=rest.count + 1 if rest else 1
     )
 
 
-def _occurrences(schedule: Schedule, after: datetime, until: datetime) -> timetable.Span | None:
+def occurrences(schedule: Schedule, after: datetime, until: datetime) -> timetable.Span | None:
     """Return the occurrences in a range, within the schedule's bounds; None if it is invalid."""
     with contextlib.suppress(TimetableError):
         first = schedule.first_after(after)

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 from django.db import transaction
 
 from distcron_app.database.instants import database_now
-from distcron_app.errors import TimetableError
 from distcron_app.lifecycle import audit
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Schedule
+from distcron_app.models.replanning import occurrences
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION, lock_schedules
 from distcron_app.operations.actor import Actor, audit_key, check_until, require_reason
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
-from distcron_app.timetable import Span, span
+from distcron_app.timetable import Span
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -145,10 +145,7 @@ def missed_while_paused(schedule: Schedule) -> Span | None:
     since = schedule.planned_from
     if schedule.state != Schedule.State.PAUSED or since is None:
         return None
-    try:
-        return span(schedule.timetable(), after=since, until=database_now())
-    except TimetableError:
-        return None  # resuming marks the schedule invalid and records the error
+    return occurrences(schedule, since, database_now())
 
 
 def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
@@ -159,7 +156,11 @@ def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
     period = missed_while_paused(schedule)
     if period is None:
         return None
-    first = period.last if missed == Schedule.CatchUp.LATEST else period.first
+    first = period.first
+    if missed == Schedule.CatchUp.LATEST:
+        first, times = period.last, schedule.timetable()
+        while first > period.first and schedule.excluded(first):
+            first = times.previous_before(first) or period.first
     # Otherwise the plan would leave these times to the misfire policy.
     resumed = copy.copy(schedule)
     resumed.on_resume = Schedule.OnResume.FROM_NOW

@@ -26,6 +26,8 @@ class Outcome:
     # The recipients that must hear of it.
     owed: set[str] = field(default_factory=set)
     is_silenced: bool = False
+    # It is a failure below the count of ``alert_after``.
+    is_early: bool = False
     # When a node first looked for alerts afterwards.
     noticed_at: datetime | None = None
     heard_at: dict[str, datetime] = field(default_factory=dict)
@@ -48,21 +50,34 @@ class _Silence:
 class Alerts:
     """The alerts of one environment."""
 
-    def __init__(self, environment: str, cover: Callable[[str, Iterable[Run]], None]) -> None:
+    def __init__(
+        self,
+        environment: str,
+        cover: Callable[[str, Iterable[Run]], None],
+        has_finished: Callable[[Schedule], bool],
+    ) -> None:
+        self._has_finished = has_finished
         self._environment = environment
         self._cover = cover
         self._outcomes: list[Outcome] = []
         self._silences: dict[_Silence, datetime] = {}
 
-    def ended(self, run: Run, reason: str, now: datetime) -> None:
+    def ended(self, run: Run, streak: list[Run]) -> None:
+        """``streak`` has the consecutive failures of its schedule, latest first."""
+        reason, now = run.reason, run.finished_at
         if run.state == "succeeded":
             self._outcomes.append(Outcome(run, "recovered", now))
         elif run.state in ("failed", "lost"):
             stands_for_one_off = run.origin == "backfill" and run.schedule.is_one_off
             if run.is_automatic or stands_for_one_off:
-                self._owe(Outcome(run, run.state, now, run.error))
+                is_early = run.is_automatic and max(1, len(streak)) < run.schedule["alert_after"]
+                self._owe(Outcome(run, run.state, now, run.error, is_early=is_early))
         elif run.origin == "one-off" and reason in ("misfire", "expired", "paused"):
             self._owe(Outcome(run, "failed", now))
+        if run.attempt and run.id and run.is_automatic:
+            later = (each.run for each in self._counted(run.schedule) if each.run.id > run.id)
+            if any(later):
+                self._lose_count(run.schedule)
 
     def paused(self, last_failure: Run, now: datetime) -> None:
         self._owe(Outcome(last_failure, "paused", now))
@@ -88,13 +103,14 @@ class Alerts:
 
     def retried(self, run: Run) -> None:
         """A failure that a user retries before any node has seen it is no longer final."""
+        self._lose_count(run.schedule)
         for each in self._outcomes:
             if each.run is run and each.noticed_at is None:
                 each.owed.clear()
 
     def edited(self, schedule: Schedule) -> None:
         for each in self._of(schedule):
-            each.owed &= schedule.recipients if schedule.runs_in(self._environment) else set()
+            each.owed &= self._recipients(schedule)
 
     def silence(self, run: Run, by_job: bool, until: datetime) -> None:
         silence = _Silence(run.job if by_job else run.schedule, run.error)
@@ -116,6 +132,9 @@ class Alerts:
     def delivered(self, messages: Iterable[Message], now: datetime) -> None:
         """Check the messages that a node has just sent, and that none is overdue."""
         for each in self._outcomes:
+            if each.is_early:
+                self._release_if_last(each, now)
+        for each in self._outcomes:
             each.noticed_at = each.noticed_at or now
         for message in messages:
             self._receive(message, now)
@@ -131,8 +150,40 @@ class Alerts:
         if any(each.covers(outcome) and outcome.at < end for each, end in silences):
             outcome.is_silenced = True
             self._cover("silence", [outcome.run])
-        elif outcome.run.schedule.runs_in(self._environment):
-            outcome.owed = outcome.run.schedule.recipients
+        elif not outcome.is_early:
+            outcome.owed = self._recipients(outcome.run.schedule)
+
+    def _recipients(self, schedule: Schedule) -> set[str]:
+        return schedule.recipients if schedule.runs_in(self._environment) else set()
+
+    def _counted(self, schedule: Schedule) -> list[Outcome]:
+        outcomes = (each for each in self._of(schedule) if each.event != "paused")
+        return [each for each in outcomes if each.run.is_automatic and each.run.attempt]
+
+    def _lose_count(self, schedule: Schedule) -> None:
+        """The manual does not say what "in a row" means for runs that end out of order."""
+        for each in self._counted(schedule) if schedule["alert_after"] > 1 else ():
+            each.is_early = False
+            if each.noticed_at is None:
+                each.owed.clear()
+
+    def _release_if_last(self, failure: Outcome, now: datetime) -> None:
+        """A failure alerts before the count is reached if no run will follow it."""
+        schedule = failure.run.schedule
+        if failure is not self._counted(schedule)[-1]:
+            return
+        if schedule.is_deleted:
+            # It may alert. It must if the deletion came first.
+            failure.is_early, must_alert = False, schedule.deleted_at < failure.at
+        elif schedule.is_paused:
+            must_alert = (schedule.paused_by_user_at or failure.at) <= failure.at
+        else:
+            must_alert = self._has_finished(schedule)
+        if must_alert:
+            failure.is_early, failure.noticed_at = False, now
+            is_resolved = self._of(schedule)[-1].event == "recovered"
+            if not is_resolved and not any(each.covers(failure) for each in self._silences):
+                failure.owed = self._recipients(schedule)
 
     def _of(self, schedule: Schedule) -> list[Outcome]:
         return [each for each in self._outcomes if each.run.schedule is schedule]
@@ -154,6 +205,11 @@ class Alerts:
             f"{recipient} heard {outcome} in the wrong environment.",
         )
         expect(not outcome.is_silenced, f"{recipient} heard {outcome}, which was silenced.")
+        expect(not outcome.is_early, f"{recipient} heard {outcome} before alert_after was reached.")
+        if outcome.event == "recovered":
+            problems = (each for each in self._of(schedule) if each.event != "recovered")
+            is_open = any(not each.is_early for each in problems)
+            expect(is_open, f"{recipient} heard {outcome}, but there was no alert.")
         if outcome.event == "late":
             expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
         if outcome.event != "recovered":

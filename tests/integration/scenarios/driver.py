@@ -113,6 +113,9 @@ def new_project(webhook: WebhookServer) -> Iterator[Driver]:
     with override_settings(DISTCRON=configuration), contextlib.ExitStack() as stack:
         # Not atomic(), inside which a transactional job cannot run.
         stack.callback(transaction.savepoint_rollback, connection.savepoint())
+        if connection.vendor == "postgresql":
+            with connection.cursor() as cursor:
+                cursor.execute("SET LOCAL jit = off")  # as on a node's connections
         # For retry jitter.
         stack.callback(random.setstate, random.getstate())
         random.seed(0)
@@ -135,10 +138,12 @@ class Driver:
     def move_to(self, at: datetime) -> None:
         self._clock.move_to(at)
 
-    def sweep(self) -> None:
+    def keep_nodes_alive(self) -> None:
         self._nodes = self._nodes or start_nodes(self._fleet)
         for node in self._nodes:
             node.renew()
+
+    def sweep(self) -> None:
         self._nodes[0].sweep()
 
     def poll(self, node: int, source: str) -> list[dict[str, Any]]:

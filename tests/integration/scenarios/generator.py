@@ -59,7 +59,7 @@ class Generator:
         self._subjects = rng.sample(list(options.SUBJECTS), 3)
         self.start = rng.choice(STARTS)
         # Separate, so that the number of polls does not change the steps.
-        self._poll_order = random.Random(seed)
+        self._node_random = random.Random(seed)
         self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
         # Most schedules then run in both environments.
@@ -109,11 +109,15 @@ class Generator:
             return self._random.choice([Step("delete", schedule), edit, *pauses])
         return Step("cancel", run) if self._chance(0.05) and not run.is_asked_to_stop else None
 
+    def is_sampled(self) -> bool:
+        """Return whether to make an expensive check that is unlikely to show anything new."""
+        return self._node_random.random() < 0.25
+
     def polls(self) -> list[tuple[int, str]]:
         """Return each node with each source of work, in the order in which they poll."""
         nodes = range(self._model.fleet.size)
         polls = [(node, source) for node in nodes for source in ("queue", "schedules")]
-        return self._poll_order.sample(polls, len(polls))
+        return self._node_random.sample(polls, len(polls))
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability

@@ -35,7 +35,7 @@ class Model:
         # The pairs of an origin and an event that have occurred.
         self.covered: set[tuple[str, str]] = set()
         self.environment = ENVIRONMENTS[0]
-        self.alerts = {name: Alerts(name, self._cover) for name in ENVIRONMENTS}
+        self.alerts = {name: Alerts(name, self._cover, self.has_finished) for name in ENVIRONMENTS}
 
     # What users do. Each returns True if the product must refuse it.
 
@@ -73,6 +73,7 @@ class Model:
         self._cover("cancellation", [run])
 
     def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
+        schedule.paused_by_user_at = self.now
         schedule.is_paused, schedule.paused_until, schedule.disturbed_at = True, until, self.now
         self._cover("pause", self.open_runs(schedule))
 
@@ -99,7 +100,7 @@ class Model:
         schedule.decided_until = due[0] - TICK if is_unaffected else self.now
 
     def delete(self, schedule: Schedule) -> None:
-        schedule.is_deleted, schedule.links, schedule.disturbed_at = True, [], self.now
+        schedule.deleted_at, schedule.links, schedule.disturbed_at = self.now, [], self.now
         for run in self.open_runs(schedule):
             self._cover("deletion during the run" if run.state == "running" else "deletion", [run])
 
@@ -142,9 +143,8 @@ class Model:
 
     def sweep(self) -> None:
         """Recover and expire runs, and resume and pause schedules."""
-        for run in self.open_runs():
-            if run.state == "running" and run.ends_at is None:
-                self._recover(run)
+        for run in filter(_is_orphaned, self.open_runs()):
+            self._recover(run)
         self.fire_links()
         for run in filter(_is_abandoned, self.open_runs()):
             self._end(run, "cancelled", "deleted")
@@ -158,6 +158,7 @@ class Model:
             if self._must_pause(each):
                 minutes = each["auto_pause_minutes"]
                 self.pause(each, minutes and self.now + minutes * MINUTE)
+                each.paused_by_user_at = None
                 self.alerts[self.environment].paused(self._failures(each)[0], self.now)
 
     def decide(self, schedule: Schedule) -> None:
@@ -172,9 +173,10 @@ class Model:
             return
         kept = self._apply_misfire(schedule, [at for at in times if not is_holiday(schedule, at)])
         rate, turn = schedule["catchup_per_minute"], self.now
+        if len(kept) > (left := self._runs_left(schedule)):
+            # The rest stay due, in case one of these is skipped.
+            kept, schedule.decided_until = kept[:left], kept[left - 1]
         for at in kept:
-            if self._runs_left(schedule) <= 0:
-                break
             run = self._add_scheduled(schedule, at)
             if self._has_expired(run):
                 self._skip(run, "expired")
@@ -246,10 +248,16 @@ class Model:
         return [*sorted(runs, key=_place_in_queue), *self.due_schedules()]
 
     def needs_sweep(self) -> bool:
-        return any(self._has_expired(run) or _is_abandoned(run) for run in self.open_runs()) or any(
+        checks = (_is_orphaned, _is_abandoned, self._has_expired)
+        return any(check(run) for run in self.open_runs() for check in checks) or any(
             self._must_pause(each) or (each.paused_until and each.paused_until <= self.now)
             for each in filter(self._is_here, self.schedules)
         )
+
+    def has_finished(self, schedule: Schedule) -> bool:
+        if not schedule.when or schedule.is_paused or self.next_time(schedule):
+            return False
+        return not any(run.is_automatic for run in self.open_runs(schedule))
 
     def next_work_at(self) -> datetime | None:
         """Return when a node next has something to do, which may be in the past."""
@@ -469,9 +477,7 @@ class Model:
                 continue
             if each.state == "running":
                 each.is_asked_to_stop = each.is_replaced = True
-            elif each.attempt:
-                self._end(each, "cancelled", "cancelled")
-            elif each.is_automatic:
+            elif each.is_automatic and not each.attempt:
                 self.alerts[each.environment].overlapped(each, [run, *older], self.now)
                 self._skip(each, "overlap")
 
@@ -523,7 +529,7 @@ class Model:
     def _end(self, run: Run, state: str, reason: str, result: Any = None) -> None:
         run.state, run.reason, run.result, run.finished_at = state, reason, result, self.now
         for name in [run.environment] if run.environment else ENVIRONMENTS:
-            self.alerts[name].ended(run, reason, self.now)
+            self.alerts[name].ended(run, self._failures(run.schedule))
         if state == "skipped" and reason not in _SKIPS_WITH_LINKS:
             return
         if not run.is_asked_to_stop or (run.is_replaced and state == "succeeded"):
@@ -560,6 +566,10 @@ def _place_in_queue(run: Run) -> tuple[object, ...]:
     if run.attempt or run.origin == "backfill":
         return (0 if run.attempt else 2,)
     return 1, -run.priority, run.due_at, run.id or 0
+
+
+def _is_orphaned(run: Run) -> bool:
+    return run.state == "running" and run.ends_at is None
 
 
 def _is_abandoned(run: Run) -> bool:

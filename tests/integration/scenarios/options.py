@@ -130,6 +130,7 @@ SUBJECTS = {
         "auto_pause_minutes": Option(None, (3, 13), _has("auto_pause_after"), 0.6),
     },
     "alerts": {
+        "alert_after": Option(1, (1, 2, 2, 3), chance=0.2),
         "notify": Option(
             "",
             ("", "team@example.com hook", "ops@example.com team@example.com", "hook"),

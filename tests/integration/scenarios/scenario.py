@@ -10,7 +10,15 @@ from tests.integration.scenarios.alerts import LONGEST_DELAY
 from tests.integration.scenarios.generator import Generator
 from tests.integration.scenarios.model import Model
 from tests.integration.scenarios.predictions import Prediction
-from tests.integration.scenarios.values import ENVIRONMENTS, Behaviour, Run, Step, expect, show
+from tests.integration.scenarios.values import (
+    ENVIRONMENTS,
+    PUNCTUAL,
+    Behaviour,
+    Run,
+    Step,
+    expect,
+    show,
+)
 
 if TYPE_CHECKING:
     from tests.integration.scenarios.driver import Driver
@@ -84,17 +92,21 @@ class Scenario:
             expect(
                 has_refused == must_refuse, f"It was {'refused' if has_refused else 'accepted'}."
             )
-        if step.name not in (*_RESTARTS, "create", "link"):
+        if step.name not in _RESTARTS:
             self._compare()
         if step.name == "stay_down_until":
             self._move_to(*step.arguments)
 
     def _work(self, at: datetime, sends_alerts: bool) -> None:
         """Let the nodes work until they are idle, or have died."""
-        self._predict()
+        if at - self.model.now > PUNCTUAL:
+            self._predict()
         self._move_to(at)
         self._note("nodes work")
-        self._sweep()
+        if self._driver:
+            self._driver.keep_nodes_alive()
+        if self.model.needs_sweep() or self._generator.is_sampled():
+            self._sweep()
         has_waited = False
         while True:
             if ended := next(filter(self._has_ended, self._jobs), None):
@@ -119,8 +131,10 @@ class Scenario:
             self._send_alerts()
 
     def _predict(self) -> None:
-        if self._driver and (found := list(filter(self.model.is_settled, self.model.schedules))):
-            self._predictions += self._driver.predict(found)
+        settled = list(filter(self.model.is_settled, self.model.schedules)) if self._driver else []
+        known = {each.schedule for each in self._predictions if each.holds_at(self.model.now)}
+        if settled and (not known.issuperset(settled) or self._generator.is_sampled()):
+            self._predictions += self._driver.predict(settled)
 
     def _sweep(self) -> None:
         self._move_to(self.model.now)

@@ -56,10 +56,11 @@ class Schedule:
     decided_until: datetime = times.EPOCH
     is_paused: bool = False
     paused_until: datetime | None = None
+    paused_by_user_at: datetime | None = None
     resumed_at: datetime = times.EPOCH
     # When something last happened that no prediction could know.
     disturbed_at: datetime = times.EPOCH
-    is_deleted: bool = False
+    deleted_at: datetime | None = None
     # A one-off that pruning may have deleted.
     may_have_expired: bool = False
     id: int | None = None
@@ -85,6 +86,10 @@ class Schedule:
     def scope(self, arguments: dict[str, Any] | None = None) -> str:
         """Return the name that runs share if they can overlap."""
         return self["concurrency_key"].format(**arguments or self.options["arguments"]) or self.key
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.deleted_at is not None
 
     @property
     def is_one_off(self) -> bool:

@@ -110,7 +110,7 @@ def follow_primary() -> None:
             return
         retire_connections(server)
         connection.distcron_generation = _primary.generation
-    logger.info("primary_changed")
+    logger.warning("primary_changed")
 
 
 def retire_connections(server: str = "") -> None:

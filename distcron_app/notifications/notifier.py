@@ -135,13 +135,13 @@ class Notifier:
             self._probe_at = now + config.node_lease_seconds
             self._probing.start(config)
 
-    def poll(self, *, check_stalls: bool = True) -> None:
+    def poll(self, *, check_stalls: bool = True, ping: bool = True) -> None:
         """Start the background tasks that are due, and those that failed last time.
 
         Takes three queries per call, or one per minute if there are no recipients.
         """
         try:
-            self._start_due(check_stalls=check_stalls)
+            self._start_due(check_stalls=check_stalls, ping=ping)
         except Error as error:
             self._poll_error = cause_of(error)
             raise
@@ -154,10 +154,10 @@ class Notifier:
         else:
             scan(config)
 
-    def _start_due(self, *, check_stalls: bool) -> None:
+    def _start_due(self, *, check_stalls: bool, ping: bool) -> None:
         self.stand_by()
         now = self._clock.monotonic()
-        if self._config.ping_url and now >= self._ping_at:
+        if ping and self._config.ping_url and now >= self._ping_at:
             self._ping_at = now + self._config.ping_seconds / _PING_CHECKS
             self._pinging.start(self._config)
         if not self._has_recipients:

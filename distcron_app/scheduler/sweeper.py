@@ -207,11 +207,9 @@ class Sweeper:
         is_settled = database_up_seconds >= self._config.node_lease_seconds
         # A node that keeps restarting must not ping the monitor.
         self._has_settled |= is_settled
-        if database_up_seconds and self._has_settled:
+        if database_up_seconds:
             # Just after an outage, schedules are overdue only until the nodes have caught up.
-            self.notifier.poll(check_stalls=is_settled)
-        elif database_up_seconds:
-            self.notifier.stand_by()
+            self.notifier.poll(check_stalls=is_settled, ping=self._has_settled)
         return result
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:

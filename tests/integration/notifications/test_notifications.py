@@ -486,13 +486,10 @@ class TestNodes:
         notifications.deliver(get_config())
         assert len(smtp.messages) == 1
 
-    def test_after_an_outage_a_sweep_waits_until_late_ends_are_written(self) -> None:
+    def test_a_node_that_has_just_started_reports_failures(self) -> None:
         ended(make_schedule())
         sweeper = Sweeper(config=get_config(), clock=Clock())
         sweeper.sweep(uuid.uuid4(), (), 1.0)
-        sweeper.notifier.wait(30)
-        assert not NotificationLook.objects.exists()
-        sweeper.sweep(uuid.uuid4(), (), 60.0)
         sweeper.notifier.wait(30)
         assert notified() == [("failed", "ops")]
 

@@ -10,6 +10,7 @@ from playwright.sync_api import Page, expect
 
 from distcron_app.models import Schedule
 from tests.browser.conftest import SignIn
+from tests.factories import make_schedule
 from tests.integration.admin.form_data import url
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -48,6 +49,26 @@ def test_weekdays_at_two_times(page: Page) -> None:
     assert schedule.cron == "30 8 * * mon-fri\n15 17 * * mon-fri"
     page.get_by_role("button", name="Remove this time").click()
     assert save(page, "At 08:30, Monday to Friday").cron == "30 8 * * mon-fri"
+
+
+def test_a_second_time_is_refused_for_every_few_days(page: Page) -> None:
+    choose(page, "Daily")
+    page.get_by_role("button", name="Add another time").click()
+    page.keyboard.type("0515P")
+    page.select_option("#id_days_frequency", "few")
+    page.fill("#id_calendar_every", "3")
+    page.fill("#id_calendar_date", "2090-01-01")
+    page.press("#id_name", "Enter")
+    expect(page.locator(".field-plain_also_at .errorlist")).to_contain_text("one time of day")
+    page.get_by_role("button", name="Remove this time").click()
+    assert save(page, "3 days").calendar_time == time(9)
+
+
+def test_an_end_date_fits_on_a_narrow_schedule_page(page: Page) -> None:
+    schedule = make_schedule(ends_at=datetime(2090, 6, 28, tzinfo=UTC))
+    page.set_viewport_size({"width": 360, "height": 780})
+    page.goto(schedule.get_absolute_url())
+    assert page.evaluate("document.documentElement.scrollWidth") == 360
 
 
 def test_a_suggested_fix_fills_in_all_times(page: Page) -> None:

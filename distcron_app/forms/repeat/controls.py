@@ -104,7 +104,7 @@ def controls_of(values: Mapping[str, Any]) -> list[str]:
         names += _CYCLE
     elif kind in (MONTHS, YEARS):
         names += ["plain_on", *_BY_DAY_OF_MONTH.get(values.get("plain_on") or ON_DAYS, ())]
-    if kind in (DAYS, WEEKS, MONTHS, YEARS) and frequency_of(values) != FEW:
+    if kind in (DAYS, WEEKS, MONTHS, YEARS):
         names.append("plain_also_at")
     return names
 

@@ -83,6 +83,9 @@ def _period(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _cycle(values: Mapping[str, Any]) -> dict[str, Any]:
+    if values.get("plain_also_at"):
+        message = _("This frequency has one time of day. For more times, add a schedule for each.")
+        _refuse("plain_also_at", message)
     first: date = values["calendar_date"]
     if values["kind"] == controls.WEEKS:
         weekday, *others = values["plain_weekdays"]

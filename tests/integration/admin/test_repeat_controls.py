@@ -136,8 +136,7 @@ def expected_times(values, is_working):
     """Return the local times that the controls describe, without any of the product's code."""
     if values["kind"] != "interval":
         days = [day for day in DAYS if is_run_day(values, day, is_working)]
-        is_cycle = values.get(f"{values['kind']}_frequency") == "few"
-        times = sorted({values["plain_at"], *([] if is_cycle else values["plain_also_at"])})
+        times = sorted({values["plain_at"], *values["plain_also_at"]})
         return [datetime.combine(day, at) for day in days for at in times]
     step, zone = timedelta(seconds=values["interval_seconds"]), ZoneInfo(values["timezone"])
     if values["interval_frequency"] == "always":
@@ -183,6 +182,8 @@ def comparable(times):
 
 
 def must_be_refused(values):
+    if values.get(f"{values['kind']}_frequency") == "few" and values["plain_also_at"]:
+        return True
     if values["kind"] == "weeks":
         return values["weeks_frequency"] == "few" and len(values["plain_weekdays"]) > 1
     if values["kind"] == "interval" and values["interval_frequency"] == "period":

@@ -95,6 +95,9 @@ def test_upgrade_from_the_last_release_under_load_doubles_and_overlaps_nothing(
     for number, level in enumerate(["standard", "critical"] * 3):
         # Longer than the interval, so that each lock is contended.
         cluster.add(f"long-{number}", "nap", every=1, arguments={"seconds": 2.5}, lock_level=level)
+    for overlap in ("skip", "queue_one"):
+        delayed = {"overlap": overlap, "spread_seconds": 1}
+        cluster.add(f"delayed-{overlap}", "nap", every=2, arguments={"seconds": 0.2}, **delayed)
     new = []
     for node in old:
         cluster.pass_seconds(4)

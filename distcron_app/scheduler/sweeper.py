@@ -109,8 +109,8 @@ class Sweeper:
         self._zones_at = clock.monotonic()
         self._partitions_at = clock.monotonic() + _jittered(_PARTITIONS_SECONDS)
         self._partitions_thread: threading.Thread | None = None
-        # By schedule id, the latest failed run that was checked for an automatic pause.
-        self._checked_failures: dict[int, int] = {}
+        # By schedule id, the latest failures that were checked for an automatic pause.
+        self._checked_failures: dict[int, tuple[Any, ...]] = {}
         self._has_settled = False
         self.notifier = notifications.Notifier(config=config, clock=clock)
 
@@ -246,7 +246,7 @@ class Sweeper:
         check is repeated under the row lock, so only one node pauses a schedule.
         """
         found = _failing(current_environment())
-        failing = dict(found.queryset.values_list("pk", "outcome_id")) if found.exists() else {}
+        failing = {row[0]: row[1:] for row in found.rows()} if found.exists() else {}
         checked = self._checked_failures = dict(failing.items() & self._checked_failures.items())
         unchecked = first_unlocked_of(Schedule, failing.keys() - checked.keys(), BATCH)
         rows = list(Schedule.objects.filter(pk__in=unchecked).order_by("pk"))
@@ -273,7 +273,7 @@ def _planned_before(zones: str, environment: Environment) -> ScheduleQuerySet:
 
 
 @compiled
-def _failing(environment: Environment) -> models.QuerySet[Any]:
+def _failing(environment: Environment) -> models.QuerySet[Any, Any]:
     """Return the schedules with automatic pausing whose latest outcome is a failure."""
     outcomes = Run.objects.of_schedule(OuterRef("pk")).filter(
         trigger__in=Run.AUTOMATIC_TRIGGERS,
@@ -287,7 +287,12 @@ def _failing(environment: Environment) -> models.QuerySet[Any]:
             outcome_state=outcomes.newest("state"),
         )
     )
-    return watched.filter(outcome_state__in=Run.BROKEN_STATES)
+    # Of concurrent runs, an older one can be the last to fail.
+    runs = Run.objects.filter(schedule=OuterRef("pk"))
+    ends = [runs.filter(state=state).last_finished("finished_at") for state in Run.BROKEN_STATES]
+    return watched.filter(outcome_state__in=Run.BROKEN_STATES).values_list(
+        "pk", "outcome_id", *ends
+    )
 
 
 def _clean_up() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -335,6 +336,14 @@ class TestAfterFailures:
         schedule = make_schedule(auto_pause_after=2)
         ended(schedule, "failed", "skipped", "cancelled", "failed")
         assert sweep().paused == (schedule.key,)
+
+    def test_an_older_concurrent_run_can_be_the_last_to_fail(self) -> None:
+        schedule = make_schedule(auto_pause_after=2, overlap="allow")
+        ended(schedule, "running", "failed")
+        sweeper, node_id = Sweeper(config=get_config(), clock=Clock()), uuid4()
+        assert sweeper.sweep(node_id, (), 0).paused == ()
+        Run.objects.filter(state="running").update(state="lost", finished_at=database_now())
+        assert sweeper.sweep(node_id, (), 0).paused == (schedule.key,)
 
     def test_manual_runs_do_not_count(self) -> None:
         schedule = make_schedule(auto_pause_after=2)

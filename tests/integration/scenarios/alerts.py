@@ -82,6 +82,12 @@ class Alerts:
     def paused(self, last_failure: Run, now: datetime) -> None:
         self._owe(Outcome(last_failure, "paused", now))
 
+    def pause_ended(self, schedule: Schedule) -> None:
+        """A pause that is over before any node has looked for alerts is no longer news."""
+        for each in self._of(schedule):
+            if each.event == "paused" and each.noticed_at is None:
+                each.owed.clear()
+
     def caught_up(self, run: Run) -> None:
         """A time that a pause has dropped is no failure if the resume backfills it."""
         self._outcomes = [each for each in self._outcomes if each.run is not run]
@@ -212,7 +218,7 @@ class Alerts:
             expect(is_open, f"{recipient} heard {outcome}, but there was no alert.")
         if outcome.event == "late":
             expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
-        if outcome.event != "recovered":
+        if outcome.event not in ("recovered", "paused"):
             self._check_frequency(recipient, outcome, now)
         outcome.heard_at[recipient] = now
 

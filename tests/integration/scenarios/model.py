@@ -32,7 +32,7 @@ class Model:
         self.fleet = Fleet()
         self.schedules: list[Schedule] = []
         self.runs: list[Run] = []
-        # The pairs of an origin and an event that have occurred.
+        # The pairs of an origin and an event, or of a policy and a timing, that have occurred.
         self.covered: set[tuple[str, str]] = set()
         self.environment = ENVIRONMENTS[0]
         self.alerts = {name: Alerts(name, self._cover, self.has_finished) for name in ENVIRONMENTS}
@@ -101,6 +101,8 @@ class Model:
 
     def delete(self, schedule: Schedule) -> None:
         schedule.deleted_at, schedule.links, schedule.disturbed_at = self.now, [], self.now
+        for alerts in self.alerts.values():
+            alerts.pause_ended(schedule)
         for run in self.open_runs(schedule):
             self._cover("deletion during the run" if run.state == "running" else "deletion", [run])
 
@@ -159,7 +161,8 @@ class Model:
                 minutes = each["auto_pause_minutes"]
                 self.pause(each, minutes and self.now + minutes * MINUTE)
                 each.paused_by_user_at = None
-                self.alerts[self.environment].paused(self._failures(each)[0], self.now)
+                for alerts in self.alerts.values():
+                    alerts.paused(self._failures(each)[0], self.now)
 
     def decide(self, schedule: Schedule) -> None:
         """Decide on the oldest due time, and on those that are skipped or caught up with it."""
@@ -207,13 +210,14 @@ class Model:
 
     def finish(self, run: Run, error: str, result: Any) -> None:
         run.error, run.was_interrupted = error, False
+        next_time = self.next_time(run.schedule) if self._is_here(run.schedule) else None
         if self.now - run.started_at > MINUTE:
             self._cover("timeout" if error == "timeout" else "overrun", [run])
         if not error:
             self._end(run, "succeeded", "", result)
         elif error == "stopped":
             self._end(run, "cancelled", "cancelled")
-        elif period := retries.period(run, self.now, self.next_time(run.schedule)):
+        elif period := retries.period(run, self.now, next_time):
             run.state, run.earliest_retry_at, run.due_at = "queued", *period
             self._cover("automatic retry", [run])
         else:
@@ -245,6 +249,7 @@ class Model:
     def pending(self) -> list[Run | Schedule]:
         """Return the runs and schedules that a node must deal with now."""
         runs = [run for run in self.open_runs() if self.may_start(run) or self.awaits_policy(run)]
+        runs = [run for run in runs if not self._may_wait(run.scope)]
         return [*sorted(runs, key=_place_in_queue), *self.due_schedules()]
 
     def needs_sweep(self) -> bool:
@@ -266,7 +271,7 @@ class Model:
         for run in self.open_runs():
             if run.state == "running":
                 times.append(run.ends_at or self.now)
-            elif self._is_served(run) and not self._is_blocked(run):
+            elif self._is_served(run) and not (self._is_blocked(run) or self._may_wait(run.scope)):
                 times.append(run.due_at)
         return min(filter(None, times), default=None)
 
@@ -354,6 +359,8 @@ class Model:
 
     def _resume(self, schedule: Schedule, missed: str) -> None:
         schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, self.now
+        for alerts in self.alerts.values():
+            alerts.pause_ended(schedule)
         times = self.due_times(schedule)
         if missed == "misfire" or not times:
             return
@@ -456,7 +463,9 @@ class Model:
         waiting = [each for each in others if each.waits_for == "overlap" and each.is_automatic]
         is_busy = len(ahead) >= limit
         run.waits_for = ""
-        if policy == "replace":
+        if run.is_scheduled and any(each.state == "running" for each in ahead):
+            self.covered.add((policy, _timing(run)))
+        if policy == "replace" and (is_busy or run.is_scheduled):
             self._replace(run, waiting + ahead * is_busy)
             waiting = []
         if not (is_busy or (waiting and policy in ("queue_one", "queue_all"))):
@@ -506,6 +515,18 @@ class Model:
         is_served = self._is_here(schedule) and self.fleet.serves(schedule["queue"])
         return is_served and not schedule.is_paused
 
+    def _may_wait(self, scope: str) -> bool:
+        """Return whether the manual lets its queued runs wait although they are below the limit.
+
+        It does if the limits differ during a retry, or if runs became due at the same instant.
+        """
+        runs = self._in_scope(scope)
+        is_retrying = any(run.is_active and run.state == "queued" for run in runs)
+        if is_retrying and len({run.schedule.max_active for run in runs}) > 1:
+            return True
+        running = {(run.schedule, run.due_at) for run in runs if run.state == "running"}
+        return any((run.schedule, run.due_at) in running for run in filter(self.may_start, runs))
+
     def _is_blocked(self, run: Run) -> bool:
         if run.waits_for == "jitter":
             return False
@@ -513,9 +534,9 @@ class Model:
         if run.attempt:
             return sum(each.state == "running" for each in active) >= run.schedule.max_active
         if run.origin == "backfill":
-            if active:
+            others = self._in_scope(run.scope) + self.open_runs(run.schedule)
+            if active := [each for each in others if each.is_active]:
                 self._cover("overlap", [run])
-            others = self._in_scope(run.scope)
             return bool(active) or any(e.waits_for == "overlap" and e.is_automatic for e in others)
         return len(active) >= run.schedule.max_active
 
@@ -566,6 +587,12 @@ def _place_in_queue(run: Run) -> tuple[object, ...]:
     if run.attempt or run.origin == "backfill":
         return (0 if run.attempt else 2,)
     return 1, -run.priority, run.due_at, run.id or 0
+
+
+def _timing(run: Run) -> str:
+    if not run.schedule["spread_seconds"]:
+        return "no jitter"
+    return "after jitter" if run.created_at < run.due_at else "later than jitter"
 
 
 def _is_orphaned(run: Run) -> bool:

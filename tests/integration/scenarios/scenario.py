@@ -36,20 +36,20 @@ class Scenario:
     def __init__(self, seed: int, driver: Driver | None = None) -> None:
         self.model = Model(driver and driver.start_delay)
         self.log: list[str] = []
-        self._generator = Generator(seed, self.model)
+        self.generator = Generator(seed, self.model)
         self._driver = driver
-        self._checks_alerts = driver is not None and self._generator.checks_alerts
+        self._checks_alerts = driver is not None and self.generator.checks_alerts
         self._jobs: dict[Run, Behaviour] = {}
         self._history = history.History({}, {})
         self._predictions: list[Prediction] = []
 
     def play(self) -> None:
         """Raise Mismatch at the first difference between the product and the model."""
-        self._move_to(self._generator.start)
+        self._move_to(self.generator.start)
         for name in reversed(ENVIRONMENTS):
             self._perform(Step("enter", name))
             self._send_alerts()
-        for step in self._generator.steps():
+        for step in self.generator.steps():
             self._perform(step)
         for name, alerts in self.model.alerts.items():
             self._perform(Step("enter", name))
@@ -105,7 +105,7 @@ class Scenario:
         self._note("nodes work")
         if self._driver:
             self._driver.keep_nodes_alive()
-        if self.model.needs_sweep() or self._generator.is_sampled():
+        if self.model.needs_sweep() or self.generator.is_sampled():
             self._sweep()
         has_waited = False
         while True:
@@ -133,7 +133,7 @@ class Scenario:
     def _predict(self) -> None:
         settled = list(filter(self.model.is_settled, self.model.schedules)) if self._driver else []
         known = {each.schedule for each in self._predictions if each.holds_at(self.model.now)}
-        if settled and (not known.issuperset(settled) or self._generator.is_sampled()):
+        if settled and (not known.issuperset(settled) or self.generator.is_sampled()):
             self._predictions += self._driver.predict(settled)
 
     def _sweep(self) -> None:
@@ -146,7 +146,7 @@ class Scenario:
     def _poll(self) -> bool:
         """Poll until something changes. Return False if no node finds anything to do."""
         self._move_to(self.model.now)
-        for node, source in self._generator.polls():
+        for node, source in self.generator.polls():
             started, after = self._driver.poll(node, source), self._driver.history()
             if after == self._history:
                 continue
@@ -170,7 +170,7 @@ class Scenario:
     def _begin_jobs(self) -> None:
         for run in self.model.open_runs():
             if run.state == "running" and run not in self._jobs:
-                job = self._jobs[run] = self._generator.behaviour(run)
+                job = self._jobs[run] = self.generator.behaviour(run)
                 run.ends_at = min(filter(None, (self.model.now + job.duration, run.times_out_at)))
                 self._note(f"  attempt {run.attempt} of {run} (#{run.id}) takes {job.duration}")
 
@@ -180,7 +180,7 @@ class Scenario:
     def _finish(self, run: Run) -> bool:
         """End a job. Return False if it takes the nodes down."""
         job = self._jobs.pop(run)
-        if step := self._generator.disturbance(run):
+        if step := self.generator.disturbance(run):
             self._perform(step)
         if job.error == "crash":
             self._jobs.clear()

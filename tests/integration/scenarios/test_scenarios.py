@@ -9,16 +9,17 @@ from pathlib import Path
 import pytest
 
 from tests.integration.scenarios.driver import editable_fields, given_fields, new_project
-from tests.integration.scenarios.options import EXEMPT
+from tests.integration.scenarios.options import EXEMPT, OPTIONS
 from tests.integration.scenarios.scenario import Scenario
-from tests.integration.scenarios.values import EVENTS, ORIGINS
+from tests.integration.scenarios.values import EVENTS, ORIGINS, TIMINGS
 from tests.receivers import webhook_server
 
 PAIRS = set(itertools.product(ORIGINS, EVENTS))
+OVERLAPS = set(itertools.product(OPTIONS["overlap"].values, TIMINGS))
 COUNT = int(os.environ.get("DISTCRON_SCENARIOS", "300"))
 FIRST = int(os.environ.get("DISTCRON_SCENARIOS_FROM", "0"))
 REPLAY = os.environ.get("DISTCRON_SCENARIO_SEED")
-QUICK_COUNT = 4
+QUICK_COUNT = 6
 # The long run is split, so that pytest-xdist can share it out.
 BATCH = 50
 REHEARSED = range(300)
@@ -32,19 +33,22 @@ def webhook():
 
 @functools.cache
 def rehearse(seed):
-    """Return the model at the end of a scenario that is played without the product."""
+    """Return a scenario that has been played without the product."""
     scenario = Scenario(seed)
     scenario.play()
-    return scenario.model
+    return scenario
 
 
 @functools.cache
 def quick_seeds():
-    """Return a few seeds that cover as many pairs as possible."""
-    seeds, missing = [], set(PAIRS)
-    for _ in range(QUICK_COUNT):
-        seeds.append(max(REHEARSED, key=lambda seed: len(missing & rehearse(seed).covered)))
-        missing -= rehearse(seeds[-1]).covered
+    """Return a few seeds: half for the most pairs with alerts, and half for the most overlaps."""
+    seeds = []
+    with_alerts = [seed for seed in REHEARSED if rehearse(seed).generator.checks_alerts]
+    for candidates, wanted in ((with_alerts, PAIRS), (REHEARSED, OVERLAPS)):
+        for _ in range(QUICK_COUNT // 2):
+            missing = wanted.difference(*(rehearse(seed).model.covered for seed in seeds))
+            gains = {seed: len(missing & rehearse(seed).model.covered) for seed in candidates}
+            seeds.append(max(gains, key=gains.get))
     return seeds
 
 
@@ -80,12 +84,18 @@ def test_many_scenarios(db, webhook, first):
     play(range(first, min(first + BATCH, FIRST + COUNT)), webhook)
 
 
-def test_the_generator_combines_each_origin_with_each_event():
-    assert set().union(*(rehearse(seed).covered for seed in REHEARSED)) == PAIRS
+@pytest.mark.tier("ci")
+def test_the_generator_combines_origins_with_events_and_policies_with_jitter():
+    missing = PAIRS | OVERLAPS
+    for seed in range(2000):
+        missing -= rehearse(seed).model.covered
+        if not missing:
+            break
+    assert not missing
 
 
 def test_each_schedule_option_varies_or_is_exempt():
-    given = [given_fields(each) for seed in REHEARSED for each in rehearse(seed).schedules]
+    given = [given_fields(each) for seed in REHEARSED for each in rehearse(seed).model.schedules]
     uncovered = set()
     for name, (default, choices) in editable_fields().items():
         values = {str(fields.get(name, default)) for fields in given}

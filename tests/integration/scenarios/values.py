@@ -24,6 +24,8 @@ EVENTS = (
     *("deletion", "deletion during the run", "pruning", "silence", "long break", "environment"),
     *("cancellation", "overrun", "timeout"),
 )
+# When a node applies the overlap policy to a scheduled run, while a job overruns.
+TIMINGS = ("no jitter", "after jitter", "later than jitter")
 
 
 class Mismatch(AssertionError):

@@ -16,8 +16,8 @@ from distcron_app.lifecycle.types import SkippedRun
 from distcron_app.models import Run
 
 _FIELDS = (
-    *("job", "queue", "trigger", "parent", "details"),
-    *("scheduled_at", "nominal_at", "effective_at", "due_at", "claimed_at", "first_started_at"),
+    *("job", "queue", "parent", "details", "claimed_at", "first_started_at"),
+    *Run.SCHEDULED_TIME_FIELDS,
 )
 
 

@@ -41,7 +41,7 @@ _CHUNK = 200
 # The fields that are read here. Any other would cost a query for each run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
-    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *Run.SCHEDULED_TIME_FIELDS,
     *("cancel_requested_at", "cancel_cause"),
     *("schedule__key", "schedule__environments", "chain_start__depth", "chain_start__scheduled_at"),
 )

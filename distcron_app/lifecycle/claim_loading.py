@@ -33,7 +33,7 @@ _FROM_SCHEDULE = {
 # The fields that ``to_claimed_runs`` reads. Any other would cost a query if it were deferred.
 RUN_FIELDS = (
     *("id", *_FROM_RUN),
-    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *Run.SCHEDULED_TIME_FIELDS,
     *("state", "reason", "attempt"),
     *("recoveries", "fencing_token", "owner_token", "checkpoint", "first_started_at"),
     "backfill_id",

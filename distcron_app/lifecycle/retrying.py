@@ -76,7 +76,7 @@ def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
 
 # The fields that ``queue_retries`` reads. Any other would cost a query for each run.
 _RETRY_INPUTS = (
-    *("trigger", "scheduled_at", "nominal_at", *Run.POSTPONED_FIELDS),
+    *Run.SCHEDULED_TIME_FIELDS,
     *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
     *("started_at", "first_started_at", "cancel_requested_at"),
     *(f"schedule__{name}" for name in POLICY_FIELDS),

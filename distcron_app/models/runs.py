@@ -360,6 +360,8 @@ class Run(PrimaryModel):
     NON_TRIGGERING_REASONS = ("paused", "chain_depth", "environment")
     # No user requested these stops, so they count as failures and not as cancellations.
     SYSTEM_STOP_REASONS = ("shutdown", "lease_lost", "stale")
+    # The columns that ``scheduled_time`` reads, for ``only()``.
+    SCHEDULED_TIME_FIELDS = ("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at")
     POSTPONED_FIELDS = ("due_at", "effective_at")
     # A key in the details of a run that overlapped another only in a catch-up or backfill.
     CATCHING_UP = "catching_up"

@@ -6,6 +6,8 @@ Nothing is saved.
 
 from __future__ import annotations
 
+import copy
+import itertools
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -41,8 +43,8 @@ from distcron_app.forms.repeat.layout import Layout
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
-from distcron_app.models import Run, Schedule
-from distcron_app.models.timed_pauses import resumes_at
+from distcron_app.models import Run, Schedule, replanning
+from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
 from distcron_app.queries.schedules import calendar_warnings
 from distcron_app.queries.statistics import p95_duration
@@ -128,6 +130,7 @@ def build_preview(
     """
     now = now or utc_now()
     planned = None if instance is None else _next_run(instance, now)
+    stored = copy.copy(instance)
     names = [name for name in TIMING_FIELDS if name in layout]
     form_class = cast("type[TimingForm]", modelform_factory(Schedule, TimingForm, names))
     form_class.page_layout = layout
@@ -136,7 +139,12 @@ def build_preview(
         return Preview(blank=True, errors=[], notes=[], rows=[])
     if not form.is_valid():
         return Preview(errors=_errors(form), fix=_suggest_fix(form.data, layout), notes=[], rows=[])
-    return _describe(form.instance, form.data, now, layout, planned)
+    edited = form.instance
+    if stored and resumes_at(stored, now) and replanning.changed_fields(stored, edited):
+        # Saving may drop the times that were missed so far.
+        history = replanning.History([stored])
+        edited.planned_from = replanning.settle_due(stored, edited, now, history)
+    return _describe(edited, form.data, now, layout, planned)
 
 
 def _describe(
@@ -149,7 +157,7 @@ def _describe(
     second_zone = _second_zone(data, schedule)
     try:
         schedule.timetable()
-        times = _next_times(schedule, now)
+        times = list(itertools.islice(Prediction(schedule, now, from_now=True), _COUNT))
     except TimetableError as error:  # in a stored value
         return Preview(errors=[("", str(error))], notes=[], rows=[])
     rows = _rows(schedule, times, second_zone, layout)
@@ -255,20 +263,6 @@ def _suggest_fix(data: Mapping[str, Any], layout: Layout) -> Note | None:
 
 def _label(form: TimingForm, name: str) -> str:
     return str(capfirst(form.fields[name].label or name)) if name in form.fields else ""
-
-
-def _next_times(schedule: Schedule, now: datetime) -> list[datetime]:
-    """Return the next scheduled times, up to ``max_runs``."""
-    remaining = _COUNT
-    if schedule.max_runs is not None:
-        remaining = min(remaining, schedule.max_runs - schedule.runs_planned)
-    found: list[datetime] = []
-    instant = schedule.first_after(resumes_at(schedule, now) or now)
-    while instant is not None and remaining > 0 and len(found) < _COUNT:
-        found.append(instant)
-        remaining -= not schedule.excluded(instant)
-        instant = schedule.first_after(instant)
-    return found
 
 
 def _notes(

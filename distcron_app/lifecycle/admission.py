@@ -20,6 +20,7 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.overlap import OpenRuns, OverlapAction, overlap_action
 from distcron_app.models import Run, Schedule
 from distcron_app.models.replanning import History
+from distcron_app.timetable.rules import runs_left
 
 # The fields of a schedule that change when its runs are counted.
 COUNT_FIELDS = ("runs_planned", "next_run_at", "state", "state_reason")
@@ -60,7 +61,7 @@ def count(
 ) -> tuple[Any, ...]:
     """Return the ``COUNT_FIELDS`` of an active schedule after these new scheduled runs."""
     runs_planned += sum([each.action != "skip" for each in admissions])
-    if next_run_at is None or (max_runs is not None and runs_planned >= max_runs):
+    if next_run_at is None or runs_left(max_runs, runs_planned) == 0:
         # The lazy text is translated once, when the batch is written.
         return runs_planned, None, Schedule.State.EXHAUSTED, Schedule.EXHAUSTED_REASON
     return runs_planned, next_run_at, Schedule.State.ACTIVE, state_reason

@@ -11,26 +11,8 @@ from django.db.models.functions import Cast
 from distcron_app.database.digests import Digest, digest_sql
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.models import TIMETABLE_FIELDS
+from distcron_app.timetable.planning import POLICY_COLUMNS
 
-# In the order of the fields of SchedulingRules.
-POLICY_COLUMNS = (
-    "lock_level",
-    "overlap",
-    "max_active",
-    "misfire",
-    "misfire_grace_seconds",
-    "catchup_window_seconds",
-    "catchup_max",
-    "catchup_per_minute",
-    "start_deadline_seconds",
-    "max_runs",
-    "ends_at",
-    "calendar_id",
-    "calendar_action",
-    "spread_by",
-    "spread_seconds",
-    "spread_key",
-)
 RULE_COLUMNS = (*POLICY_COLUMNS, *TIMETABLE_FIELDS)
 _COLUMNS = ("version", "concurrency_key", *RULE_COLUMNS, *SNAPSHOT_COLUMNS)
 # As Django writes the cast, which the two forms of the digest must share.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
@@ -25,9 +25,9 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
-from distcron_app.models import one_off_skips, replanning, schedule_validation, timed_pauses
+from distcron_app.models import one_off_skips, replanning, schedule_validation
 from distcron_app.models.base import Choices
-from distcron_app.models.calendars import Calendar, default_timezone, exclusions_of
+from distcron_app.models.calendars import Calendar, default_timezone
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
 from distcron_app.models.fields import KeptId
@@ -41,14 +41,16 @@ from distcron_app.models.schedule_fields import (
     TIMETABLE_FIELDS,
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
-from distcron_app.models.timetables import timetable_of
+from distcron_app.models.timetables import calendar_of, skipped_days, timetable_of
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup
+    from distcron_app.models import predictions
     from distcron_app.timetable import spread
     from distcron_app.timetable import text as timetable_text
 else:
+    predictions = deferred("distcron_app.models.predictions")
     spread = deferred("distcron_app.timetable.spread")
     timetable_text = deferred("distcron_app.timetable.text")
     wakeup = deferred("distcron_app.locks.wakeup")
@@ -428,21 +430,17 @@ class Schedule(Policies):
         Times on holidays are moved if ``calendar_action`` says so. Skipped ones stay in the
         timetable, so that each is recorded as a skipped run.
         """
-        calendar = None if self.calendar is None else (self.calendar.pk, self.calendar.revision)
         columns = tuple(getattr(self, name) for name in TIMETABLE_FIELDS)
-        return timetable_of(columns, calendar, self.calendar_action)
+        return timetable_of(columns, calendar_of(self), self.calendar_action)
 
     def excluded(self, instant: datetime) -> str:
         """Return the translated reason why the holiday calendar skips ``instant``, or ""."""
-        if self.calendar is None or self.calendar_action != self.Excluded.SKIP:
-            return ""
-        return exclusions_of(self.calendar.pk, self.calendar.revision).excluded(instant)
+        days = skipped_days(calendar_of(self), self.calendar_action)
+        return "" if days is None else days.excluded(instant)
 
     def spread(self, instant: datetime) -> datetime:
         """Return the scheduled time plus the start jitter."""
-        return spread.spread_instant(
-            self.spread_by, self.spread_seconds, self.spread_key or str(self.pk), instant
-        )
+        return spread.with_jitter(self, self.pk, instant)
 
     @property
     def has_timetable(self) -> bool:
@@ -558,14 +556,9 @@ class Schedule(Policies):
         They start at ``next_run_at``, or with the runs after a timed pause. Times that the holiday
         calendar skips are included, and do not count towards ``max_runs``.
         """
-        times: list[datetime] = []
-        left = count if self.max_runs is None else self.max_runs - self.runs_planned
-        for instant in itertools.islice(self._next_times(), max(0, count)):
-            if left <= 0:
-                break
-            times.append(instant)
-            left -= self.max_runs is None or not self.excluded(instant)
-        return times
+        if count <= 0 or not self.runs_here:
+            return []
+        return list(itertools.islice(predictions.Prediction(self), count))
 
     def planning_start(self, now: datetime, history: replanning.History | None = None) -> datetime:
         """Return the time after which to plan, so that no scheduled time is used twice.
@@ -661,17 +654,6 @@ class Schedule(Policies):
             return False
         names = ("kind", "interval_seconds", "starts_at")
         return all(getattr(stored, name) == getattr(self, name) for name in names)
-
-    def _next_times(self) -> Iterator[datetime]:
-        if not self.runs_here:
-            return
-        instant = self.next_run_at if self.state == self.State.ACTIVE else None
-        if resumed := timed_pauses.resumption(self):
-            yield from resumed.catch_up
-            instant = self.first_after(resumed.at)
-        while instant is not None:
-            yield instant
-            instant = self.first_after(instant)
 
     def _canonical_text(self) -> str:
         if self.kind != self.Kind.CRON:

@@ -19,9 +19,15 @@ from distcron_app.models.schedule_fields import (
 from distcron_app.timetable.limits import MAX_CRON_LINES
 
 if TYPE_CHECKING:
+    from distcron_app.models.schedules import Schedule
     from distcron_app.timetable import calendars
 else:
     calendars = deferred("distcron_app.timetable.calendars")
+
+
+def calendar_of(schedule: Schedule) -> tuple[int, UUID] | None:
+    """Return the id and revision of the schedule's holiday calendar, if it has one."""
+    return None if schedule.calendar is None else (schedule.calendar.pk, schedule.calendar.revision)
 
 
 def timetable_of(
@@ -35,6 +41,11 @@ def timetable_of(
     if calendar is None or action == "skip":
         return _base_timetable(columns)
     return _shifted_timetable(columns, calendar, action)
+
+
+def skipped_days(calendar: tuple[int, UUID] | None, action: str) -> calendars.Exclusions | None:
+    """Return the days whose times stay in ``timetable_of()`` but do not run, if there are any."""
+    return exclusions_of(*calendar) if calendar is not None and action == "skip" else None
 
 
 def clear_calendar_caches() -> None:

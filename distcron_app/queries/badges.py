@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
 from distcron_app.models import Schedule
-from distcron_app.models.timed_pauses import resumption
+from distcron_app.models.predictions import Prediction
 from distcron_app.queries.runs import newest_runs
 from distcron_app.queries.schedule_health import read_last_outcomes
 from distcron_app.queries.schedules import overdue_cutoff
@@ -75,8 +75,7 @@ def badge(schedule: Schedule, now: datetime, *, is_blocked: bool = False) -> Saf
 def feed(schedule: Schedule, now: datetime) -> str:
     """Render the next runs as iCalendar (RFC 5545), with a stable UID per scheduled time."""
     lines = ["BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//distcron//EN"]
-    resumed = resumption(schedule, now)
-    delayed = resumed.catch_up if resumed else {}
+    delayed = Prediction(schedule, now).catch_up
     for at in schedule.upcoming(_FEED_RUNS):
         if schedule.excluded(at):
             continue

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from datetime import timedelta
 from typing import Any
 
 from django.db.models import F
@@ -14,16 +13,15 @@ from distcron_app import timetable
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
 from distcron_app.models import ChainLink, Schedule
+from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
 from distcron_app.timetable.text.phrases import group_digits
 
 # What ``overlap_action()`` reads.
 OVERLAP_FIELDS = ("key", "kind", "overlap", "max_active", "max_queued")
-_MISFIRE_FIELDS = (
-    *("now", "run_at", "on_resume", "misfire"),
-    *("misfire_grace_seconds", "catchup_window_seconds", "start_deadline_seconds"),
-)
+_MISFIRE_FIELDS = ("pk", "now", "run_at", "on_resume", *POLICY_COLUMNS)
 _MAX_NAMED = 20
 
 
@@ -48,19 +46,12 @@ def count_dropped_one_offs(ids: Collection[int], missed: str = "") -> int:
 
 def _is_too_late(row: Any) -> bool:
     """Return whether a node would skip the one-off now, by its misfire policy or start deadline."""
-    window, deadline = row.catchup_window_seconds, row.start_deadline_seconds
-    plan = timetable.plan(
-        timetable.Once(at=row.run_at),
-        due_from=row.run_at,
-        now=row.now,
-        misfire_grace=timedelta(
-            seconds=get_config().allowed_delay_seconds(row.misfire_grace_seconds)
-        ),
-        misfire=row.misfire,
-        catchup_window=None if window is None else timedelta(seconds=window),
-    )
-    has_expired = deadline is not None and row.now - row.run_at > timedelta(seconds=deadline)
-    return has_expired or not (plan.run or plan.then)
+    rules, once = SchedulingRules.of(row), timetable.Once(at=row.run_at)
+    grace = get_config().allowed_delay_seconds(rules.misfire_grace_seconds)
+    try:
+        return bool(SchedulePlanner(row.pk, rules, once, None, grace).step(once.at, row.now).skips)
+    except TimetableError:
+        return False  # the resume marks it invalid
 
 
 def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:

@@ -5,21 +5,23 @@ from __future__ import annotations
 import dataclasses
 import heapq
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
 from django.db.models import Case, F, Q, When
 
 from distcron_app.errors import TimetableError
-from distcron_app.models import TIMETABLE_FIELDS, Schedule, exclusions_of, timetable_of
+from distcron_app.models import TIMETABLE_FIELDS, Schedule, timetable_of
 from distcron_app.models.job_targets import job_label, job_target
-from distcron_app.models.timed_pauses import resumption
+from distcron_app.models.predictions import Prediction
+from distcron_app.models.timetables import skipped_days
 from distcron_app.timetable import EPOCH, Timetable
 from distcron_app.timetable.calendars import Exclusions
-from distcron_app.timetable.forecast import Stretch
+from distcron_app.timetable.forecast import Stretch, end_of_runs
 from distcron_app.timetable.kinds import MICROSECOND
-from distcron_app.timetable.spread import spread_instant
+from distcron_app.timetable.rules import runs_left
+from distcron_app.timetable.spread import with_jitter
 
 _TIMED_PAUSE = Q(state=Schedule.State.PAUSED, paused_until__isnull=False)
 _COLUMNS = (
@@ -45,10 +47,10 @@ class PlannedRuns:
     runs_left: int | None
     # The due times of the missed runs that start at the end of a pause.
     catch_up: Sequence[datetime]
-    # The start jitter: the same delay for each run, or the limit and key of a random one.
+    # The start jitter: the same delay for each run, or the limit and the options of a random one.
     delay: timedelta
     random_seconds: int
-    random_key: str
+    random_options: Any
 
     def split(self, start: datetime, end: datetime) -> tuple[list[Stretch], list[datetime]]:
         """Return the runs that are due in the period, as stretches and single due times."""
@@ -73,7 +75,7 @@ class PlannedRuns:
         return iter(heapq.merge(self._catch_up(start, end), times)) if self.catch_up else times
 
     def _catch_up(self, start: datetime, end: datetime) -> list[datetime]:
-        return [at for at in self.catch_up if start <= at < end]
+        return [at for at in self.catch_up if start <= at < end] if self.catch_up else []
 
     def _times(self, start: datetime, end: datetime) -> Iterator[datetime]:
         """Yield the due times in the period, before any random jitter."""
@@ -91,29 +93,23 @@ class PlannedRuns:
         yield from sorted(waiting)
 
     def _spread(self, at: datetime) -> datetime:
-        return spread_instant(Schedule.Spread.RANDOM, self.random_seconds, self.random_key, at)
+        return with_jitter(self.random_options, self.pk, at)
 
     def _stretches(self, start: datetime, end: datetime) -> list[Stretch]:
         shift = self.delay + MICROSECOND
         self._apply_run_limit(end - shift)
         return list(self._allowed(start - shift, end - shift))
 
-    def _allowed(self, after: datetime, until: datetime) -> Iterator[Stretch]:
+    def _allowed(self, after: datetime, until: datetime) -> Iterable[Stretch]:
         after, until = max(after, self.after), min(until, self.until or until)
-        if after < until:
-            ranges = self.exclusions.allowed(after, until) if self.exclusions else [(after, until)]
-            for first, last in ranges:
-                yield Stretch(self.timetable, first, last, self.delay)
+        return Stretch(self.timetable, after, until, self.delay).without(self.exclusions)
 
     def _apply_run_limit(self, until: datetime) -> None:
         """Replace ``runs_left`` with an end time, if the limit is reached by ``until``."""
-        if (left := self.runs_left) is None:
-            return
-        for stretch in self._allowed(self.after, until):
-            if (size := stretch.size) >= left:
-                self.until, self.runs_left = stretch.end_of_first(left), None
-                return
-            left -= size
+        if self.runs_left and (
+            end := end_of_runs(self._allowed(self.after, until), self.runs_left)
+        ):
+            self.until, self.runs_left = end, None
 
 
 def read_planned_runs(now: datetime) -> list[PlannedRuns]:
@@ -140,25 +136,24 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
         try:
             runs = _planned(row, start)
             if row.state == Schedule.State.PAUSED:
-                resumed = resumption(paused[row.pk], now) if row.pk in paused else None
-                if resumed is None:
+                predicted = Prediction(paused[row.pk], now) if row.pk in paused else None
+                if predicted is None or predicted.resumes_at is None:
                     continue
-                runs.after = max(runs.after, resumed.at)
-                runs.catch_up = sorted(resumed.catch_up.values())
+                runs.after = max(runs.after, predicted.resumes_at)
+                runs.catch_up = sorted(predicted.catch_up.values())
+                runs.runs_left = predicted.runs_left
         except TimetableError:
             continue  # the sweep marks it invalid
-        if row.max_runs is not None:
-            left = row.max_runs - row.runs_planned - len(runs.catch_up)
-            runs.runs_left, runs.until = (left, runs.until) if left > 0 else (None, runs.after)
+        if runs.runs_left == 0:
+            runs.until = runs.after
         planned.append(runs)
     return planned
 
 
 def _planned(row: Any, start: datetime) -> PlannedRuns:
     calendar = None if row.calendar_id is None else (row.calendar_id, row.calendar__revision)
-    is_skipping = row.calendar_action == Schedule.Excluded.SKIP
-    is_random, key = row.spread_by == Schedule.Spread.RANDOM, row.spread_key or str(row.pk)
-    delay = spread_instant(row.spread_by, row.spread_seconds, key, EPOCH) - EPOCH
+    is_random = row.spread_seconds and row.spread_by == Schedule.Spread.RANDOM
+    delay = with_jitter(row, row.pk, EPOCH) - EPOCH if row.spread_seconds else timedelta()
     # The times before next_run_at are already in runs_planned.
     firsts = (start - timedelta(seconds=row.spread_seconds), row.starts_at, row.limited_from)
     after = max(filter(None, firsts)) - MICROSECOND
@@ -167,12 +162,12 @@ def _planned(row: Any, start: datetime) -> PlannedRuns:
         job=job_label(row.job, row.target),
         timezone=row.timezone,
         timetable=timetable_of(row[len(_COLUMNS) :], calendar, row.calendar_action),
-        exclusions=exclusions_of(*calendar) if calendar and is_skipping else None,
+        exclusions=skipped_days(calendar, row.calendar_action),
         after=max(after, row.recent_plan or after),
         until=row.ends_at,
-        runs_left=None,
+        runs_left=runs_left(row.max_runs, row.runs_planned),
         catch_up=(),
         delay=timedelta() if is_random else delay,
         random_seconds=row.spread_seconds if is_random else 0,
-        random_key=key,
+        random_options=row if is_random else None,
     )

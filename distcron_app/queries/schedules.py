@@ -20,7 +20,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
-from distcron_app.models.timed_pauses import resumption
+from distcron_app.models.predictions import Prediction
 from distcron_app.queries.command_search import is_job, job_contains, mentions_command
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.statistics import p95_duration
@@ -118,13 +118,10 @@ def next_effective_run(schedule: Schedule) -> datetime | None:
     if not schedule.runs_here:
         return None
     try:
-        resumed = resumption(schedule)
-        if resumed is None:
-            is_active = schedule.state == Schedule.State.ACTIVE
-            return _skip_holidays(schedule, schedule.next_run_at) if is_active else None
-        if resumed.catch_up:
-            return min(resumed.catch_up.values())
-        return _skip_holidays(schedule, schedule.first_after(resumed.at))
+        predicted = Prediction(schedule)
+        if predicted.catch_up:
+            return min(predicted.catch_up.values())
+        return _skip_holidays(schedule, predicted.first)
     except TimetableError:
         return None  # The next sweep marks the schedule invalid.
 
@@ -156,7 +153,7 @@ def no_run_warning(schedule: Schedule, *, is_new: bool = False) -> str:
 
 def _skip_holidays(schedule: Schedule, at: datetime | None) -> datetime | None:
     """Return the first scheduled time from ``at`` on that the holiday calendar does not skip."""
-    if schedule.calendar is None:
+    if at is None or schedule.calendar is None:
         return at
     calendar_zone = zone(schedule.calendar.timezone)
     for _day in range(_MAX_SKIPPED_DAYS):

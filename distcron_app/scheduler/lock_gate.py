@@ -59,9 +59,8 @@ class LockGate:
         return self._levels[name]
 
     def request_for_schedule(self, row: DueSchedule, owner_token: str) -> Grant:
-        rules = row.rules
-        level = self.level(rules.lock_level)
-        return Grant(level, row.lock_name, owner_token, is_exclusive=rules.is_exclusive)
+        level = self.level(row.rules.lock_level)
+        return Grant(level, row.lock_name, owner_token, is_exclusive=bool(row.cached.lock_name))
 
     def request_for_run(self, row: QueuedRun) -> Grant | None:
         """Return the lock to acquire, or None if the level is unusable and the run must wait."""

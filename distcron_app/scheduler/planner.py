@@ -1,8 +1,7 @@
-"""Apply a due schedule's misfire, calendar and jitter policies. Nothing is written here."""
+"""Turn due schedules into decisions for the claim. Nothing is written here."""
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -16,13 +15,13 @@ from distcron_app.lifecycle import Decision, Skip, nodes
 from distcron_app.lifecycle.types import new_decision
 from distcron_app.locks import new_owner_tokens
 from distcron_app.models import Run
-from distcron_app.scheduler.due import DueSchedule, SchedulingRules
+from distcron_app.scheduler.due import DueSchedule
 from distcron_app.scheduler.leases import FindLevel
-from distcron_app.timetable import Timetable
-from distcron_app.timetable.calendars import Excluding, Exclusions
+from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
+from distcron_app.timetable.rules import runs_left
+from distcron_app.timetable.spread import with_jitter
 
 _MAX_CACHED_TIMES = 10_000
-_MICROSECOND = timedelta(microseconds=1)
 
 
 class Planner:
@@ -86,10 +85,7 @@ class Planner:
             next_run_at = self._next_time(row)
             if next_run_at is None or next_run_at > row.now:
                 return _run_now(row, next_run_at, owner_token)
-        exclusions = row.exclusions
-        if exclusions is not None and exclusions.excluded(row.next_run_at):
-            return _skip_excluded(row, exclusions, owner_token)
-        return _apply_policies(row, exclusions, grace=grace, owner_token=owner_token)
+        return _apply_policies(row, grace.total_seconds(), owner_token)
 
     def _next_time(self, row: DueSchedule) -> datetime | None:
         """Return the scheduled time after the due one, cached for schedules with equal rules."""
@@ -121,84 +117,33 @@ def _run_now(row: DueSchedule, next_run_at: datetime | None, owner_token: str) -
     )
 
 
-def _apply_policies(
-    row: DueSchedule, exclusions: Exclusions | None, *, grace: timedelta, owner_token: str
-) -> Decision:
+def _apply_policies(row: DueSchedule, grace_seconds: float, owner_token: str) -> Decision:
     rules = row.rules
-    plan = timetable.plan(
-        _allowed_times(row, exclusions),
-        due_from=row.next_run_at,
-        now=row.now,
-        misfire_grace=grace,
-        misfire=rules.misfire,
-        catchup_window=rules.catchup_window,
-        catchup_max=rules.catchup_max,
-        ends_at=rules.ends_at,
-    )
-    plan = dataclasses.replace(plan, then=plan.then[: row.runs_left])
-    expired = [at for at in (plan.run, *plan.then) if at and row.has_expired(at)]
-    run_at = None if plan.run in expired else plan.run
-    spans = ((plan.misfired, Run.Reason.MISFIRE), (plan.coalesced, Run.Reason.COALESCED))
+    planner = SchedulePlanner(row.pk, rules, row.timetable, row.exclusions, grace_seconds)
+    step = planner.step(row.next_run_at, row.now, runs_left(rules.max_runs, row.runs_planned))
     return new_decision(
         schedule_id=row.pk,
         version=row.cached.version,
         digest=row.cached.digest,
         seen_next_run_at=row.next_run_at,
-        # Excluded times become due too, so that they are recorded as skipped.
-        next_run_at=plan.next if exclusions is None else _first_undecided(row, plan),
+        next_run_at=step.next,
         owner_token=owner_token,
         concurrency_key=row.cached.scope,
-        run_at=run_at,
-        due_at=None if run_at is None else row.with_jitter(run_at),
-        queue=row.catchup_times([at for at in plan.then if at not in expired]),
-        skips=(
-            *(_skip_span(span, reason) for span, reason in spans if span is not None),
-            *(Skip(scheduled_at=at, reason=Run.Reason.EXPIRED) for at in expired),
-        ),
+        run_at=step.run,
+        due_at=None if step.run is None else with_jitter(rules, row.pk, step.run),
+        queue=step.queue,
+        skips=tuple(_skip(row, span, reason) for span, reason in step.skips),
     )
 
 
-def _skip_excluded(row: DueSchedule, exclusions: Exclusions, owner_token: str) -> Decision:
-    """Skip the excluded times from the due one up to the first that may run."""
-    reason = exclusions.excluded(row.next_run_at)
-    resume_at = timetable.first_after(
-        _allowed_times(row, exclusions), row.next_run_at, ends_at=row.rules.ends_at
-    )
-    end = row.now if resume_at is None else min(row.now, resume_at - _MICROSECOND)
-    last = timetable.latest(row.timetable, after=row.next_run_at, until=end)
-    count = 1 + row.timetable.count(row.next_run_at, end)
-    span = timetable.Span(first=row.next_run_at, last=last or row.next_run_at, count=count)
-    skip = _skip_span(span, Run.Reason.CALENDAR)
-    return new_decision(
-        schedule_id=row.pk,
-        version=row.cached.version,
-        digest=row.cached.digest,
-        seen_next_run_at=row.next_run_at,
-        next_run_at=timetable.first_after(row.timetable, span.last, ends_at=row.rules.ends_at),
-        owner_token=owner_token,
-        concurrency_key=row.cached.scope,
-        skips=(dataclasses.replace(skip, details=(skip.details or {}) | {"why": reason}),),
-    )
-
-
-def _allowed_times(row: DueSchedule, exclusions: Exclusions | None) -> Timetable:
-    if exclusions is None:
-        return row.timetable
-    return Excluding(timetable=row.timetable, exclusions=exclusions)
-
-
-def _first_undecided(row: DueSchedule, plan: timetable.Plan) -> datetime | None:
-    spans = [span.last for span in (plan.coalesced, plan.misfired) if span is not None]
-    decided = max([row.next_run_at, *spans, *plan.then, *([plan.run] if plan.run else [])])
-    return timetable.first_after(row.timetable, decided, ends_at=row.rules.ends_at)
-
-
-def _skip_span(span: timetable.Span, reason: str) -> Skip:
-    details: dict[str, Any] | None = None
+def _skip(row: DueSchedule, span: timetable.Span, reason: str) -> Skip:
+    details: dict[str, Any] = {}
     if span.count > 1:
         details = {
             "first_at": span.first.isoformat(),
             "last_at": span.last.isoformat(),
             "count": span.count,
         }
-    return Skip(scheduled_at=span.first, reason=reason, details=details)
+    if reason == Run.Reason.CALENDAR and row.exclusions is not None:
+        details["why"] = row.exclusions.excluded(span.first)
+    return Skip(scheduled_at=span.first, reason=reason, details=details or None)

@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from distcron_app.timetable import zone_walk
+from distcron_app.timetable.calendars import Exclusions
 from distcron_app.timetable.kinds import (
     MICROSECOND,
     Interval,
@@ -63,9 +64,25 @@ class Stretch(NamedTuple):
         span = range(math.ceil((self.until - self.after).total_seconds()))
         return until(bisect_left(span, count, key=lambda n: self._replace(until=until(n)).size))
 
+    def without(self, exclusions: Exclusions | None) -> Iterable[Stretch]:
+        """Return the parts that are not on excluded days, in order."""
+        if exclusions is None:
+            return (self,) if self.after < self.until else ()
+        days = exclusions.allowed(self.after, self.until)
+        return (Stretch(self.timetable, after, until, self.delay) for after, until in days)
+
     def due_times(self) -> Iterator[datetime]:
         """Yield the due times in order."""
         return (at + self.delay for at in self.timetable.between(self.after, self.until))
+
+
+def end_of_runs(stretches: Iterable[Stretch], count: int) -> datetime | None:
+    """Return an ``until`` that leaves ``count`` occurrences (at least 1), or None if too few."""
+    for stretch in stretches:
+        if (size := stretch.size) >= count:
+            return stretch.end_of_first(count)
+        count -= size
+    return None
 
 
 class MinuteCounter:

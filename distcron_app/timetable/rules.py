@@ -192,6 +192,11 @@ def union(rules: Iterable[Timetable]) -> Timetable:
     raise TimetableError("rules", message % {"count": len(distinct), "largest": MAX_RULES})
 
 
+def runs_left(max_runs: int | None, runs_so_far: int) -> int | None:
+    """Return how many more runs the limit allows, or None if there is no limit."""
+    return None if max_runs is None else max(0, max_runs - runs_so_far)
+
+
 def first_after(
     timetable: Timetable,
     after: datetime,
@@ -205,7 +210,7 @@ def first_after(
 
     Return None if there is none, or if ``runs_so_far`` has reached ``max_runs``.
     """
-    if max_runs is not None and runs_so_far >= max_runs:
+    if runs_left(max_runs, runs_so_far) == 0:
         return None
     if starts_at is not None and as_utc(starts_at) > as_utc(after):
         after = as_utc(starts_at) - MICROSECOND
@@ -248,8 +253,8 @@ def plan(
     ``catchup_window`` defaults to the timetable's period, clamped to between 5 minutes and 24
     hours. The cost grows with the months of downtime, not the number of occurrences.
     """
-    remaining = None if max_runs is None else max_runs - runs_so_far
-    if remaining is not None and remaining <= 0:
+    remaining = runs_left(max_runs, runs_so_far)
+    if remaining == 0:
         return Plan(run=None, next=None)
     planned = _unlimited_plan(
         timetable,

@@ -6,6 +6,7 @@ Offsets come from a hash rather than a random generator, so every node computes 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from typing import Any
 
 from django.utils.translation import gettext_lazy as _
 
@@ -34,6 +35,12 @@ def offset_seconds(kind: str, limit: float, key: str, scheduled_at: datetime) ->
         raise TimetableError("spread_seconds", message % params)
     at = "" if kind == "hashed" else str((as_utc(scheduled_at) - EPOCH) // MICROSECOND)
     return stable_fraction(kind, key, at) * limit
+
+
+def with_jitter(options: Any, pk: int | None, at: datetime) -> datetime:
+    """Return the due time of ``at`` for the schedule with this id and these ``spread_*`` values."""
+    key = options.spread_key or str(pk)
+    return spread_instant(options.spread_by, options.spread_seconds, key, at)
 
 
 def spread_instant(kind: str, limit: float, key: str, scheduled_at: datetime) -> datetime:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from django.http import QueryDict
 
 from distcron_app import schedules
+from distcron_app.admin.preview import build_preview
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.queries.badges import feed
 from distcron_app.queries.run_explanations import upcoming_runs
@@ -58,6 +60,8 @@ def paused(key="close", until=RESUME, **values):
         (RUN_ALL | {"catchup_max": 2}, [1, 2, 3, 4, 5]),
         (RUN_ALL | {"catchup_max": 3, "catchup_per_minute": 2}, [0, 1, 2, 3, 4, 5]),
         (RUN_ALL | {"max_runs": 2}, [21, 22]),
+        (RUN_ALL | {"max_runs": 2, "start_deadline_seconds": 7200}, [1, 2]),
+        (RUN_ALL | {"catchup_per_minute": 1, "start_deadline_seconds": 1810}, [3, 4, 5]),
         (RUN_ALL | {"weekdays": "7"}, [0, 1, 2, 3, 4, 5]),
         (RUN_ALL | {"weekdays": "1"}, [21, 22, 23]),
     ],
@@ -142,6 +146,44 @@ def test_a_time_is_explained_by_what_happens_after_the_pause(values, hour, sente
     paused(**values)
 
     assert sentence in ctl("explain", "close", "--at", f"2090-03-06T0{hour}:00Z").out
+
+
+@pytest.mark.parametrize(("hour", "sentence"), [(1, "not due yet"), (2, "Will run only if")])
+def test_an_explanation_does_not_count_holidays_towards_the_limit(hour, sentence):
+    sundays = Calendar.objects.create(name="x", weekdays="7", timezone="UTC")
+    paused(until=NOW + timedelta(minutes=5), calendar=sundays, max_runs=2)
+
+    assert sentence in ctl("explain", "close", "--at", f"2090-03-06T0{hour}:00Z").out
+
+
+def test_missed_holidays_are_recorded_only_up_to_the_end_date():
+    sundays = Calendar.objects.create(name="x", weekdays="7", timezone="UTC")
+    paused(calendar=sundays, ends_at=NOW + timedelta(hours=2), **MISFIRE)
+
+    run_until(END)
+
+    assert [(run.reason, run.details["count"]) for run in Run.objects.all()] == [("calendar", 2)]
+
+
+@pytest.mark.parametrize(("cron", "hours"), [("0 * * * *", [21, 22]), ("5 * * * *", [23, 0])])
+def test_the_preview_has_the_missed_runs_that_saving_keeps(clock, cron, hours):
+    schedule = paused(max_runs=2, **RUN_ALL)
+    clock.move_to(NOW + timedelta(hours=2))
+
+    preview = build_preview(QueryDict(f"kind=cron&cron={cron}&timezone=UTC&max_runs=2"), schedule)
+
+    assert [datetime.fromisoformat(row.at).hour for row in preview.rows] == hours
+    assert not Run.objects.exists()
+    saved = Schedule.objects.get()
+    saved.cron = cron
+    saved.save()
+    assert [at.hour for at in saved.upcoming(5)] == hours
+
+
+def test_next_starts_after_the_pause_in_another_environment_too():
+    paused(environments="elsewhere")
+
+    assert "03:00" in ctl("next", "close", "-n", "1", "--utc").out
 
 
 def test_json_keeps_the_stored_time_apart_from_the_next_run():

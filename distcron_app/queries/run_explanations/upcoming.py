@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.models import Node, Schedule
-from distcron_app.models.timed_pauses import resumes_at, resumption
+from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 
 
@@ -27,23 +27,15 @@ class UpcomingRun:
     excluded: str = ""
 
 
-def upcoming_runs(
-    schedule: Schedule, instants: Iterable[datetime], *, runs_left: int | None = None
-) -> Iterator[UpcomingRun]:
-    """Yield an UpcomingRun for each scheduled time, until the run limit is reached."""
-    timetable, resumed = schedule.timetable(), resumption(schedule)
-    delayed = resumed.catch_up if resumed else {}
+def upcoming_runs(schedule: Schedule, instants: Iterable[datetime]) -> Iterator[UpcomingRun]:
+    """Yield an UpcomingRun for each scheduled time."""
+    timetable, predicted = schedule.timetable(), Prediction(schedule)
     for at in instants:
-        if runs_left is not None and runs_left <= 0:
-            return
-        why = schedule.excluded(at)
-        if why:
+        if why := schedule.excluded(at):
             yield UpcomingRun(scheduled_at=at, due_at=at, excluded=why)
-            continue
-        due_at = delayed.get(at) or schedule.spread(at)
-        warnings = tuple(timetable_warnings(timetable, at))
-        yield UpcomingRun(scheduled_at=at, due_at=due_at, marks=warnings)
-        runs_left = None if runs_left is None else runs_left - 1
+        else:
+            warnings = tuple(timetable_warnings(timetable, at))
+            yield UpcomingRun(scheduled_at=at, due_at=predicted.due_at(at), marks=warnings)
 
 
 def describe_pause(schedule: Schedule) -> str:

@@ -20,7 +20,7 @@ from distcron_app.models import (
     RunQuerySet,
     Schedule,
 )
-from distcron_app.models.timed_pauses import Resumption, resumption
+from distcron_app.models.predictions import Prediction
 from distcron_app.queries.locks.foreign import held_up
 from distcron_app.queries.maintenance import current_period
 from distcron_app.queries.nodes import Membership, read_membership
@@ -29,13 +29,14 @@ from distcron_app.queries.run_explanations import (
     escape_control_characters,
 )
 from distcron_app.queries.stalls import Cause, Stall
-from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
+from distcron_app.queries.time_explanations.inquiry import Inquiry
 from distcron_app.queries.time_explanations.types import (
     Detail,
     TimeExplanation,
     maintenance_details,
 )
 from distcron_app.queries.time_explanations.unscheduled import reschedule_details
+from distcron_app.timetable.rules import runs_left
 
 
 def explain_before_creation(inquiry: Inquiry) -> TimeExplanation:
@@ -117,7 +118,7 @@ def explain_past(inquiry: Inquiry) -> TimeExplanation:
     if is_planned and schedule.next_run_at <= at:
         return _explain_due(inquiry)
     oldest, newest = _history_bounds(schedule)
-    is_limited = schedule.max_runs is not None and schedule.runs_planned >= schedule.max_runs
+    is_limited = runs_left(schedule.max_runs, schedule.runs_planned) == 0
     if is_limited and newest is not None and newest < at:
         return _beyond_limit(inquiry)
     if oldest is None or at < oldest:
@@ -243,9 +244,8 @@ def _is_strict(level: str) -> bool:
 def explain_future(inquiry: Inquiry) -> TimeExplanation:
     schedule, at = inquiry.schedule, inquiry.at
     reason = escape_control_characters(translate_reason(schedule.state_reason))
-    resumed = resumption(schedule, inquiry.now)
-    delayed = resumed.catch_up if resumed else {}
-    runs_after_pause = resumed is not None and (at > resumed.at or at in delayed)
+    predicted = Prediction(schedule, inquiry.now)
+    runs_after_pause = at > (predicted.resumes_at or at) or at in predicted.catch_up
     if schedule.state == Schedule.State.PAUSED and not runs_after_pause:
         params = {
             "by": escape_control_characters(schedule.state_by) or _("an unknown user"),
@@ -256,7 +256,7 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
     if schedule.state == Schedule.State.INVALID:
         why = _("Will not run because the schedule is invalid: %s") % reason
         return TimeExplanation(at=at, code="invalid", sentence=why)
-    if at not in delayed and _is_beyond_limit(schedule, at, resumed):
+    if schedule.state != Schedule.State.EXHAUSTED and predicted.is_beyond_limit(at):
         why = _(
             "Will run only if an earlier run is skipped. Otherwise the maximum number of runs "
             "is reached first."
@@ -267,26 +267,10 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
         return TimeExplanation(at=at, code="exhausted", sentence=why)
     if schedule.next_run_at is not None and schedule.next_run_at > at:
         return _unknown(inquiry)
-    detail = Detail(
-        code="due_at", label=_("starts at"), value=delayed.get(at) or schedule.spread(at)
-    )
+    detail = Detail(code="due_at", label=_("starts at"), value=predicted.due_at(at))
     why = _("Scheduled, and not due yet.")
     period = current_period(Maintenance.objects.on().exclude(until__lte=at).first())
     if period is not None:
         why = period.describe(f"{why} " + _("It cannot start while maintenance mode is on."))
     details = (detail, *maintenance_details(period))
     return TimeExplanation(at=at, code="future", sentence=why, facts=details)
-
-
-def _is_beyond_limit(schedule: Schedule, at: datetime, resumed: Resumption | None) -> bool:
-    """Return True if the run limit is reached before ``at``, assuming that no run is skipped."""
-    if schedule.max_runs is None or not (resumed or schedule.state == Schedule.State.ACTIVE):
-        return False
-    left = schedule.max_runs - schedule.runs_planned
-    first = schedule.next_run_at
-    if resumed is not None:
-        left, first = left - len(resumed.catch_up), schedule.first_after(resumed.at)
-    if first is None:
-        return left <= 0
-    before = schedule.timetable().count(first - MICROSECOND, at - MICROSECOND)
-    return before >= left

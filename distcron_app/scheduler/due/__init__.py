@@ -7,7 +7,7 @@ from distcron_app.scheduler.due.reader import (
     READ_AHEAD_BUSY,
     DueReader,
 )
-from distcron_app.scheduler.due.types import DueSchedule, QueuedRun, SchedulingRules
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 
 __all__ = [
     "HEAD_START",
@@ -17,5 +17,4 @@ __all__ = [
     "DueReader",
     "DueSchedule",
     "QueuedRun",
-    "SchedulingRules",
 ]

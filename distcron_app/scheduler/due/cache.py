@@ -26,15 +26,12 @@ from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import InstantField, Microseconds
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
-from distcron_app.lifecycle.definitions import DEFINITION_DIGEST, POLICY_COLUMNS, RULE_COLUMNS
+from distcron_app.lifecycle.definitions import DEFINITION_DIGEST, RULE_COLUMNS
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.locks import schedule_lock_name, scope_lock_name
-from distcron_app.models import Schedule
-from distcron_app.scheduler.due.types import (
-    CachedSchedule,
-    SchedulingRules,
-    from_microseconds,
-)
+from distcron_app.models import TIMETABLE_FIELDS, Schedule, is_exclusive
+from distcron_app.scheduler.due.types import CachedSchedule, from_microseconds
+from distcron_app.timetable.planning import SchedulingRules
 
 # If more schedules than this are due all the time, each is read again on every poll.
 MAX_CACHED = 50_000
@@ -102,7 +99,7 @@ class ScheduleCache:
             snapshot = ScheduleSnapshot(pk, key, name, job, parse(arguments), *others)
             scope = render_key(concurrency_key, job, snapshot.arguments) if concurrency_key else ""
             lock_name = ""
-            if rules.is_exclusive:
+            if is_exclusive(rules.overlap, rules.max_active):
                 lock_name = scope_lock_name(scope) if scope else schedule_lock_name(pk)
             self._schedules[pk] = CachedSchedule(digest, version, rules, snapshot, scope, lock_name)
 
@@ -133,6 +130,7 @@ def _read_rules(ids: Collection[int]) -> dict[str, SchedulingRules]:
         for index in _DATETIME_INDEXES:
             if values[index] is not None:
                 values[index] = from_microseconds(values[index])
-        own = len(POLICY_COLUMNS)
-        found[rules_key] = SchedulingRules(*(*values[:own], tuple(values[own:])))
+        named = dict(zip(RULE_COLUMNS, values, strict=True))
+        timing = tuple(named.pop(name) for name in TIMETABLE_FIELDS)
+        found[rules_key] = SchedulingRules(**named, columns=timing)
     return found

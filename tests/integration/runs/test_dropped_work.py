@@ -248,6 +248,12 @@ class TestResume:
         run_due()
         assert count == 1 - Run.objects.filter(job="remind", state="succeeded").count()
 
+    def test_start_jitter_postpones_the_deadline(self):
+        ids = self.pause_one_offs(start_deadline_seconds=3600, misfire_grace_seconds=86_400)
+        assert count_dropped_one_offs(ids, "misfire") == 1
+        Schedule.objects.update(spread_seconds=86_400, spread_key="k97")  # almost a day
+        assert count_dropped_one_offs(ids, "misfire") == 0
+
     def test_the_advice_after_an_unconfirmed_resume_still_works(self):
         self.pause_one_offs()
         assert "--missed latest" in ctl("resume", "past", "--dry-run").error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from datetime import timedelta
 from typing import Any
 
@@ -12,11 +11,9 @@ from django.db import models
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.definitions import POLICY_COLUMNS
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from distcron_app.scheduler import replanning
-from distcron_app.scheduler.due import SchedulingRules
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Member
@@ -41,13 +38,6 @@ def after_one_run(schedule: Schedule, clock: Any) -> Member:
     member.row = make_node()
     schedule.refresh_from_db()
     return member
-
-
-def test_the_digest_covers_every_rule() -> None:
-    assert [each.name for each in dataclasses.fields(SchedulingRules)] == [
-        *POLICY_COLUMNS,
-        "columns",
-    ]
 
 
 @pytest.mark.tier("ci")

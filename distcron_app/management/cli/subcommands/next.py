@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -26,7 +27,7 @@ from distcron_app.management.cli.schedule_fields import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
-from distcron_app.models.timed_pauses import resumes_at
+from distcron_app.models.predictions import Prediction, times_from
 from distcron_app.queries.json_schema import (
     COUNT,
     OCCURRENCE,
@@ -107,7 +108,8 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     now = Clock().now()
     preview = _preview(options, now)
-    upcoming = list(_occurrences(preview, options["start"], now, options["count"]))
+    scheduled = _scheduled_times(preview.schedule, options["start"], now)
+    upcoming = list(upcoming_runs(preview.schedule, itertools.islice(scheduled, options["count"])))
     if preview.is_stored:
         warn_of_standstill(console)
     if console.options.as_json:
@@ -169,35 +171,13 @@ def _preview_expressions(
     return _Preview(schedule=schedule, rule=text, is_stored=False, marks=general)
 
 
-def _occurrences(
-    preview: _Preview, start: str | None, now: datetime, count: int
-) -> Iterator[UpcomingRun]:
-    schedule = preview.schedule
-    scheduled_times = _scheduled_times(schedule, start, now, count)
-    # With --from, the number of earlier runs is unknown.
-    is_limited = schedule.max_runs is not None and start is None
-    remaining = (schedule.max_runs or 0) - schedule.runs_planned if is_limited else None
-    return upcoming_runs(schedule, scheduled_times, runs_left=remaining)
-
-
-def _scheduled_times(
-    schedule: Schedule, start: str | None, now: datetime, count: int
-) -> Iterator[datetime]:
+def _scheduled_times(schedule: Schedule, start: str | None, now: datetime) -> Iterable[datetime]:
     if start is not None:
-        # --from is inclusive.
+        # --from is inclusive, and the number of runs before it is unknown.
         after = _start(start, schedule.timezone) - timedelta(microseconds=1)
-        scheduled_at = schedule.first_after(after)
-    elif resumes_at(schedule) and schedule.runs_here:
-        yield from schedule.upcoming(count)
-        return
-    else:
-        # A due occurrence that no node has claimed yet still comes next.
-        planned_at = schedule.next_run_at if schedule.runs_here else None
-        scheduled_at = planned_at or schedule.first_after(now)
-    while scheduled_at is not None and count:
-        yield scheduled_at
-        count -= 1
-        scheduled_at = schedule.first_after(scheduled_at)
+        return times_from(schedule, schedule.first_after(after), runs=None)
+    # A due occurrence that no node has claimed yet still comes next.
+    return Prediction(schedule, now, from_now=not schedule.upcoming(1))
 
 
 def _start(text: str, timezone: str) -> datetime:

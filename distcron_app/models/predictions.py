@@ -1,0 +1,102 @@
+"""Predict a schedule's runs, assuming that nodes are on time and that no runs overlap."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from distcron_app.clock import utc_now
+from distcron_app.conf import get_config
+from distcron_app.models.timetables import calendar_of, skipped_days
+from distcron_app.timetable.calendars import Exclusions
+from distcron_app.timetable.forecast import Stretch, end_of_runs
+from distcron_app.timetable.kinds import MICROSECOND
+from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
+from distcron_app.timetable.rules import runs_left
+
+if TYPE_CHECKING:
+    from distcron_app.models.schedules import Schedule
+
+
+class Prediction:
+    """Iterates over a schedule's scheduled times to come. Any use may raise TimetableError.
+
+    They start at ``next_run_at``, or with the runs after a timed pause. With ``from_now``, a
+    schedule without such a pause starts after ``now``, whatever its state.
+    """
+
+    def __init__(
+        self, schedule: Schedule, now: datetime | None = None, *, from_now: bool = False
+    ) -> None:
+        self._schedule = schedule
+        self.resumes_at = resumes_at(schedule, now)
+        self._after = self.resumes_at or (now if from_now else None)
+        # The times missed during the pause that still run, oldest first, with their due times.
+        self.catch_up: dict[datetime, datetime] = {}
+        if self.resumes_at and schedule.on_resume == schedule.OnResume.MISFIRE:
+            self._plan_catch_up(self.resumes_at)
+
+    def __iter__(self) -> Iterator[datetime]:
+        yield from self.catch_up
+        yield from times_from(self._schedule, self.first, self.runs_left)
+
+    @property
+    def first(self) -> datetime | None:
+        """Return the first scheduled time after the catch-up."""
+        schedule = self._schedule
+        if self._after is not None:
+            return schedule.first_after(self._after)
+        return schedule.next_run_at if schedule.state == schedule.State.ACTIVE else None
+
+    @property
+    def runs_left(self) -> int | None:
+        """Return how many runs may follow the catch-up, or None if there is no limit."""
+        return runs_left(self._schedule.max_runs, self._schedule.runs_planned + len(self.catch_up))
+
+    def due_at(self, at: datetime) -> datetime:
+        """Return when the run for a scheduled time is due."""
+        return self.catch_up.get(at) or self._schedule.spread(at)
+
+    def is_beyond_limit(self, at: datetime) -> bool:
+        """Return True if the runs before ``at`` use up ``max_runs``, without listing them."""
+        left, first = self.runs_left, self.first
+        if not left or first is None:
+            return left == 0 and at not in self.catch_up
+        before = Stretch(self._schedule.timetable(), first - MICROSECOND, at - MICROSECOND)
+        return before.size >= left and bool(end_of_runs(before.without(self._exclusions), left))
+
+    @property
+    def _exclusions(self) -> Exclusions | None:
+        return skipped_days(calendar_of(self._schedule), self._schedule.calendar_action)
+
+    def _plan_catch_up(self, now: datetime) -> None:
+        """Take the steps of a node that resumes the schedule at ``now``."""
+        schedule, rules = self._schedule, SchedulingRules.of(self._schedule)
+        grace = get_config().allowed_delay_seconds(rules.misfire_grace_seconds)
+        planner = SchedulePlanner(schedule.pk, rules, schedule.timetable(), self._exclusions, grace)
+        due = schedule.first_after(schedule.planned_from or now)
+        while due is not None and due <= now and self.runs_left != 0:
+            step = planner.step(due, now, self.runs_left)
+            if step.run is not None:
+                self.catch_up[step.run] = max(now, schedule.spread(step.run))
+            # The catch-up rate can hold a run in the queue until it expires.
+            self.catch_up.update(run for run in step.queue if not planner.has_expired(*run))
+            due = step.next
+
+
+def resumes_at(schedule: Schedule, now: datetime | None = None) -> datetime | None:
+    """Return when a node resumes the schedule, or None if it has no pause that ends by itself."""
+    until: datetime | None = schedule.paused_until
+    if schedule.state != schedule.State.PAUSED or until is None or schedule.waits_for_code:
+        return None
+    return max(until, now or utc_now())
+
+
+def times_from(schedule: Schedule, at: datetime | None, runs: int | None) -> Iterator[datetime]:
+    """Yield the scheduled times from ``at`` on. Those on holidays do not count towards ``runs``."""
+    while at is not None and runs != 0:
+        yield at
+        if runs is not None and not schedule.excluded(at):
+            runs -= 1
+        at = schedule.first_after(at)

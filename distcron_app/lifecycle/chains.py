@@ -24,7 +24,7 @@ from distcron_app.lifecycle import catching_up
 from distcron_app.lifecycle.admission import admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.overlap import (
-    POLICY_FIELDS,
+    OVERLAP_FIELDS,
     REPLACE_CAUSE,
     OpenRuns,
     OverlapAction,
@@ -47,7 +47,7 @@ _PARENT_FIELDS = (
 )
 _FOLLOWER_FIELDS = (
     *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
-    *("state", "environments", *POLICY_FIELDS),
+    *("state", "environments", *OVERLAP_FIELDS),
 )
 
 _EVENTS = {

@@ -29,7 +29,7 @@ from distcron_app.lifecycle.chains import followed_schedules, queue_followers
 from distcron_app.lifecycle.definitions import definition_digest_sql
 from distcron_app.lifecycle.nodes import claim_time
 from distcron_app.lifecycle.overlap import (
-    POLICY_FIELDS,
+    OVERLAP_FIELDS,
     OpenRuns,
     OverlapAction,
     Scope,
@@ -123,7 +123,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
 def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     """Lock the available schedules, and return by id those that are as the node read them."""
     by_id = {decision.schedule_id: decision for decision in decisions}
-    columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *POLICY_FIELDS)
+    columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *OVERLAP_FIELDS)
     selected = (
         definition_digest_sql(connection.vendor, Schedule._meta.db_table),
         *map(connection.ops.quote_name, columns),
@@ -151,7 +151,7 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
 @functools.lru_cache
 def _overlap_policy(*values: Any) -> Schedule:
     """Return an unsaved schedule with the fields that ``overlap_action`` reads."""
-    return Schedule(**dict(zip(POLICY_FIELDS, values, strict=True)))
+    return Schedule(**dict(zip(OVERLAP_FIELDS, values, strict=True)))
 
 
 def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:

@@ -19,7 +19,7 @@ REPLACE_CAUSE = "a newer occurrence replaces it"
 
 OverlapAction = Literal["start", "queue", "skip"]
 # The fields of a schedule that ``overlap_action`` reads.
-POLICY_FIELDS = ("kind", "overlap", "max_active", "max_queued")
+OVERLAP_FIELDS = ("kind", "overlap", "max_active", "max_queued")
 
 
 # Manual and backfill runs do not count towards the queue limit.

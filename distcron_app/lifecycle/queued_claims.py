@@ -21,7 +21,7 @@ from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.nodes import claim_time
 from distcron_app.lifecycle.overlap import (
-    POLICY_FIELDS,
+    OVERLAP_FIELDS,
     OpenRuns,
     OverlapAction,
     Scope,
@@ -201,7 +201,7 @@ def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]
     rows = (
         Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
         .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
-        .only(*SCHEDULE_FIELDS, *POLICY_FIELDS, "state", "fencing_token")
+        .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, "state", "fencing_token")
         .order_by("pk")
     )
     return {schedule.pk: schedule for schedule in rows}

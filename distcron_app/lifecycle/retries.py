@@ -17,7 +17,7 @@ logger = logging.getLogger("distcron.lifecycle")
 _MAX_DOUBLINGS = 40
 _GIVE_UP = f"{GiveUp.__module__}.{GiveUp.__qualname__}"
 # The fields that ``retry_policy`` reads.
-POLICY_FIELDS = (
+RETRY_POLICY_FIELDS = (
     *("key", "max_attempts", "retry_on", "give_up_on", "retry_stops_at_next", "retry_on_timeout"),
     *("backoff", "backoff_delays", "backoff_longest_seconds", "backoff_jitter"),
 )

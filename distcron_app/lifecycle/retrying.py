@@ -14,7 +14,7 @@ from distcron_app.lifecycle.arrays import (
 )
 from distcron_app.lifecycle.output import store_attempts
 from distcron_app.lifecycle.ownership import lock_owned, tokens_of
-from distcron_app.lifecycle.retries import POLICY_FIELDS, decide_retry, retry_policy
+from distcron_app.lifecycle.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
 from distcron_app.lifecycle.types import Failure, Finished
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
@@ -79,7 +79,7 @@ _RETRY_INPUTS = (
     *Run.SCHEDULED_TIME_FIELDS,
     *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
     *("started_at", "first_started_at", "cancel_requested_at"),
-    *(f"schedule__{name}" for name in POLICY_FIELDS),
+    *(f"schedule__{name}" for name in RETRY_POLICY_FIELDS),
     *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
 )
 _RETRY_FIELDS = (

@@ -14,13 +14,11 @@ from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import TimetableError
-from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
+from distcron_app.lifecycle.overlap import OVERLAP_FIELDS, OpenRuns, overlap_action
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
 from distcron_app.timetable.text.phrases import group_digits
 
-# What ``overlap_action()`` reads.
-OVERLAP_FIELDS = ("key", "kind", "overlap", "max_active", "max_queued")
 _MISFIRE_FIELDS = ("pk", "now", "run_at", "on_resume", *POLICY_COLUMNS)
 _MAX_NAMED = 20
 
@@ -84,7 +82,9 @@ def followers_that_may_skip(schedule_ids: Collection[int], count: int) -> list[s
     found: dict[int, Schedule] = {}
     while schedule_ids and count > 1:
         links = ChainLink.objects.filter(schedule__in=inline_ids(schedule_ids))
-        followers = Schedule.objects.filter(pk__in=links.values("follower")).only(*OVERLAP_FIELDS)
+        followers = Schedule.objects.filter(pk__in=links.values("follower")).only(
+            "key", *OVERLAP_FIELDS
+        )
         level = {each.pk: each for each in followers.order_by() if each.pk not in found}
         found |= level
         schedule_ids = level.keys()

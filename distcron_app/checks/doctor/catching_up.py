@@ -9,9 +9,9 @@ from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.checks.doctor.trigger import more_frequent_than_trigger
 from distcron_app.conf import Config
 from distcron_app.lifecycle.catching_up import task_jobs
+from distcron_app.lifecycle.overlap import OVERLAP_FIELDS
 from distcron_app.models import Backfill, ChainLink, Schedule, ScheduleQuerySet
 from distcron_app.queries.dropped_work import (
-    OVERLAP_FIELDS,
     followers_that_may_skip,
     list_keys,
     may_skip,
@@ -39,7 +39,7 @@ def check_catching_up(config: Config) -> list[Finding]:
     frequent = more_frequent_than_trigger(tasks, config)
     own = [
         each.key
-        for each in (tasks.only(*OVERLAP_FIELDS).iterator() if frequent else ())
+        for each in (tasks.only("key", *OVERLAP_FIELDS).iterator() if frequent else ())
         if each.pk in frequent and may_skip(each, _BURST)
     ]
     if keys := sorted({*followers_that_may_skip(parent_ids, _BURST), *own}):

@@ -34,7 +34,7 @@ MOVED_MODULES = {
     "recipients": "distcron_app.conf.recipients",
     "routes": "distcron_app.conf.routes",
     "sync": "distcron_app.transfer.sync",
-    "totals": "distcron_app.lifecycle.totals",
+    "totals": "distcron_app.lifecycle.history.totals",
     "wakeup": "distcron_app.locks.wakeup",
     "wording": "distcron_app.timetable.text",
 }

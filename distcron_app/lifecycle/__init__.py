@@ -25,6 +25,22 @@ first still holds after history is pruned, the second after an edit moves ``next
 
 from distcron_app import compat
 from distcron_app.lifecycle.arrays import array_literal, pk_in
+from distcron_app.lifecycle.attempts.outcome import (
+    FinishResult,
+    finish,
+    finish_in_transaction,
+    has_succeeded,
+    prepare_connection,
+)
+from distcron_app.lifecycle.attempts.progress import (
+    record_late_starts,
+    record_lease_lost,
+    record_timeout_exceeded,
+    report_progress,
+    store_checkpoints,
+    store_live_output,
+)
+from distcron_app.lifecycle.attempts.starting import start
 from distcron_app.lifecycle.backfills import (
     BackfillCancel,
     cancel_backfill,
@@ -41,31 +57,17 @@ from distcron_app.lifecycle.celery_dispatch import (
     read_dispatched,
     start_dispatched,
 )
-from distcron_app.lifecycle.claim import claim, first_per_scope
-from distcron_app.lifecycle.claim_loading import committed_claims
-from distcron_app.lifecycle.clock_steps import (
-    CLOCK_TOLERANCE,
-    last_occurrence,
-    rewind,
-    rewind_open_runs,
-    schedules_ahead,
-)
-from distcron_app.lifecycle.manual_runs import queue_manual, queue_retry
-from distcron_app.lifecycle.outcome import (
-    FinishResult,
-    finish,
-    finish_in_transaction,
-    has_succeeded,
-    prepare_connection,
-)
-from distcron_app.lifecycle.partition_pruning import (
+from distcron_app.lifecycle.claims.claim import claim, first_per_scope
+from distcron_app.lifecycle.claims.claim_loading import committed_claims
+from distcron_app.lifecycle.claims.queued_claims import claim_queued
+from distcron_app.lifecycle.history.partition_pruning import (
     PartitionChanges,
     drop_partitions,
     expired_partitions,
     has_partitions,
     maintain_partitions,
 )
-from distcron_app.lifecycle.partitions import (
+from distcron_app.lifecycle.history.partitions import (
     PARTITIONS_AHEAD,
     PERIODS,
     Partition,
@@ -75,18 +77,18 @@ from distcron_app.lifecycle.partitions import (
     partition_runs,
     partitions,
 )
+from distcron_app.lifecycle.history.pruning import PRUNE_BATCH, Pruned, count_prunable, prune
+from distcron_app.lifecycle.history.retention import PruneOptions, schedules_kept_forever
+from distcron_app.lifecycle.manual_runs import queue_manual, queue_retry
 from distcron_app.lifecycle.pauses import last_consecutive_failure, skip_paused
-from distcron_app.lifecycle.progress import (
-    record_late_starts,
-    record_lease_lost,
-    record_timeout_exceeded,
-    report_progress,
-    store_checkpoints,
-    store_live_output,
+from distcron_app.lifecycle.repairs.clock_steps import (
+    CLOCK_TOLERANCE,
+    last_occurrence,
+    rewind,
+    rewind_open_runs,
+    schedules_ahead,
 )
-from distcron_app.lifecycle.pruning import PRUNE_BATCH, Pruned, count_prunable, prune
-from distcron_app.lifecycle.queued_claims import claim_queued
-from distcron_app.lifecycle.recovery import (
+from distcron_app.lifecycle.repairs.recovery import (
     Recovered,
     Released,
     adopt,
@@ -100,8 +102,6 @@ from distcron_app.lifecycle.recovery import (
     release_scope,
     requeue_unstarted,
 )
-from distcron_app.lifecycle.retention import PruneOptions, schedules_kept_forever
-from distcron_app.lifecycle.starting import start
 from distcron_app.lifecycle.types import (
     TRANSITIONS,
     Claimed,

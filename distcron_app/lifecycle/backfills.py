@@ -14,8 +14,8 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import first_unlocked
 from distcron_app.lifecycle.cancel import request_cancel
-from distcron_app.lifecycle.overlap import OpenRuns
-from distcron_app.lifecycle.pruning_sql import among
+from distcron_app.lifecycle.history.pruning_sql import among
+from distcron_app.lifecycle.policies.overlap import OpenRuns
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
 from distcron_app.models.relations import has_relations, unprotected
 from distcron_app.models.runs import unindexed

@@ -19,9 +19,9 @@ from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
-from distcron_app.lifecycle.ownership import lock_owned
-from distcron_app.lifecycle.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
+from distcron_app.lifecycle.attempts.ownership import lock_owned
+from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
+from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Run, Schedule
 

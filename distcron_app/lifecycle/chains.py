@@ -20,10 +20,10 @@ from distcron_app.database.bulk import inline_ids, insert_instances
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
-from distcron_app.lifecycle import catching_up
-from distcron_app.lifecycle.admission import admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
-from distcron_app.lifecycle.overlap import (
+from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.admission import admit, uncount
+from distcron_app.lifecycle.policies.overlap import (
     OVERLAP_FIELDS,
     REPLACE_CAUSE,
     OpenRuns,

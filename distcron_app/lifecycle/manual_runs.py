@@ -14,15 +14,15 @@ from distcron_app.conf import current_environment
 from distcron_app.database import instances
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle.output import store_attempts
-from distcron_app.lifecycle.overlap import (
+from distcron_app.lifecycle.attempts.output import store_attempts
+from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
     open_runs,
     overlap_action,
     runs_in_scope,
 )
-from distcron_app.lifecycle.scope_locks import lock_scopes
+from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
 

@@ -13,11 +13,11 @@ from django.db import transaction
 
 from distcron_app.database.bulk import update_instances
 from distcron_app.jobs.sent_tasks import SentTask
+from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
+from distcron_app.lifecycle.attempts.output import store_output
+from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers
-from distcron_app.lifecycle.interruptions import report_interrupted
-from distcron_app.lifecycle.outcome import FinishResult, finish
-from distcron_app.lifecycle.output import store_output
-from distcron_app.lifecycle.ownership import lock_owned
+from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import Run, RunOutput
 

@@ -13,7 +13,7 @@ from django.db.models import Exists, OuterRef
 
 from distcron_app.conf import Config, current_environment
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.lifecycle.labels import remove_label
+from distcron_app.lifecycle.repairs.labels import remove_label
 from distcron_app.models import Incident, Notification, NotificationLook, ParallelIncident, Schedule
 
 _UNUSED_SECONDS = 3600

@@ -14,7 +14,7 @@ from typing import Any
 from django.db.models import Exists, OuterRef, Q
 
 from distcron_app.database.bulk import inline_ids
-from distcron_app.lifecycle.retention import PruneOptions, group_by_retention
+from distcron_app.lifecycle.history.retention import PruneOptions, group_by_retention
 from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.runs import unindexed

@@ -9,7 +9,8 @@ from django.db import transaction
 
 from distcron_app import compat, lifecycle
 from distcron_app.database.bulk import MAX_ROWS
-from distcron_app.lifecycle import audit, one_offs
+from distcron_app.lifecycle import audit
+from distcron_app.lifecycle.history import one_offs
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.actor import Actor
 

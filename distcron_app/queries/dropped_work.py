@@ -14,7 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import TimetableError
-from distcron_app.lifecycle.overlap import OVERLAP_FIELDS, OpenRuns, overlap_action
+from distcron_app.lifecycle.policies.overlap import OVERLAP_FIELDS, OpenRuns, overlap_action
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
 from distcron_app.timetable.text.phrases import group_digits

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
-from distcron_app.lifecycle import totals
+from distcron_app.lifecycle.history import totals
 from distcron_app.models import Deployment, FailureKey, Incident, Run, RunQuerySet, Schedule
 from distcron_app.queries.failures import PERIOD_DAYS
 from distcron_app.queries.health import Health, failing_outcomes, read_health

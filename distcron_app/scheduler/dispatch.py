@@ -19,7 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
-from distcron_app.lifecycle.rejected import fail_queued
+from distcron_app.lifecycle.repairs.rejected import fail_queued
 from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
 from distcron_app.scheduler.due import (

@@ -15,10 +15,10 @@ from distcron_app.conf import Config
 from distcron_app.database.rejections import write_apart
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
-from distcron_app.lifecycle.recovery import requeue_disconnected
-from distcron_app.lifecycle.rejected import store_reduced
+from distcron_app.lifecycle.history.totals import NodeTotals
+from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
+from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
-from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.models import Run, Schedule
 from distcron_app.notifications import RunPinger, rescan_from
 from distcron_app.scheduler.active_runs import ActiveRuns

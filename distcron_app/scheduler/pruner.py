@@ -20,9 +20,9 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_contention
 from distcron_app.lifecycle import prune_backfills
-from distcron_app.lifecycle.expired_runs import Search, next_schedules, searches
+from distcron_app.lifecycle.history.expired_runs import Search, next_schedules, searches
+from distcron_app.lifecycle.history.pruning import delete_runs
 from distcron_app.lifecycle.nodes import Shard
-from distcron_app.lifecycle.pruning import delete_runs
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.pruning import prune_one_offs
 from distcron_app.scheduler.console import EventLog

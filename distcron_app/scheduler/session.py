@@ -17,7 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.jobs.runner import TRANSACTIONAL
 from distcron_app.lifecycle import ClaimedRun, nodes
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run
 from distcron_app.scheduler.active_runs import ActiveRuns
 from distcron_app.scheduler.console import EventLog

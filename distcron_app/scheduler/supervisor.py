@@ -11,7 +11,7 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle, signals
 from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.lifecycle.rejected import fail_owned
+from distcron_app.lifecycle.repairs.rejected import fail_owned
 from distcron_app.models import Run
 from distcron_app.scheduler.attempts import (
     build_assignment,

@@ -25,8 +25,9 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
 from distcron_app.errors import PartitionsRefused
-from distcron_app.lifecycle import Recovered, nodes, totals
-from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
+from distcron_app.lifecycle import Recovered, nodes
+from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner

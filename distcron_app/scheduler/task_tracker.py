@@ -24,7 +24,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.failure_log import FailureRecord
 from distcron_app.jobs.middleware import task_observers
 from distcron_app.lifecycle import Finished, FinishResult
-from distcron_app.lifecycle.rejected import store_reduced
+from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent, timeout_at
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label

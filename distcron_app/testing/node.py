@@ -15,8 +15,8 @@ from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
-from distcron_app.lifecycle.totals import NodeTotals
 from distcron_app.locks import new_owner_tokens
 from distcron_app.locks.levels import Level
 from distcron_app.locks.none import NoLockBackend

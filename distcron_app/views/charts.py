@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from django.utils.dates import WEEKDAYS_ABBR
 
 from distcron_app.forms.filters import CalendarFilters, TimelineFilters
-from distcron_app.lifecycle import totals
+from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, Schedule
 from distcron_app.queries import timeline
 from distcron_app.queries.statistics import daily_counts

@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError
-from distcron_app.lifecycle.totals import MAX_LAG_MS
+from distcron_app.lifecycle.history.totals import MAX_LAG_MS
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import overview, run_explanations

@@ -16,8 +16,8 @@ from django.db import transaction
 
 import distcron_app
 from distcron_app.clock import Clock
-from distcron_app.lifecycle import totals
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Deployment, Node, Run, RunDay, RunOutput, Schedule
 from distcron_app.timetable import Interval, Timetable
 from project.demo import jobs

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from distcron_app.clock import Clock
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Node, Run, Schedule
 from tests.browser.conftest import SignIn, choose_weekdays
 from tests.integration.lock_rows import hold, redis_locks, remove_ttl

@@ -17,7 +17,7 @@ __all__ = ["partition_as_if_earlier", "partitioned_runs"]
 
 def partition_as_if_earlier(days: int, by: lifecycle.Period = "month") -> None:
     """Create partitions starting the given number of days ago."""
-    module: Any = importlib.import_module("distcron_app.lifecycle.partitions")
+    module: Any = importlib.import_module("distcron_app.lifecycle.history.partitions")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "database_now", lambda: database_now() - timedelta(days=days))
         lifecycle.partition_runs(by, say=lambda _text: None)

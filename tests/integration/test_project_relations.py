@@ -21,7 +21,8 @@ from django.urls import clear_url_caches, include, path
 from distcron_app import lifecycle, notifications, operations, schedules
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import expired_runs, nodes
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.history import expired_runs
 from distcron_app.models import (
     ApiToken,
     Attempt,

@@ -408,7 +408,7 @@ class Protocol:
             with_process(world, number, after),
         )
 
-    # --- an owned run: supervisor.py, lifecycle/outcome.py --------------------------------
+    # --- an owned run: supervisor.py, lifecycle/attempts/outcome.py --------------------------------
 
     def _owned(
         self, world: World, number: int, process: Process, owned: Owned
@@ -655,7 +655,7 @@ class Protocol:
     def _has_other(self, world: World, number: int) -> bool:
         return any(process.up for other, process in enumerate(world.processes) if other != number)
 
-    # --- the sweep: sweeper.py, lifecycle/recovery.py -------------------------------------
+    # --- the sweep: sweeper.py, lifecycle/repairs/recovery.py -------------------------------------
 
     def _sweep(self, world: World) -> Iterator[Step[World]]:
         for number, process in enumerate(world.processes):
@@ -703,7 +703,7 @@ class Protocol:
         )
 
     def _recovered(self, row: Row, *, unknown: str) -> Row:
-        """Return the run as ``lifecycle.recovery`` leaves it."""
+        """Return the run as ``lifecycle.repairs.recovery`` leaves it."""
         if row.state == "claimed":
             return row._replace(state="queued", owner=None, token=0)
         may_repeat = self.delivery == "at_least_once" and not row.stop

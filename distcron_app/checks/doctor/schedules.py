@@ -17,7 +17,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
-from distcron_app.lifecycle.one_offs import finished_one_offs
+from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.health import failing_runs

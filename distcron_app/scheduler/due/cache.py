@@ -26,7 +26,7 @@ from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import InstantField, Microseconds
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
-from distcron_app.lifecycle.definitions import DEFINITION_DIGEST, RULE_COLUMNS
+from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST, RULE_COLUMNS
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.locks import schedule_lock_name, scope_lock_name
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, is_exclusive

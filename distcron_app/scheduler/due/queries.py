@@ -28,7 +28,7 @@ from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.arrays import array_literal, pk_in
-from distcron_app.lifecycle.definitions import DEFINITION_DIGEST
+from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST
 from distcron_app.models import (
     Backfill,
     BackfillQuerySet,

@@ -20,7 +20,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.bulk import MAX_PARAMETERS
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import prepare_session
-from distcron_app.lifecycle.one_offs import expired_one_offs
+from distcron_app.lifecycle.history.one_offs import expired_one_offs
 from distcron_app.models import Node, Notification, Run, Schedule
 from distcron_app.notifications.scanner import scan_until_now
 from distcron_app.operations.jitter import spreadable

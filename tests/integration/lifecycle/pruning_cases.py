@@ -14,8 +14,9 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import Decision, PruneOptions, expired_runs
-from distcron_app.lifecycle.pruning import delete_runs
+from distcron_app.lifecycle import Decision, PruneOptions
+from distcron_app.lifecycle.history import expired_runs
+from distcron_app.lifecycle.history.pruning import delete_runs
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Attempt, Run, RunDay, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule

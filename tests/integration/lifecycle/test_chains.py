@@ -16,7 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
-from distcron_app.lifecycle.overlap import REPLACE_CAUSE
+from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path

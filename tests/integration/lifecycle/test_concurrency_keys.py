@@ -15,7 +15,7 @@ from django.db import close_old_connections, connection
 from distcron_app import lifecycle, operations
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle.overlap import OpenRuns, overlap_action
+from distcron_app.lifecycle.policies.overlap import OpenRuns, overlap_action
 from distcron_app.locks import new_owner_token, schedule_lock_name, scope_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule, ScopeLock, scope_bucket

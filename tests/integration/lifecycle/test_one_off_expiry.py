@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app.checks.doctor import schedules as doctor
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import one_offs
+from distcron_app.lifecycle.history import one_offs
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.models import AuditEntry, ChainLink, Run, RunDay, RunOutput, Schedule
 from distcron_app.operations import pruning

@@ -28,8 +28,8 @@ from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.databases("postgresql")]
 
-partitions_module: Any = importlib.import_module("distcron_app.lifecycle.partitions")
-pruning_module: Any = importlib.import_module("distcron_app.lifecycle.partition_pruning")
+partitions_module: Any = importlib.import_module("distcron_app.lifecycle.history.partitions")
+pruning_module: Any = importlib.import_module("distcron_app.lifecycle.history.partition_pruning")
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from django.db import OperationalError, connection
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app.clock import Clock
-from distcron_app.lifecycle import totals
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import RunTotal
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]

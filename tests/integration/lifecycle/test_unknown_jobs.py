@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.unknown_jobs import UnknownJobRuns
+from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Schedule
 from distcron_app.queries.serializers import read_run_details
 from tests.clock import OffsetClock

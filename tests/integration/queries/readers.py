@@ -11,7 +11,7 @@ from distcron_app import operations, urls
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.forms.filters import ScheduleFilters
-from distcron_app.lifecycle.expired_runs import next_schedules, searches
+from distcron_app.lifecycle.history.expired_runs import next_schedules, searches
 from distcron_app.models import Node, Run, Schedule, ScheduleCounts
 from distcron_app.notifications.events import find_events
 from distcron_app.notifications.incidents import check_incidents

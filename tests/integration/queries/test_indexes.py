@@ -15,7 +15,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Finished, ScheduleSnapshot
 from distcron_app.lifecycle.nodes import Shard
-from distcron_app.lifecycle.overlap import Scope, runs_in_scope
+from distcron_app.lifecycle.policies.overlap import Scope, runs_in_scope
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.due import MIN_READ_ROWS, DueReader
 from tests.factories import make_node, make_schedule

@@ -14,7 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.jobs.context import TIMEOUT
 from distcron_app.jobs.runner import Assignment
 from distcron_app.lifecycle import nodes
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.active_runs import ActiveRuns

@@ -12,7 +12,7 @@ from django.db import OperationalError, connection, transaction
 from django.db.models import Sum
 
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import expired_runs
+from distcron_app.lifecycle.history import expired_runs
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.models import Run, RunDay, Schedule
 from distcron_app.scheduler import pruner

@@ -23,8 +23,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
-from distcron_app.lifecycle.claim_loading import to_claimed_runs
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.claims.claim_loading import to_claimed_runs
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import TransactionLock
 from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.models import ChainLink, Run, RunOutput

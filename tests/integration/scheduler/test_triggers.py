@@ -11,7 +11,8 @@ from distcron_app.checks.doctor.trigger import check_trigger
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import nodes, totals
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.history import totals
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.health import read_health

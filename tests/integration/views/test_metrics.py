@@ -14,8 +14,8 @@ from django.test import Client
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import totals
-from distcron_app.lifecycle.totals import NodeTotals
+from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import FailureSilence, Node, Run, RunTotal, Schedule, ScheduleCounts
 from distcron_app.queries.run_counts import OUTCOMES

@@ -12,7 +12,7 @@ from django.test import Client
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import totals
+from distcron_app.lifecycle.history import totals
 from distcron_app.models import AuditEntry, Run, RunTotal, Schedule
 from distcron_app.queries import forecast, timeline
 from distcron_app.queries.run_search import RunSearch, run_page, runs_matching

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
-from distcron_app.lifecycle.overlap import REPLACE_CAUSE
+from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.views.run_page import page

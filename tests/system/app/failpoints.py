@@ -39,8 +39,8 @@ def install() -> None:
     from distcron_app.locks.redis import RedisLockBackend
     from distcron_app.scheduler import transactional
 
-    claim = importlib.import_module("distcron_app.lifecycle.claim")
-    outcome = importlib.import_module("distcron_app.lifecycle.outcome")
+    claim = importlib.import_module("distcron_app.lifecycle.claims.claim")
+    outcome = importlib.import_module("distcron_app.lifecycle.attempts.outcome")
     _wrap(RedisLockBackend, "acquire", before="before_lock", after="after_lock")
     _wrap(claim, "_write", after="in_claim_transaction")
     _wrap(lifecycle, "claim", after="after_claim_commit")

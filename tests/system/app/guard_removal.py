@@ -22,7 +22,7 @@ GUARDS = {
 
 
 def install() -> None:
-    claim = importlib.import_module("distcron_app.lifecycle.claim_postgres")
+    claim = importlib.import_module("distcron_app.lifecycle.claims.claim_postgres")
     for name in filter(None, os.environ.get("DISTCRON_SYSTEM_WITHOUT", "").split(",")):
         for statement, fragment in GUARDS[name]:
             sql, guard = getattr(claim, statement), getattr(claim, fragment)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from distcron_app.lifecycle.retries import RetryDecision, RetryPolicy, decide_retry
+from distcron_app.lifecycle.policies.retries import RetryDecision, RetryPolicy, decide_retry
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 POLICY = RetryPolicy(

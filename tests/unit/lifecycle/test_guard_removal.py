@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distcron_app.lifecycle import claim_postgres
+from distcron_app.lifecycle.claims import claim_postgres
 from tests.system.app.guard_removal import GUARDS
 
 

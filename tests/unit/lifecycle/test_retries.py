@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app.lifecycle.retries import RetryDecision
+from distcron_app.lifecycle.policies.retries import RetryDecision
 from tests.unit.lifecycle.retry_decisions import NOW, POLICY, verdict
 
 

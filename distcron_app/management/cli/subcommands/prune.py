@@ -11,8 +11,8 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import lifecycle
 from distcron_app.lifecycle import PRUNE_BATCH
-from distcron_app.lifecycle.one_offs import expired_one_offs
-from distcron_app.lifecycle.pruning import count_prunable_and_protected
+from distcron_app.lifecycle.history.one_offs import expired_one_offs
+from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,

@@ -16,8 +16,8 @@ from django.db import connection, transaction
 from django.db.backends.utils import CursorWrapper
 
 from distcron_app.database.rowlocks import reserve_write
-from distcron_app.lifecycle.expired_runs import count_expired, next_schedules, searches
-from distcron_app.lifecycle.pruning_sql import (
+from distcron_app.lifecycle.history.expired_runs import count_expired, next_schedules, searches
+from distcron_app.lifecycle.history.pruning_sql import (
     RUN_VERSION,
     among,
     has_state,
@@ -26,7 +26,7 @@ from distcron_app.lifecycle.pruning_sql import (
     roll_up_sql,
     runs_by,
 )
-from distcron_app.lifecycle.retention import PruneOptions
+from distcron_app.lifecycle.history.retention import PruneOptions
 from distcron_app.models import Attempt, ChainStart, Run, RunOutput
 from distcron_app.models.relations import related_rows
 

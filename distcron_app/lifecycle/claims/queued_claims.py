@@ -13,14 +13,14 @@ from django.db import connection, transaction
 
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
-from distcron_app.lifecycle import catching_up
-from distcron_app.lifecycle.admission import Admission, admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
-from distcron_app.lifecycle.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
+from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.nodes import claim_time
-from distcron_app.lifecycle.overlap import (
+from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.admission import Admission, admit, uncount
+from distcron_app.lifecycle.policies.overlap import (
     OVERLAP_FIELDS,
     OpenRuns,
     OverlapAction,
@@ -30,7 +30,7 @@ from distcron_app.lifecycle.overlap import (
     overlap_action,
     replace_runs,
 )
-from distcron_app.lifecycle.scope_locks import lock_scopes
+from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.lifecycle.types import (
     Claimed,
     ClaimedRun,

@@ -16,7 +16,7 @@ from django.db import connection, transaction
 
 from distcron_app import compat
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.partitions import (
+from distcron_app.lifecycle.history.partitions import (
     REFERENCING_TABLES,
     Partition,
     drop_leftover_constraint,
@@ -25,8 +25,8 @@ from distcron_app.lifecycle.partitions import (
     partitions,
     with_table_lock,
 )
-from distcron_app.lifecycle.pruning_sql import record_successes_sql, roll_up_sql
-from distcron_app.lifecycle.retention import default_retention, schedules_kept_longer
+from distcron_app.lifecycle.history.pruning_sql import record_successes_sql, roll_up_sql
+from distcron_app.lifecycle.history.retention import default_retention, schedules_kept_longer
 from distcron_app.models import NotificationLook, Run
 from distcron_app.models.relations import referenced_ids
 

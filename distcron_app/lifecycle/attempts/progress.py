@@ -15,8 +15,8 @@ from django.db import connection, transaction
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.exact_json import pack
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.lifecycle.output import store_output
-from distcron_app.lifecycle.ownership import lock_owned
+from distcron_app.lifecycle.attempts.output import store_output
+from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.models import Run, RunOutput
 
 Tokens = Mapping[int, tuple[int, str]]

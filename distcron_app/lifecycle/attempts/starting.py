@@ -17,7 +17,7 @@ from distcron_app.lifecycle.arrays import (
     array_literal,
     force_index_scan,
 )
-from distcron_app.lifecycle.ownership import lock_owned_rows
+from distcron_app.lifecycle.attempts.ownership import lock_owned_rows
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Node, Run, RunOutput
 

@@ -24,11 +24,11 @@ from distcron_app.database.bulk import (
     lock_rows,
     update_rows,
 )
-from distcron_app.lifecycle.admission import COUNT_FIELDS, Admission, admit, count, uncount
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
-from distcron_app.lifecycle.definitions import definition_digest_sql
+from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.nodes import claim_time
-from distcron_app.lifecycle.overlap import (
+from distcron_app.lifecycle.policies.admission import COUNT_FIELDS, Admission, admit, count, uncount
+from distcron_app.lifecycle.policies.overlap import (
     OVERLAP_FIELDS,
     OpenRuns,
     OverlapAction,

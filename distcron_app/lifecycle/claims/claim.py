@@ -9,8 +9,9 @@ from uuid import UUID
 
 from django.db import connection, transaction
 
-from distcron_app.lifecycle import catching_up, claim_portable, claim_postgres
-from distcron_app.lifecycle.scope_locks import lock_scopes
+from distcron_app.lifecycle.claims import claim_portable, claim_postgres
+from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.lifecycle.types import (
     Claimed,
     Decision,

@@ -28,17 +28,17 @@ from distcron_app.database.bulk import (
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.jobs.results import RESULT_REPR_LENGTH
-from distcron_app.lifecycle import claim_postgres
 from distcron_app.lifecycle.arrays import (
     array_literal,
     datetime_array_literal,
     force_index_scan,
 )
+from distcron_app.lifecycle.attempts.output import store_output
+from distcron_app.lifecycle.attempts.ownership import lock_owned, lock_owned_rows, tokens_of
+from distcron_app.lifecycle.attempts.retrying import queue_retries
+from distcron_app.lifecycle.attempts.starting import start_batch
 from distcron_app.lifecycle.chains import followed_schedules, has_followers, queue_followers
-from distcron_app.lifecycle.output import store_output
-from distcron_app.lifecycle.ownership import lock_owned, lock_owned_rows, tokens_of
-from distcron_app.lifecycle.retrying import queue_retries
-from distcron_app.lifecycle.starting import start_batch
+from distcron_app.lifecycle.claims import claim_postgres
 from distcron_app.lifecycle.types import Accepted, Finished
 from distcron_app.models import Attempt, Run, RunOutput
 

@@ -12,9 +12,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.arrays import (
     pk_in,
 )
-from distcron_app.lifecycle.output import store_attempts
-from distcron_app.lifecycle.ownership import lock_owned, tokens_of
-from distcron_app.lifecycle.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
+from distcron_app.lifecycle.attempts.output import store_attempts
+from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
+from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
 from distcron_app.lifecycle.types import Failure, Finished
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 

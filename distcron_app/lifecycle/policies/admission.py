@@ -17,7 +17,7 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.arrays import pk_in
-from distcron_app.lifecycle.overlap import OpenRuns, OverlapAction, overlap_action
+from distcron_app.lifecycle.policies.overlap import OpenRuns, OverlapAction, overlap_action
 from distcron_app.models import Run, Schedule
 from distcron_app.models.replanning import History
 from distcron_app.timetable.rules import runs_left

@@ -16,9 +16,8 @@ from typing import Any
 from django.db import connection
 
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
-from distcron_app.lifecycle.partitions import partitions
-from distcron_app.lifecycle.pruning_sql import (
+from distcron_app.lifecycle.history.partitions import partitions
+from distcron_app.lifecycle.history.pruning_sql import (
     RUN_VERSION,
     among,
     has_state,
@@ -26,12 +25,13 @@ from distcron_app.lifecycle.pruning_sql import (
     is_unclaimable,
     runs_by,
 )
-from distcron_app.lifecycle.retention import (
+from distcron_app.lifecycle.history.retention import (
     PruneOptions,
     Retention,
     default_retention,
     group_by_retention,
 )
+from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.models import NotificationLook, Run
 from distcron_app.models.relations import has_relations, protected_ids
 

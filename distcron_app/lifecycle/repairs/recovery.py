@@ -17,12 +17,12 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
-from distcron_app.lifecycle.admission import uncount
+from distcron_app.lifecycle.attempts.output import store_attempts
+from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers
-from distcron_app.lifecycle.interruptions import report_interrupted
-from distcron_app.lifecycle.output import store_attempts
-from distcron_app.lifecycle.ownership import lock_owned
-from distcron_app.lifecycle.rejected import change_each
+from distcron_app.lifecycle.policies.admission import uncount
+from distcron_app.lifecycle.repairs.interruptions import report_interrupted
+from distcron_app.lifecycle.repairs.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt
 

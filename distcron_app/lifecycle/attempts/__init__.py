@@ -1,0 +1,1 @@
+"""Write an attempt's start, progress and outcome."""

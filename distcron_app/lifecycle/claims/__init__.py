@@ -1,0 +1,1 @@
+"""Claim scheduled times and queued runs."""

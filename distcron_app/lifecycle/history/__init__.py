@@ -1,0 +1,1 @@
+"""Count, partition and prune finished runs."""

@@ -1,0 +1,1 @@
+"""Decide whether a run starts, waits, is skipped or is retried."""

@@ -1,0 +1,1 @@
+"""Settle the runs that a fault or a deploy has left behind."""

@@ -28,9 +28,9 @@ from distcron_app.jobs.memory import resident_mb
 from distcron_app.lifecycle import Finished, nodes
 from distcron_app.locks import Lease, Level
 from distcron_app.locks.redis import RedisLockBackend
-from distcron_app.scheduler.dispatch import Dispatcher, Tick
-from distcron_app.scheduler.heartbeat import Heartbeat
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.liveness.heartbeat import Heartbeat
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 # With 100 processes, it takes a while until each has made its first claim.
 START_SECONDS = 300.0

@@ -16,8 +16,8 @@ from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler.dispatch import Dispatcher
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 SLOTS = 16
 

@@ -62,7 +62,7 @@ def rows(count: int, shift: int = 0) -> Iterator[dict[str, Any]]:
 def distcron(count: int) -> None:
     from distcron_app import cron, job, schedules
     from distcron_app.models import Schedule
-    from distcron_app.scheduler.replanning import plan_unplanned
+    from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 
     job(name=JOB)(send_digest)
     digests = Schedule.objects.filter(job=JOB)

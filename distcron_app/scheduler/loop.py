@@ -23,25 +23,25 @@ from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.models import Maintenance, Run
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
-from distcron_app.scheduler.claimer import Claimer
-from distcron_app.scheduler.console import EventLog
+from distcron_app.scheduler.claiming.claimer import Claimer
+from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
-from distcron_app.scheduler.event_fields import skip_fields
-from distcron_app.scheduler.health import NodeHealth
-from distcron_app.scheduler.leases import FindLevel
-from distcron_app.scheduler.lock_gate import LockGate
-from distcron_app.scheduler.outcomes import FLUSH_SECONDS
-from distcron_app.scheduler.pruner import Pruner
+from distcron_app.scheduler.housekeeping.pruner import Pruner
+from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper
+from distcron_app.scheduler.housekeeping.time_slice import SLICE_SECONDS
+from distcron_app.scheduler.liveness.health import NodeHealth
+from distcron_app.scheduler.liveness.leases import FindLevel
+from distcron_app.scheduler.liveness.systemd import LivenessNotifier
+from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
+from distcron_app.scheduler.logging.console import EventLog
+from distcron_app.scheduler.logging.event_fields import skip_fields
+from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
-from distcron_app.scheduler.supervisor import RunSupervisor
-from distcron_app.scheduler.sweeper import SWEEP_SECONDS, Sweeper
-from distcron_app.scheduler.systemd import LivenessNotifier
-from distcron_app.scheduler.task_tracker import TaskTracker
-from distcron_app.scheduler.time_slice import SLICE_SECONDS
-from distcron_app.scheduler.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
+from distcron_app.scheduler.tasks.task_tracker import TaskTracker
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
 from distcron_app.scheduler.workers.events import describe_fault
 

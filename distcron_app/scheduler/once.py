@@ -25,11 +25,11 @@ from distcron_app.lifecycle import nodes
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.locks.foreign import held_up
 from distcron_app.scheduler.due.pending import has_upcoming_retry, left_behind, pending_work
+from distcron_app.scheduler.housekeeping.pruner import Pruner
+from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS
+from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.loop import Scheduler
-from distcron_app.scheduler.outcomes import FLUSH_SECONDS
-from distcron_app.scheduler.pruner import Pruner
-from distcron_app.scheduler.sweeper import SWEEP_SECONDS
-from distcron_app.scheduler.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
+from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 
 logger = logging.getLogger("distcron.scheduler")
 

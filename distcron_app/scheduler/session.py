@@ -19,15 +19,15 @@ from distcron_app.jobs.runner import TRANSACTIONAL
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run
-from distcron_app.scheduler.active_runs import ActiveRuns
-from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
-from distcron_app.scheduler.event_fields import run_fields, start_fields
-from distcron_app.scheduler.heartbeat import Heartbeat
-from distcron_app.scheduler.leases import LeaseRegistry
-from distcron_app.scheduler.outcomes import OutcomeWriter
-from distcron_app.scheduler.partition_guard import PartitionGuard
-from distcron_app.scheduler.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.liveness.heartbeat import Heartbeat
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.scheduler.liveness.partition_guard import PartitionGuard
+from distcron_app.scheduler.logging.console import EventLog
+from distcron_app.scheduler.logging.event_fields import run_fields, start_fields
+from distcron_app.scheduler.runs.active_runs import ActiveRuns
+from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 
 
 class Executor(Protocol):

@@ -13,12 +13,12 @@ from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
 from distcron_app.database.failures import is_outage
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.models import Run
-from distcron_app.scheduler.attempts import killed_after_timeout, log_failure
-from distcron_app.scheduler.health import NodeHealth
-from distcron_app.scheduler.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.liveness.health import NodeHealth
+from distcron_app.scheduler.liveness.watchdog import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
+from distcron_app.scheduler.runs.attempts import killed_after_timeout, log_failure
+from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.supervisor import RunSupervisor
-from distcron_app.scheduler.watchdog import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.workers import ProcessPool
 
 # After the drain period, a node has this long to stop its jobs and to record that. With the default

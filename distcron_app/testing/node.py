@@ -21,14 +21,14 @@ from distcron_app.locks import new_owner_tokens
 from distcron_app.locks.levels import Level
 from distcron_app.locks.none import NoLockBackend
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
-from distcron_app.scheduler import task_outcomes
-from distcron_app.scheduler.active_runs import ActiveRuns
-from distcron_app.scheduler.attempts import build_assignment, timed_out_before_start
+from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due import DueReader
-from distcron_app.scheduler.outcomes import OutcomeWriter
-from distcron_app.scheduler.planner import Planner
-from distcron_app.scheduler.progress_buffer import ProgressBuffer
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from distcron_app.scheduler.runs.active_runs import ActiveRuns
+from distcron_app.scheduler.runs.attempts import build_assignment, timed_out_before_start
+from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.tasks import task_outcomes
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis

@@ -18,7 +18,7 @@ from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
 from distcron_app.management.cli import exits
 from distcron_app.management.cli.subcommands.schema import document_schemas
-from distcron_app.scheduler import console
+from distcron_app.scheduler.logging import console
 from distcron_app.views.api import openapi
 
 # Signatures and members of these are compared too, not only their names.

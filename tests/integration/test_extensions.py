@@ -19,7 +19,7 @@ from distcron_app.conf import get_config
 from distcron_app.forms import ScheduleForm
 from distcron_app.forms.repeat.controls import CONTROLS
 from distcron_app.models import Attempt, Calendar, Dashboard, Run, Schedule
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
 from tests.compatibility import RELEASES
 from tests.compatibility.shop import hooks

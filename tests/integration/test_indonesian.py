@@ -18,7 +18,7 @@ from django.utils.translation import override
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.scheduler.console import TextConsole
+from distcron_app.scheduler.logging.console import TextConsole
 from tests.browser.seed import seed
 from tests.factories import make_node, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, hold, redis_locks, remove_ttl

@@ -43,7 +43,7 @@ from distcron_app.jobs import connections as job_connections
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler import watchdog
+from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.workers import dedicated, forking, forkserver, pool_job
 from distcron_app.testing import run_job
 from distcron_app.transfer import calls, celery_beat_settings

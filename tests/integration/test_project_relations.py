@@ -37,7 +37,7 @@ from distcron_app.models import (
     Schedule,
     relations,
 )
-from distcron_app.scheduler import pruner
+from distcron_app.scheduler.housekeeping import pruner
 from tests.clock import ManualClock
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for

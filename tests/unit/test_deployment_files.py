@@ -182,7 +182,7 @@ def test_each_variable_of_an_environment_file_is_read() -> None:
         (ROOT / name).read_text()
         for name in (
             "project/settings.py",
-            "distcron_app/scheduler/systemd.py",
+            "distcron_app/scheduler/liveness/systemd.py",
             "deploy/docker/compose.yaml",
         )
     )

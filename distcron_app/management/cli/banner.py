@@ -26,7 +26,7 @@ from distcron_app.management.cli import times
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
 from distcron_app.management.cli.width import printable
 from distcron_app.models import Schedule
-from distcron_app.scheduler.console import JsonConsole, TextConsole
+from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
 from distcron_app.transfer.deploy_problems import DeployProblem, find_problems
 
 logger = logging.getLogger("distcron.sync")

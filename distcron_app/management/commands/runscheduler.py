@@ -50,12 +50,12 @@ from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.width import encodable
 from distcron_app.models import Schedule
-from distcron_app.scheduler.console import JsonConsole, Stream, TextConsole
-from distcron_app.scheduler.log_relay import LogRelay
+from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
+from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
+from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
-from distcron_app.scheduler.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
 from distcron_app.scheduler.workers.spawning import run_if_worker, worker_command
 from distcron_app.scheduler.workers.startup import start_workers

@@ -34,16 +34,16 @@ from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
 from distcron_app.locks import close_backends
 from distcron_app.models import Run
-from distcron_app.scheduler.attempts import (
+from distcron_app.scheduler.celery.delivery import Delivery, lenient_levels
+from distcron_app.scheduler.celery.jobs import CeleryJobs
+from distcron_app.scheduler.celery.sender import Sender
+from distcron_app.scheduler.liveness.leases import Grant
+from distcron_app.scheduler.logging.console import EventLog, TextConsole
+from distcron_app.scheduler.runs.attempts import (
     build_assignment,
     timed_out_before_start,
     transaction_lock_name,
 )
-from distcron_app.scheduler.celery.delivery import Delivery, lenient_levels
-from distcron_app.scheduler.celery.jobs import CeleryJobs
-from distcron_app.scheduler.celery.sender import Sender
-from distcron_app.scheduler.console import EventLog, TextConsole
-from distcron_app.scheduler.leases import Grant
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import ProgressReporter, decode_event
 

@@ -14,7 +14,7 @@ from distcron_app.locks import get_level, level_names, new_owner_token
 from distcron_app.locks.base import run_lock_name
 from distcron_app.models import Run, Schedule, is_exclusive
 from distcron_app.scheduler.celery.sender import Sender
-from distcron_app.scheduler.leases import Grant
+from distcron_app.scheduler.liveness.leases import Grant
 
 
 def lenient_levels(config: Config) -> list[str]:

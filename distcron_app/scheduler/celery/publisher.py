@@ -27,13 +27,13 @@ from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import mark_not_resent
 from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
 from distcron_app.scheduler.celery.sender import Sender
-from distcron_app.scheduler.console import EventLog
-from distcron_app.scheduler.dispatch import Dispatcher
-from distcron_app.scheduler.event_fields import skip_fields
-from distcron_app.scheduler.event_text import describe_broker_outage
-from distcron_app.scheduler.heartbeat import Heartbeat
-from distcron_app.scheduler.leases import FindLevel, LeaseRegistry
-from distcron_app.scheduler.refused_locks import Sharing
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.claiming.refused_locks import Sharing
+from distcron_app.scheduler.liveness.heartbeat import Heartbeat
+from distcron_app.scheduler.liveness.leases import FindLevel, LeaseRegistry
+from distcron_app.scheduler.logging.console import EventLog
+from distcron_app.scheduler.logging.event_fields import skip_fields
+from distcron_app.scheduler.logging.event_text import describe_broker_outage
 
 logger = logging.getLogger("distcron.courier")
 

@@ -26,7 +26,7 @@ from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.environment import save_startup_context
 from distcron_app.jobs.error_text import with_hint
 from distcron_app.jobs.runner import Assignment, Outcome, Transact, execute
-from distcron_app.scheduler.log_records import RecordHandler
+from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
 from distcron_app.scheduler.workers.children import ChildTracker
 from distcron_app.scheduler.workers.events import describe_fault

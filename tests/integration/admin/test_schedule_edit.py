@@ -23,8 +23,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Decision
 from distcron_app.models import AuditEntry, Run, Schedule, replanning_queryset, schedules
 from distcron_app.operations import actor, pauses
-from distcron_app.scheduler import sweeper
-from distcron_app.scheduler.replanning import plan_unplanned
+from distcron_app.scheduler.housekeeping import sweeper
+from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from distcron_app.testing import frozen_clock
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.schedule_pages import typed, url

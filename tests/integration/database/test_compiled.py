@@ -15,7 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.compiled import Compiled, ExistsBatch, compiled
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, Run, Schedule
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.members import CONFIG, Member
 

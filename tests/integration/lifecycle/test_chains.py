@@ -20,7 +20,7 @@ from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
-from distcron_app.scheduler.replanning import plan_unplanned
+from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import decide, due_schedule, make_due, report, start_next

@@ -19,7 +19,7 @@ from distcron_app.lifecycle.policies.overlap import OpenRuns, overlap_action
 from distcron_app.locks import new_owner_token, schedule_lock_name, scope_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule, ScopeLock, scope_bucket
-from distcron_app.scheduler.dispatch import OVERLAP_GRACE_SECONDS
+from distcron_app.scheduler.claiming.dispatch import OVERLAP_GRACE_SECONDS
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import decide
 from tests.integration.lifecycle.keyed_schedules import KEY, claim, due, occupy, run_of

@@ -13,7 +13,7 @@ from distcron_app.lifecycle.history import one_offs
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.models import AuditEntry, ChainLink, Run, RunDay, RunOutput, Schedule
 from distcron_app.operations import pruning
-from distcron_app.scheduler.pruner import Pruner
+from distcron_app.scheduler.housekeeping.pruner import Pruner
 from tests.clock import ManualClock
 from tests.factories import make_run, make_schedule
 from tests.integration.schedulerctl import ctl

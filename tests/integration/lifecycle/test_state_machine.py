@@ -37,10 +37,10 @@ from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.locks import Level, new_owner_token, schedule_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Attempt, Node, Run, Schedule
-from distcron_app.scheduler.dispatch import Dispatcher
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due import DueReader
-from distcron_app.scheduler.leases import LeaseRegistry
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
 from tests.sizes import size

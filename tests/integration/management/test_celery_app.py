@@ -15,7 +15,7 @@ from distcron_app.jobs.celery_app import project_app
 from distcron_app.locks import get_backend
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.scheduler.celery.broker import Broker
-from distcron_app.scheduler.console import JsonConsole
+from distcron_app.scheduler.logging.console import JsonConsole
 from tests.celery_apps import forget_celery_apps
 from tests.integration.schedulerctl import ctl
 

@@ -8,7 +8,7 @@ import pytest
 
 from distcron_app.management.cli.banner import _print_schedules
 from distcron_app.models import Schedule
-from distcron_app.scheduler.console import TextConsole
+from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_invoice_schedule
 from tests.integration.schedulerctl import FAR
 

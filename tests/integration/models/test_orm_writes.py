@@ -11,7 +11,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import StaleVersion
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [

@@ -30,7 +30,7 @@ from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.pings import ping_fleet
 from distcron_app.operations import edits, failures
 from distcron_app.operations.pruning import prune_one_offs
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications import incidents
 from tests.integration.notifications.scans import SECOND, ended

@@ -23,7 +23,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, NotificationLook, Run, Schedule
 from distcron_app.notifications.scanner import scan
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_schedule
 from tests.integration.concurrency import at_once

@@ -24,8 +24,8 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Backfill, Calendar, Node, Run, Schedule
 from distcron_app.operations import BackfillRequest, plan_backfill
 from distcron_app.operations.actor import InvalidInput
-from distcron_app.scheduler.dispatch import Dispatcher
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
 from tests.services import wait_for

@@ -19,7 +19,7 @@ from distcron_app.lifecycle import last_consecutive_failure
 from distcron_app.management.cli import times
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries import run_explanations
-from distcron_app.scheduler.sweeper import Sweeper, SweepResult
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper, SweepResult
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.concurrency import at_once
 from tests.integration.schedulerctl import ctl

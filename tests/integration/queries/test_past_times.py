@@ -11,7 +11,7 @@ import pytest
 from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CONFIG, Counting, Member

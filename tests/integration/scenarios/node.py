@@ -17,13 +17,13 @@ from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler.active_runs import ActiveRuns
-from distcron_app.scheduler.attempts import build_assignment
-from distcron_app.scheduler.dispatch import Dispatcher
-from distcron_app.scheduler.leases import LeaseRegistry
-from distcron_app.scheduler.outcomes import OutcomeWriter
-from distcron_app.scheduler.progress_buffer import ProgressBuffer
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.scheduler.runs.active_runs import ActiveRuns
+from distcron_app.scheduler.runs.attempts import build_assignment
+from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.execution import commit_callbacks, execute
 from distcron_app.testing.node import SilentLog

@@ -14,7 +14,7 @@ from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.nodes import register
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler.console import JsonConsole
+from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.workers import Ended
 from tests.clock import OffsetClock

@@ -12,9 +12,9 @@ from distcron_app.lifecycle import Finished
 from distcron_app.locks import Lease, Level, LockBackend
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node
-from distcron_app.scheduler import dispatch
-from distcron_app.scheduler.dispatch import Dispatcher
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.claiming import dispatch
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from tests.clock import OffsetClock
 from tests.factories import make_node
 

@@ -14,7 +14,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import Failure, Finished
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler.replanning import plan_unplanned
+from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Counting, Member
 

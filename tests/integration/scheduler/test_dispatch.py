@@ -19,11 +19,11 @@ from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.locks import Lease, Level, new_owner_token, schedule_lock_name
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler import dispatch
 from distcron_app.scheduler import due as due_reading
-from distcron_app.scheduler.dispatch import Dispatcher
+from distcron_app.scheduler.claiming import dispatch
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due import MIN_READ_ROWS
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.members import CONFIG, Counting, Member

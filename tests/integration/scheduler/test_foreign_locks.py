@@ -25,10 +25,10 @@ from distcron_app.models import Run, Schedule
 from distcron_app.queries.locks import held_locks
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.stalls import Cause, find_stalls
-from distcron_app.scheduler.console import TextConsole
-from distcron_app.scheduler.dispatch import Dispatcher
+from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.pending import left_behind
-from distcron_app.scheduler.health import NodeHealth
+from distcron_app.scheduler.liveness.health import NodeHealth
+from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CONFIG, Counting, Member

@@ -20,8 +20,8 @@ from distcron_app.lifecycle import nodes
 from distcron_app.locks import Lease, Level, new_owner_token, schedule_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node
-from distcron_app.scheduler.heartbeat import Heartbeat
-from distcron_app.scheduler.leases import Grant, LeaseRegistry
+from distcron_app.scheduler.liveness.heartbeat import Heartbeat
+from distcron_app.scheduler.liveness.leases import Grant, LeaseRegistry
 from tests.clock import OffsetClock
 from tests.services import wait_for
 

@@ -16,7 +16,7 @@ from distcron_app.models import Backfill, Calendar, Run, Schedule, ScopeLock, sc
 from distcron_app.scheduler.contention import RETRY_SECONDS, BlockedRows, locked_runs
 from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.due.locked import RECHECK_SECONDS
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CONFIG, Member

@@ -14,7 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_user
 from tests.integration.schedulerctl import ctl
 

@@ -10,8 +10,8 @@ from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.models import Calendar, Run, Schedule
-from distcron_app.scheduler import replanning, sweeper, time_slice
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping import replanning, sweeper, time_slice
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_past_run, make_schedule

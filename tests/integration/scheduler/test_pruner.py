@@ -15,8 +15,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import expired_runs
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.models import Run, RunDay, Schedule
-from distcron_app.scheduler import pruner
-from distcron_app.scheduler.pruner import PAUSE_SECONDS, Pruner, PruningPass
+from distcron_app.scheduler.housekeeping import pruner
+from distcron_app.scheduler.housekeeping.pruner import PAUSE_SECONDS, Pruner, PruningPass
 from tests.clock import ManualClock
 from tests.factories import make_schedule
 from tests.integration.lifecycle.history import fill

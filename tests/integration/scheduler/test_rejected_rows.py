@@ -11,9 +11,9 @@ from distcron_app.database.exact_json import unpack
 from distcron_app.jobs.runner import Outcome
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, RunOutput, Schedule
-from distcron_app.scheduler import replanning
-from distcron_app.scheduler.console import JsonConsole
 from distcron_app.scheduler.contention import RETRY_SECONDS
+from distcron_app.scheduler.housekeeping import replanning
+from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
 from tests.clock import OffsetClock

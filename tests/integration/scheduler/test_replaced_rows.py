@@ -13,7 +13,7 @@ from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
-from distcron_app.scheduler import replanning
+from distcron_app.scheduler.housekeeping import replanning
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Member

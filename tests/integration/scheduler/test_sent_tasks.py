@@ -25,9 +25,9 @@ from distcron_app.jobs.context import EarlierAttempt
 from distcron_app.jobs.runner import execute
 from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.scheduler import task_calls
-from distcron_app.scheduler.attempts import build_assignment
-from distcron_app.scheduler.task_tracker import TaskTracker
+from distcron_app.scheduler.runs.attempts import build_assignment
+from distcron_app.scheduler.tasks import task_calls
+from distcron_app.scheduler.tasks.task_tracker import TaskTracker
 from tests.docs import code_blocks, schedulerctl_calls
 from tests.integration.import_builders import outcomes, report, run_import
 from tests.integration.scheduler.running_job import RunningJob

@@ -13,7 +13,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.timetable import tzdata_version
 from distcron_app.timetable.events import Event
 from tests.factories import make_node, make_run, make_schedule

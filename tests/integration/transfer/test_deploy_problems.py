@@ -13,7 +13,7 @@ from distcron_app.conf import Config, get_config
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.models import Schedule
-from distcron_app.scheduler.console import TextConsole
+from distcron_app.scheduler.logging.console import TextConsole
 from tests.code import Code
 from tests.factories import make_node, make_schedule
 from tests.integration.schedulerctl import ctl

@@ -19,9 +19,9 @@ from distcron_app import cron, every, once, operations
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, Run, Schedule
-from distcron_app.scheduler import sweeper
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.time_slice import TimeSlices
+from distcron_app.scheduler.housekeeping import sweeper
+from distcron_app.scheduler.housekeeping.time_slice import TimeSlices
 from distcron_app.transfer import sync
 from distcron_app.transfer.sync import SyncActor, SyncReport
 from tests.code import Code

@@ -2,7 +2,7 @@
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.scheduler.slots import PrefetchEstimator
+from distcron_app.scheduler.claiming.slots import PrefetchEstimator
 
 
 def test_claim_size_recovers_after_a_slow_claim() -> None:

@@ -14,8 +14,8 @@ import pytest
 
 from distcron_app.lifecycle import SkippedRun
 from distcron_app.management.commands.runscheduler import Command
-from distcron_app.scheduler.event_fields import skip_fields
-from distcron_app.scheduler.event_text import EventFormatter
+from distcron_app.scheduler.logging.event_fields import skip_fields
+from distcron_app.scheduler.logging.event_text import EventFormatter
 from tests.messages import assert_mentions
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)

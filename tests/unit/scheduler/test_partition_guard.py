@@ -8,7 +8,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler import partition_guard
+from distcron_app.scheduler.liveness import partition_guard
 
 RUN = SimpleNamespace(run_id=7, fencing_token=3, owner_token="a" * 32)
 

@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.scheduler.slots import PrefetchEstimator, Slots
+from distcron_app.scheduler.claiming.slots import PrefetchEstimator, Slots
 
 CONFIG = Config(processes=2, threads=5)
 

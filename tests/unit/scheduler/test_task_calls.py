@@ -6,7 +6,7 @@ import pytest
 from django.db import OperationalError
 
 from distcron_app.clock import Clock
-from distcron_app.scheduler import task_calls
+from distcron_app.scheduler.tasks import task_calls
 
 
 @pytest.fixture

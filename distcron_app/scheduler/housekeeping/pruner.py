@@ -25,7 +25,7 @@ from distcron_app.lifecycle.history.pruning import delete_runs
 from distcron_app.lifecycle.nodes import Shard
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.pruning import prune_one_offs
-from distcron_app.scheduler.console import EventLog
+from distcron_app.scheduler.logging.console import EventLog
 
 logger = logging.getLogger("distcron.maintenance")
 

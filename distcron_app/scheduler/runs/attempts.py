@@ -12,7 +12,7 @@ from distcron_app.jobs.failure_log import FailureRecord
 from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun, EndedAttempt
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 
 def transaction_lock_name(run: ClaimedRun, leases: LeaseRegistry) -> str:

@@ -6,11 +6,11 @@ import math
 
 from distcron_app.clock import Clock
 from distcron_app.lifecycle import Claimed
-from distcron_app.scheduler.dispatch import Dispatcher, Tick
-from distcron_app.scheduler.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.claiming.slots import Slots
+from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.slots import Slots
-from distcron_app.scheduler.supervisor import RunSupervisor
 
 # The share of its time that a node with a busy lane may spend polling an idle one.
 IDLE_LANE_SHARE = 0.02

@@ -21,12 +21,12 @@ from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.models import Run, Schedule
 from distcron_app.notifications import RunPinger, rescan_from
-from distcron_app.scheduler.active_runs import ActiveRuns
-from distcron_app.scheduler.attempts import log_failure
-from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.event_fields import failure_fields, run_fields
-from distcron_app.scheduler.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.logging.console import EventLog
+from distcron_app.scheduler.logging.event_fields import failure_fields, run_fields
+from distcron_app.scheduler.runs.active_runs import ActiveRuns
+from distcron_app.scheduler.runs.attempts import log_failure
+from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 
 # A batch is written when it reaches this age or this size.
 FLUSH_SECONDS = 0.05

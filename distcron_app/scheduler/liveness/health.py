@@ -14,10 +14,10 @@ from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.database.failures import describe_failure, is_contention, is_outage, is_unwritable
 from distcron_app.database.rejections import escaped
 from distcron_app.errors import ConfigurationError
-from distcron_app.scheduler.console import EventLog
-from distcron_app.scheduler.event_text import describe_lock_outage, describe_shared_locks
-from distcron_app.scheduler.leases import FindLevel
-from distcron_app.scheduler.refused_locks import REMEMBER_SECONDS, Sharing
+from distcron_app.scheduler.claiming.refused_locks import REMEMBER_SECONDS, Sharing
+from distcron_app.scheduler.liveness.leases import FindLevel
+from distcron_app.scheduler.logging.console import EventLog
+from distcron_app.scheduler.logging.event_text import describe_lock_outage, describe_shared_locks
 
 logger = logging.getLogger("distcron.scheduler")
 

@@ -28,9 +28,9 @@ from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent, timeout_at
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
-from distcron_app.scheduler import task_outcomes
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.task_calls import Caller
+from distcron_app.scheduler.tasks import task_outcomes
+from distcron_app.scheduler.tasks.task_calls import Caller
 
 logger = logging.getLogger("distcron.tasks")
 

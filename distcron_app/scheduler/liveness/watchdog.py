@@ -21,7 +21,7 @@ from typing import Any, Self
 from distcron_app.clock import Clock
 from distcron_app.early_signals import STOP_SIGNALS, exit_now
 from distcron_app.private_apis import has_private
-from distcron_app.scheduler.console import EventLog
+from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.stop_counter import StopCounter
 
 EXIT_BROKEN = 1

@@ -16,9 +16,9 @@ from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.locks import Lease, Level, new_owner_token
 from distcron_app.models import is_exclusive
+from distcron_app.scheduler.claiming.refused_locks import RefusedLocks
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
-from distcron_app.scheduler.leases import FindLevel, Grant
-from distcron_app.scheduler.refused_locks import RefusedLocks
+from distcron_app.scheduler.liveness.leases import FindLevel, Grant
 
 logger = logging.getLogger("distcron.dispatch")
 

@@ -13,16 +13,16 @@ from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.repairs.rejected import fail_owned
 from distcron_app.models import Run
-from distcron_app.scheduler.attempts import (
+from distcron_app.scheduler.claiming.slots import LoopSlots, PrefetchEstimator, Slots
+from distcron_app.scheduler.liveness.health import NodeHealth
+from distcron_app.scheduler.runs.attempts import (
     build_assignment,
     log_failure,
     timed_out_before_start,
     transaction_lock_name,
 )
-from distcron_app.scheduler.health import NodeHealth
-from distcron_app.scheduler.isolation import IsolationPolicy
+from distcron_app.scheduler.runs.isolation import IsolationPolicy
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.slots import LoopSlots, PrefetchEstimator, Slots
 from distcron_app.scheduler.workers import (
     Broken,
     Delayed,

@@ -31,12 +31,12 @@ from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
-from distcron_app.scheduler import replanning
 from distcron_app.scheduler.clocks import ClockRepair
-from distcron_app.scheduler.console import EventLog
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.partition_guard import RecoveryGate
-from distcron_app.scheduler.time_slice import BATCH, TimeSlices
+from distcron_app.scheduler.housekeeping import replanning
+from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
+from distcron_app.scheduler.liveness.partition_guard import RecoveryGate
+from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.timetable import tzdata_version
 
 logger = logging.getLogger("distcron.maintenance")

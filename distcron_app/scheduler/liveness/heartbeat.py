@@ -28,7 +28,7 @@ from distcron_app.jobs.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.scheduler.clocks import DatabaseClock
-from distcron_app.scheduler.leases import LeaseRegistry
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 logger = logging.getLogger("distcron.keeper")
 

@@ -16,7 +16,7 @@ from distcron_app.lifecycle.types import new_decision
 from distcron_app.locks import new_owner_tokens
 from distcron_app.models import Run
 from distcron_app.scheduler.due import DueSchedule
-from distcron_app.scheduler.leases import FindLevel
+from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
 from distcron_app.timetable.rules import runs_left
 from distcron_app.timetable.spread import with_jitter

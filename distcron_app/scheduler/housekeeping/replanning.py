@@ -25,7 +25,7 @@ from distcron_app.locks import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History
-from distcron_app.scheduler.time_slice import BATCH, TimeSlices
+from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
 
 # Validation runs the job's own code, so an unchanged invalid schedule is not checked each sweep.
 RECHECK_SECONDS = 15.0

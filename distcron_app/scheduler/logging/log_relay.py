@@ -17,8 +17,8 @@ from collections.abc import Callable
 from typing import Any
 
 from distcron_app.jobs.descriptors import PIPE_BYTES, enlarge_pipe
-from distcron_app.scheduler import log_records
-from distcron_app.scheduler.log_writer import LogWriter
+from distcron_app.scheduler.logging import log_records
+from distcron_app.scheduler.logging.log_writer import LogWriter
 
 # At exit, the remaining lines are given up if a stream accepts none for this long.
 EXIT_PATIENCE_SECONDS = 5.0

@@ -14,7 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import Level, LockInfo
 from distcron_app.queries.locks.foreign import CERTAIN_MS, is_in_use, without_run
-from distcron_app.scheduler.leases import Grant
+from distcron_app.scheduler.liveness.leases import Grant
 
 # Between two lookups of a lock. It is below the shortest backoff after a lost race.
 _LOOKUP_SECONDS = 0.2

@@ -22,6 +22,8 @@ from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.repairs.rejected import fail_queued
 from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
+from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
+from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due import (
     HEAD_START,
     READ_AHEAD,
@@ -31,10 +33,8 @@ from distcron_app.scheduler.due import (
     QueuedRun,
 )
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
-from distcron_app.scheduler.leases import FindLevel, Grant, LeaseRegistry
-from distcron_app.scheduler.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
-from distcron_app.scheduler.planner import Planner
-from distcron_app.scheduler.replanning import REJECTED, mark_invalid
+from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
+from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
 
 # The wait after meeting locked rows, or losing every lock race in a backlog. Other work is
 # available right away.

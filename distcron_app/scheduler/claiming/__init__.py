@@ -1,0 +1,1 @@
+"""Decide what a node claims, and when."""

@@ -1,0 +1,1 @@
+"""The node's periodic work besides its runs."""

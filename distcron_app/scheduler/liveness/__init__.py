@@ -1,0 +1,1 @@
+"""Show that a node and its runs are alive, and react if they are not."""

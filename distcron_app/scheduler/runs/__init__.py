@@ -1,0 +1,1 @@
+"""A node's runs, from their claim to their outcome."""

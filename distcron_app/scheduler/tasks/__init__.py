@@ -1,0 +1,1 @@
+"""Follow the tasks that were sent to Celery or to a Django task backend."""

@@ -24,7 +24,7 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs.memory import resident_mb
+from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import Finished, nodes
 from distcron_app.locks import Lease, Level
 from distcron_app.locks.redis import RedisLockBackend

@@ -51,8 +51,8 @@ class DistcronConfig(AppConfig):
         from distcron_app.checks import settings as checks  # noqa: F401
         from distcron_app.checks import tasks as task_checks  # noqa: F401
         from distcron_app.jobs import builtin as builtin_jobs  # noqa: F401
-        from distcron_app.jobs import celery_tasks as celery_jobs  # noqa: F401
         from distcron_app.jobs import history, registry
+        from distcron_app.jobs.tasks import celery_tasks as celery_jobs  # noqa: F401
         from distcron_app.models.fields import keep_text_in_xml
         from distcron_app.models.replanning import occurrences_dropped
 

@@ -29,7 +29,7 @@ MOVED_MODULES = {
     "diagnosis": "distcron_app.checks.doctor",
     "executors": "distcron_app.scheduler.workers",
     "markup": "django.utils.html",
-    "memory": "distcron_app.jobs.memory",
+    "memory": "distcron_app.jobs.execution.memory",
     "nodes": "distcron_app.lifecycle.nodes",
     "recipients": "distcron_app.conf.recipients",
     "routes": "distcron_app.conf.routes",

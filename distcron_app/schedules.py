@@ -33,7 +33,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
 from distcron_app.jobs.arguments import json_problem
-from distcron_app.jobs.command_names import command_label, is_command, parse_command
+from distcron_app.jobs.commands.command_names import command_label, is_command, parse_command
 from distcron_app.jobs.conversion import short_repr, to_json
 from distcron_app.jobs.definitions import Definition, ScheduleOptions, default_key, option_values
 from distcron_app.jobs.references import JobReference, name_to_save

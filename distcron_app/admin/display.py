@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import utc_now
 from distcron_app.conf import routes
 from distcron_app.formatting import format_relative, state_icon
-from distcron_app.jobs.redraws import apply_redraws
+from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default

@@ -22,7 +22,7 @@ from distcron_app.admin.read_only import (
     non_empty_fields,
 )
 from distcron_app.formatting import format_duration
-from distcron_app.jobs.command_names import shown_name
+from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.lazy import deferred
 from distcron_app.models import Attempt, Run, RunOutput
 

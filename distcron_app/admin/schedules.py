@@ -24,7 +24,7 @@ from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
-from distcron_app.jobs.command_names import shown_name
+from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
 from distcron_app.queries.reasons import translate_reason

@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 from distcron_app import conf
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
-from distcron_app.jobs.celery_app import selected_app
-from distcron_app.jobs.sent_tasks import is_allowed
+from distcron_app.jobs.tasks.celery_app import selected_app
+from distcron_app.jobs.tasks.sent_tasks import is_allowed
 
 
 @register("distcron")

@@ -1,6 +1,6 @@
 """Job middleware for Sentry: a scope for each attempt, masked events and cron monitor check-ins.
 
-It captures no exceptions. The runner logs a failure inside the scope, and ``jobs.failure_log``
+It captures no exceptions. The runner logs a failure inside the scope, and ``jobs.execution.failure_log``
 turns that record into one event.
 """
 
@@ -19,9 +19,9 @@ from sentry_sdk.utils import safe_repr
 from distcron_app.conf import get_config
 from distcron_app.contrib.sentry_monitors import monitor_config, monitor_slug, monitored_schedule
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.failure_log import name_event
-from distcron_app.jobs.masking import MASK
+from distcron_app.jobs.execution.failure_log import name_event
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
+from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.lifecycle import Finished
 from distcron_app.models import Run, Schedule
 

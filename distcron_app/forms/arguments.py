@@ -29,12 +29,12 @@ from distcron_app.jobs.arguments import (
     is_too_deep,
     parse_json,
 )
-from distcron_app.jobs.celery_tasks import CELERY_TASK, allowed_tasks
-from distcron_app.jobs.command_names import join_args, line_problem, split_args
-from distcron_app.jobs.command_parser import describe_command
+from distcron_app.jobs.commands.command_names import join_args, line_problem, split_args
+from distcron_app.jobs.commands.command_parser import describe_command
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter, ValueType, to_json
-from distcron_app.jobs.masking import MASK
 from distcron_app.jobs.registry import Job
+from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK, allowed_tasks
 from distcron_app.parsing.arguments import parse_argument
 from distcron_app.parsing.instants import read_instant
 

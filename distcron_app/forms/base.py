@@ -23,8 +23,8 @@ from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_jso
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
-from distcron_app.jobs.masking import mask_problem
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.secrets.masking import mask_problem
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations import job_permission

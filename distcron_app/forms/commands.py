@@ -6,7 +6,7 @@ import contextlib
 from typing import Any
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_names import (
+from distcron_app.jobs.commands.command_names import (
     allowed_commands,
     command_label,
     is_command,

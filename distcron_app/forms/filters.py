@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
 from distcron_app.forms.list_filters import ListFilters
-from distcron_app.jobs import output_lines
+from distcron_app.jobs.output import output_lines
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     AuditEntry,

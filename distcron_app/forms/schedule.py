@@ -32,8 +32,8 @@ from distcron_app.forms.widgets import (
 )
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.celery_tasks import CELERY_TASK
-from distcron_app.jobs.command_names import allowed_commands
+from distcron_app.jobs.commands.command_names import allowed_commands
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 

@@ -13,7 +13,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.jobs.conversion import short_repr
-from distcron_app.jobs.masking import masked_data
+from distcron_app.jobs.secrets.masking import masked_data
 
 SIZE_LIMIT_BYTES = 16_384
 DEPTH_LIMIT = 10

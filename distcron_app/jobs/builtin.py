@@ -26,13 +26,13 @@ from django.utils.translation import gettext_noop
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
-from distcron_app.jobs import capture
-from distcron_app.jobs.command_line import reads_command_line, run_command_line
+from distcron_app.jobs.commands.command_line import reads_command_line, run_command_line
+from distcron_app.jobs.commands.shell_environment import environment_problems, in_directory
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.descriptors import UNBUFFERED
-from distcron_app.jobs.leftovers import DETACH_SECONDS, kill_note
+from distcron_app.jobs.output import capture
+from distcron_app.jobs.output.descriptors import UNBUFFERED
+from distcron_app.jobs.output.leftovers import DETACH_SECONDS, kill_note
 from distcron_app.jobs.registry import job
-from distcron_app.jobs.shell_environment import environment_problems, in_directory
 
 MANAGEMENT_COMMAND = "distcron.management_command"
 SHELL_COMMAND = "distcron.shell_command"

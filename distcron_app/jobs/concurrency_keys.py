@@ -18,8 +18,8 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import to_json
-from distcron_app.jobs.masking import MASK, SHORTEST_MASKED_VALUE
-from distcron_app.jobs.secret_patterns import has_secret_word
+from distcron_app.jobs.secrets.masking import MASK, SHORTEST_MASKED_VALUE
+from distcron_app.jobs.secrets.secret_patterns import has_secret_word
 
 MAX_KEY_LENGTH = 200
 _HASH_LENGTH = 32

@@ -23,7 +23,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LeaseLost, RunStopped, RunTimedOut
-from distcron_app.jobs.inheritance import AttemptVar
+from distcron_app.jobs.execution.inheritance import AttemptVar
 
 # Each update costs a message to the node, and users cannot read faster.
 PROGRESS_INTERVAL_SECONDS = 0.25

@@ -47,7 +47,7 @@ from django.utils.duration import duration_iso_string
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.secret_patterns import is_secret_name
+from distcron_app.jobs.secrets.secret_patterns import is_secret_name
 
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = _SHORT.maxlong = 60

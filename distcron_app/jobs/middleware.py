@@ -29,8 +29,8 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.sent_tasks import SentTask
 from distcron_app.jobs.signature import call_signature
+from distcron_app.jobs.tasks.sent_tasks import SentTask
 
 logger = logging.getLogger("distcron.runner")
 

@@ -32,11 +32,12 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.config import get_setting
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
-from distcron_app.jobs import django_tasks, masking, restoring
 from distcron_app.jobs.arguments import json_error, json_problem, parse_json
 from distcron_app.jobs.conversion import Parameter, to_json
 from distcron_app.jobs.definitions import Definition
+from distcron_app.jobs.secrets import masking, restoring
 from distcron_app.jobs.signature import Signature, read_signature
+from distcron_app.jobs.tasks import django_tasks
 
 NAME_LENGTH = 100
 # The key in InvalidArguments.problems for errors that concern no single parameter.

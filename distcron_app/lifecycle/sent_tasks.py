@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from django.db import transaction
 
 from distcron_app.database.bulk import update_instances
-from distcron_app.jobs.sent_tasks import SentTask
+from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output
 from distcron_app.lifecycle.attempts.ownership import lock_owned

@@ -14,8 +14,8 @@ from django.db.models.lookups import Exact, Regex
 
 from distcron_app.database.exact import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.celery_tasks import CELERY_TASK
-from distcron_app.jobs.command_names import PREFIX, command_label
+from distcron_app.jobs.commands.command_names import PREFIX, command_label
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 
 TARGET_LENGTH = 255
 # These run whatever their arguments name. The arguments may be secret, so the schedule's name

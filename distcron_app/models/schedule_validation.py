@@ -23,7 +23,7 @@ from distcron_app.database.atomicity import atomicity_problem
 from distcron_app.errors import InvalidArguments, TimetableError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_parser import command_error
+from distcron_app.jobs.commands.command_parser import command_error
 from distcron_app.jobs.concurrency_keys import key_problem
 from distcron_app.lazy import deferred
 

@@ -11,8 +11,8 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.celery_tasks import CELERY_TASK
 from distcron_app.jobs.conversion import to_json
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
 
 if TYPE_CHECKING:

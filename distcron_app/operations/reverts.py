@@ -11,8 +11,8 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import CannotRevert, StaleVersion
 from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
-from distcron_app.jobs.masking import MASK
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent

@@ -8,8 +8,9 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import unpack
-from distcron_app.jobs import masking, registry
-from distcron_app.jobs.capture import clean_text
+from distcron_app.jobs import registry
+from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets import masking
 from distcron_app.models import Run, RunOutput
 
 

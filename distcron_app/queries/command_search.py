@@ -14,8 +14,8 @@ from django.db.models.lookups import Exact, IContains, IStartsWith
 
 from distcron_app.database.exact import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_names import is_command, split_args, without_prefix
-from distcron_app.jobs.masking import MASK, list_secrets
+from distcron_app.jobs.commands.command_names import is_command, split_args, without_prefix
+from distcron_app.jobs.secrets.masking import MASK, list_secrets
 
 # Each word is one condition, and SQLite limits the depth of an expression.
 _MAX_WORDS = 200

@@ -10,7 +10,7 @@ from django.db.models.functions import Coalesce, Left, Right
 from django.db.models.lookups import Exact
 
 from distcron_app.database.instants import SecondsBetween
-from distcron_app.jobs import trace_ids
+from distcron_app.jobs.output import trace_ids
 from distcron_app.models import (
     Attempt,
     AuditEntry,

@@ -13,7 +13,7 @@ from typing import Any
 from django.db.models import OuterRef
 
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.command_names import command_line
+from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import Job, masked_arguments
 from distcron_app.lifecycle import audit
 from distcron_app.lifecycle.nodes import computed_state

@@ -15,7 +15,7 @@ from django.db import transaction
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.jobs.runner import TRANSACTIONAL
+from distcron_app.jobs.execution.runner import TRANSACTIONAL
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run

@@ -40,7 +40,7 @@ from distcron_app.database.failures import is_outage, is_read_only
 from distcron_app.database.identity import SERVER_SQL
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.runner import Assignment, OutcomeFields, error_fields
+from distcron_app.jobs.execution.runner import Assignment, OutcomeFields, error_fields
 from distcron_app.lifecycle import Finished
 from distcron_app.locks import TransactionLock
 from distcron_app.models import Run

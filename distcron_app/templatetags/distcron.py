@@ -32,8 +32,9 @@ from distcron_app.formatting import (
     split_command,
     state_icon,
 )
-from distcron_app.jobs import command_names, registry
-from distcron_app.jobs.redraws import apply_redraws
+from distcron_app.jobs import registry
+from distcron_app.jobs.commands import command_names
+from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.lazy import deferred
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default

@@ -12,9 +12,10 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.test import TestCase, override_settings
 
 from distcron_app.conf import get_config
-from distcron_app.jobs import capture, runner
 from distcron_app.jobs.context import TIMEOUT, JobContext
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution import runner
+from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.output import capture
 from distcron_app.scheduler.transactional import run_in_transaction
 
 

@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from distcron_app.clock import utc_now
-from distcron_app.jobs.command_names import command_arguments, is_command
+from distcron_app.jobs.commands.command_names import command_arguments, is_command
 from distcron_app.jobs.context import EarlierAttempt, JobContext, ParentRun
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.references import JobReference, find_job
-from distcron_app.jobs.runner import Assignment
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis
 
 

@@ -13,7 +13,7 @@ from django.db.models import Min, QuerySet
 from distcron_app import lifecycle, schedules, signals
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
-from distcron_app.jobs.runner import Outcome
+from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent

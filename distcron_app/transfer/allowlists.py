@@ -9,10 +9,14 @@ from typing import Any
 
 from distcron_app.conf import get_config
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.celery_tasks import CELERY_TASK
-from distcron_app.jobs.masking import masked_arguments
-from distcron_app.jobs.sent_tasks import is_allowed
-from distcron_app.jobs.shell_environment import SHELLS, is_allowed_directory, is_allowed_variable
+from distcron_app.jobs.commands.shell_environment import (
+    SHELLS,
+    is_allowed_directory,
+    is_allowed_variable,
+)
+from distcron_app.jobs.secrets.masking import masked_arguments
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.wrappers import WRAPPER_PROGRAMS
 

@@ -10,7 +10,7 @@ from typing import Any
 from django.conf import settings
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.celery_app import project_app
+from distcron_app.jobs.tasks.celery_app import project_app
 from distcron_app.private_apis import has_private
 from distcron_app.transfer.calls import Draft, UnsupportedRow
 from distcron_app.transfer.celery_beat_tasks import (

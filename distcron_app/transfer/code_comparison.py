@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments
 from distcron_app.formatting import field_error
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import Schedule
 from distcron_app.operations.saving import keep_arguments
 from distcron_app.transfer.code_schedules import COLUMNS, CodeSchedule

@@ -17,7 +17,7 @@ from django.utils.text import slugify
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.shell_environment import HOME
+from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.timetable.crontab import CrontabLine
 from distcron_app.transfer.entry_points import manage_call, may_call_manage
 from distcron_app.transfer.shell_syntax import (

@@ -10,8 +10,8 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
+from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.jobs.registry import masked_arguments
-from distcron_app.jobs.shell_environment import HOME
 from distcron_app.models import Schedule
 from distcron_app.timetable.translation import to_debian
 from distcron_app.transfer.allowlists import is_secret

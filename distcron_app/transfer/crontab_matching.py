@@ -16,7 +16,7 @@ from typing import Any
 
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.shell_environment import HOME
+from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.timetable import canonical
 from distcron_app.transfer.commands import CRON_PATH, Translation

@@ -22,9 +22,9 @@ from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
-from distcron_app.jobs.command_names import command_arguments, is_command, stored_job
-from distcron_app.jobs.masking import MASK
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.commands.command_names import command_arguments, is_command, stored_job
+from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     DEFINED_FIELDS,

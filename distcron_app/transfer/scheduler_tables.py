@@ -20,7 +20,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
 from distcron_app.transfer.allowlists import missing_entries
 from distcron_app.transfer.calls import Draft, UnsupportedRow

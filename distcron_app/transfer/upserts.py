@@ -12,7 +12,7 @@ from django.db import DatabaseError
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import StaleVersion
-from distcron_app.jobs.command_names import stored_job
+from distcron_app.jobs.commands.command_names import stored_job
 from distcron_app.lifecycle import audit
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction

@@ -6,7 +6,7 @@ import dataclasses
 import posixpath
 from collections.abc import Sequence
 
-from distcron_app.jobs.shell_environment import SHELLS
+from distcron_app.jobs.commands.shell_environment import SHELLS
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

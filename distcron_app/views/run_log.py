@@ -12,7 +12,7 @@ from django.utils.translation import ngettext
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import LogFilters
-from distcron_app.jobs import output_lines
+from distcron_app.jobs.output import output_lines
 from distcron_app.models import Run, RunOutput
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.lookups import run_not_found

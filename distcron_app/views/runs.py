@@ -14,7 +14,7 @@ from distcron_app import operations
 from distcron_app.errors import ConfigurationError
 from distcron_app.forms.filters import RunFilters
 from distcron_app.jobs.concurrency_keys import masked_key
-from distcron_app.jobs.sent_tasks import SentTask
+from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Run
 from distcron_app.operations import actions

@@ -9,7 +9,7 @@ from django.utils.html import format_html_join
 from django.utils.safestring import SafeString
 
 from distcron_app.jobs import registry
-from distcron_app.jobs.command_names import allowed_commands
+from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Schedule
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page

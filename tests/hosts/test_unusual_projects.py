@@ -205,7 +205,7 @@ def test_command_without_an_argparse_parser_is_described(make_host):
         migrate=False,
     )
     summary = host.shell("""
-        from distcron_app.jobs.command_parser import describe_command
+        from distcron_app.jobs.commands.command_parser import describe_command
         print(describe_command("greet")[0])
     """)
     assert summary == "Greet someone."

@@ -7,7 +7,7 @@ import pytest
 from django.core.management import BaseCommand, CommandError, get_commands
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, management_command
-from distcron_app.jobs.command_parser import command_error
+from distcron_app.jobs.commands.command_parser import command_error
 from distcron_app.models import Schedule
 from tests.unit.jobs.registered_jobs import run
 

@@ -15,7 +15,7 @@ from django.utils.html import strip_tags
 from distcron_app import cron, job, schedules
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_names import command_arguments, command_line
+from distcron_app.jobs.commands.command_names import command_arguments, command_line
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries.run_search import runs_matching
 from distcron_app.queries.schedules import schedules_matching

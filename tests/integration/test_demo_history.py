@@ -10,7 +10,7 @@ from django.db.models import Sum
 
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.runner import Assignment, execute
+from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, RunDay, RunOutput, RunTotal, Schedule

@@ -38,8 +38,11 @@ from distcron_app.database.compiled import Compiled
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.database.reuse import hooks
 from distcron_app.forms import OverrideForm
-from distcron_app.jobs import capture, celery_app, command_line, command_parser, inspection
-from distcron_app.jobs import connections as job_connections
+from distcron_app.jobs import inspection
+from distcron_app.jobs.commands import command_line, command_parser
+from distcron_app.jobs.execution import connections as job_connections
+from distcron_app.jobs.output import capture
+from distcron_app.jobs.tasks import celery_app
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule

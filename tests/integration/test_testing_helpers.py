@@ -11,7 +11,7 @@ from django.db import connection, transaction
 from distcron_app import JobContext, cron, current_context, job, operations, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
-from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import lock
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job, run_until

@@ -13,11 +13,12 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 
 from distcron_app.conf import get_config
 from distcron_app.errors import RunStopped, UnknownJob
-from distcron_app.jobs import finished_threads, registry, results, runner
-from distcron_app.jobs.capture import captured
-from distcron_app.jobs.connections import clean_up_connections, prepare_connections
+from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext, use_context
-from distcron_app.jobs.runner import Assignment, Outcome, OutcomeFields
+from distcron_app.jobs.execution import finished_threads, results, runner
+from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
+from distcron_app.jobs.execution.runner import Assignment, Outcome, OutcomeFields
+from distcron_app.jobs.output.capture import captured
 from distcron_app.jobs.shared_loop.scope import JobScope
 from distcron_app.jobs.shared_loop.sessions import SessionWatcher
 from distcron_app.jobs.shared_loop.threads import LoopThreads, RunExecutor

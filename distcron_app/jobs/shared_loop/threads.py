@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from distcron_app.jobs.connections import clean_up_connections, prepare_connections
+from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.shared_loop.sessions import SessionWatcher
 
 T = TypeVar("T")

@@ -27,7 +27,7 @@ from distcron_app.database.bulk import (
 )
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.jobs.results import RESULT_REPR_LENGTH
+from distcron_app.jobs.execution.results import RESULT_REPR_LENGTH
 from distcron_app.lifecycle.arrays import (
     array_literal,
     datetime_array_literal,

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.jobs import registry
-from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle.types import SkippedRun
 from distcron_app.models import Run
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from django.db import transaction
 
 from distcron_app import signals
-from distcron_app.jobs.failure_log import FailureRecord
+from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.models import Attempt, Run, Schedule
 
 

@@ -14,8 +14,8 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.jobs.error_text import ERROR_LENGTH
-from distcron_app.jobs.sent_tasks import SentTask
+from distcron_app.jobs.execution.error_text import ERROR_LENGTH
+from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
 

@@ -23,7 +23,7 @@ from django.db import DEFAULT_DB_ALIAS
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.error_text import is_library
+from distcron_app.jobs.execution.error_text import is_library
 from distcron_app.transfer.sync import sync_after_migrate
 
 DRAIN_SECONDS = 2.0

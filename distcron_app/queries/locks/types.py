@@ -10,7 +10,7 @@ from typing import Protocol
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.concurrency_keys import masked_key
-from distcron_app.jobs.masking import MASK
+from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.locks import (
     LockInfo,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from distcron_app.jobs.error_text import is_library
-from distcron_app.jobs.redraws import ANSI_SEQUENCE
+from distcron_app.jobs.execution.error_text import is_library
+from distcron_app.jobs.output.redraws import ANSI_SEQUENCE
 
 _FRAME = re.compile(r'^  File "(?P<path>[^"]*)", line ')
 # Control characters, including bidirectional overrides.

@@ -28,8 +28,8 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import NotYet
-from distcron_app.jobs import capture
-from distcron_app.jobs.runner import Outcome
+from distcron_app.jobs.execution.runner import Outcome
+from distcron_app.jobs.output import capture
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
 from distcron_app.locks import close_backends

@@ -24,8 +24,8 @@ from distcron_app.clock import Clock
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
-from distcron_app.jobs.failure_log import FailureRecord
-from distcron_app.jobs.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers.handle import StopRequest
 from distcron_app.scheduler.workers.pool_job import PoolJob

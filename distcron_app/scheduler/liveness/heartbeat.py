@@ -24,7 +24,7 @@ from distcron_app.conf import Config
 from distcron_app.database.deadline import RESPONSE_SECONDS, response_deadline
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_lock_timeout
-from distcron_app.jobs.memory import resident_mb
+from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.scheduler.clocks import DatabaseClock

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distcron_app.jobs.descriptors import PIPE_BYTES, enlarge_pipe
+from distcron_app.jobs.output.descriptors import PIPE_BYTES, enlarge_pipe
 from distcron_app.scheduler.logging import log_records
 from distcron_app.scheduler.logging.log_writer import LogWriter
 

@@ -8,8 +8,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.errors import JobError, RunTimedOut
 from distcron_app.jobs.context import EarlierAttempt
-from distcron_app.jobs.failure_log import FailureRecord
-from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
+from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun, EndedAttempt
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness.leases import LeaseRegistry

@@ -17,8 +17,8 @@ from django.db.models import QuerySet
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.inspection import needs_process
-from distcron_app.jobs.runner import Assignment
 from distcron_app.models import IsolatedSchedule, Run
 
 Reason = IsolatedSchedule.Reason

@@ -13,7 +13,7 @@ from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.rejections import write_apart
-from distcron_app.jobs.runner import Outcome
+from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.repairs.recovery import requeue_disconnected

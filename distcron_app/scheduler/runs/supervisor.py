@@ -9,7 +9,7 @@ from typing import cast
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle, signals
-from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.repairs.rejected import fail_owned
 from distcron_app.models import Run

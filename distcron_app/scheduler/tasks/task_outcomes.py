@@ -11,11 +11,13 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
-from distcron_app.jobs import celery_tasks, django_tasks, error_text, registry, results
-from distcron_app.jobs.capture import clean_text
-from distcron_app.jobs.celery_app import project_app
-from distcron_app.jobs.masking import masker
-from distcron_app.jobs.sent_tasks import SentTask, TaskOutcome
+from distcron_app.jobs import registry
+from distcron_app.jobs.execution import error_text, results
+from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets.masking import masker
+from distcron_app.jobs.tasks import celery_tasks, django_tasks
+from distcron_app.jobs.tasks.celery_app import project_app
+from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome
 from distcron_app.lifecycle import Failure, Finished
 from distcron_app.lifecycle.sent_tasks import timeout_at
 from distcron_app.models import Run

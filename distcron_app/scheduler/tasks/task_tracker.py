@@ -21,7 +21,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
-from distcron_app.jobs.failure_log import FailureRecord
+from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.middleware import task_observers
 from distcron_app.lifecycle import Finished, FinishResult
 from distcron_app.lifecycle.repairs.rejected import store_reduced

@@ -13,10 +13,10 @@ import threading
 from collections.abc import Callable, Collection, Container
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.capture import clean_text
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.leftovers import DETACH_SECONDS, kill_note
-from distcron_app.jobs.runner import Outcome
+from distcron_app.jobs.execution.runner import Outcome
+from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.output.leftovers import DETACH_SECONDS, kill_note
 from distcron_app.scheduler.workers.processes import (
     ProcessTable,
     has_children,

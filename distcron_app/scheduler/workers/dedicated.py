@@ -21,9 +21,10 @@ from types import FrameType
 from typing import Any
 
 from distcron_app.database.cancellation import StatementCanceller
-from distcron_app.jobs import capture, stop_signal
 from distcron_app.jobs.context import LEASE_LOST
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution import stop_signal
+from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.forkserver import join_threads

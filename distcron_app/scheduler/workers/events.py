@@ -9,7 +9,7 @@ from typing import Any, Literal, NamedTuple
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import DistcronError
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome
 
 Fault = Literal["loop_blocked", "no_descriptors"]
 _MAX_SUSPECTS = 3

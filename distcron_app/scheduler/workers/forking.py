@@ -33,7 +33,7 @@ from django.core.cache import caches
 from django.db import connections
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.error_text import is_library
+from distcron_app.jobs.execution.error_text import is_library
 from distcron_app.private_apis import has_private, warn_missing
 from distcron_app.scheduler.workers.random_state import (
     has_own_numpy_generator,

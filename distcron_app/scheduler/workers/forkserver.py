@@ -24,7 +24,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from distcron_app.jobs import capture
+from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import forking, processes, worker_signals
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork

@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.context import SHUTDOWN, TIMEOUT, WORKER_DIED
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.scheduler.workers.children import with_kill_note
 from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
 from distcron_app.scheduler.workers.forkserver import WorkerKind

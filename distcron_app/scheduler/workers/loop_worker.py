@@ -15,8 +15,8 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-from distcron_app.jobs.environment import new_context
-from distcron_app.jobs.runner import Assignment
+from distcron_app.jobs.execution.environment import new_context
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.shared_loop.attempt import LoopAttempt
 from distcron_app.jobs.shared_loop.scope import JobScope, interrupt_blocking_job, new_event_loop
 from distcron_app.jobs.shared_loop.threads import LoopThreads

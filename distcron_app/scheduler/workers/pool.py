@@ -20,10 +20,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.jobs import stop_signal
 from distcron_app.jobs.context import LEASE_LOST
-from distcron_app.jobs.memory import resident_mb
-from distcron_app.jobs.runner import TRANSACTIONAL, Assignment, Outcome, Transact
+from distcron_app.jobs.execution import stop_signal
+from distcron_app.jobs.execution.memory import resident_mb
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.runner import Assignment
+from distcron_app.jobs.execution.runner import Assignment
 
 
 class ProcessQueue:

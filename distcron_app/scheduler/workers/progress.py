@@ -12,8 +12,8 @@ from typing import Any
 
 from distcron_app import compat
 from distcron_app.clock import Clock
-from distcron_app.jobs import capture
 from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.output import capture
 
 # This is also the longest that a checkpoint is delayed.
 _POLL_SECONDS = 0.25

@@ -20,12 +20,13 @@ from django.utils.text import capfirst
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.failover import retire_connections
-from distcron_app.jobs import capture, stop_signal
-from distcron_app.jobs.connections import reuse_connections
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.environment import save_startup_context
-from distcron_app.jobs.error_text import with_hint
-from distcron_app.jobs.runner import Assignment, Outcome, Transact, execute
+from distcron_app.jobs.execution import stop_signal
+from distcron_app.jobs.execution.connections import reuse_connections
+from distcron_app.jobs.execution.environment import save_startup_context
+from distcron_app.jobs.execution.error_text import with_hint
+from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact, execute
+from distcron_app.jobs.output import capture
 from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
 from distcron_app.scheduler.workers.children import ChildTracker

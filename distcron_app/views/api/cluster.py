@@ -8,7 +8,7 @@ import distcron_app
 from distcron_app.checks.doctor import PROBLEM, WARNING, serialize_finding
 from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
-from distcron_app.jobs.command_names import allowed_commands
+from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.health import (

@@ -26,7 +26,7 @@ from distcron_app.errors import (
     UnknownJob,
 )
 from distcron_app.formatting import field_error
-from distcron_app.jobs.masking import mask, masked_data
+from distcron_app.jobs.secrets.masking import mask, masked_data
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput

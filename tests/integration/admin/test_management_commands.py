@@ -12,7 +12,7 @@ from django.core.management import BaseCommand, get_commands
 from django.urls import reverse
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_parser import command_error, describe_command
+from distcron_app.jobs.commands.command_parser import command_error, describe_command
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url

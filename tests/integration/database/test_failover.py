@@ -8,7 +8,7 @@ from django.db import DatabaseError, connection
 
 from distcron_app.database import failover
 from distcron_app.database.kept import KeptConnection
-from distcron_app.jobs.connections import reconnect_if_read_only
+from distcron_app.jobs.execution.connections import reconnect_if_read_only
 from distcron_app.locks.database import DatabaseLockBackend
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("postgresql", "mysql")]

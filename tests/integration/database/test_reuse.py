@@ -15,8 +15,8 @@ from django.db.utils import ConnectionHandler
 from distcron_app import private_apis
 from distcron_app.clock import Clock
 from distcron_app.database.reuse import hooks
-from distcron_app.jobs import connections as job_connections
 from distcron_app.jobs.context import use_context
+from distcron_app.jobs.execution import connections as job_connections
 from distcron_app.scheduler.workers import forking
 from tests import services
 from tests.services import wait_for

@@ -8,7 +8,7 @@ from django.urls import reverse
 
 from distcron_app import JobContext, job, lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.runner import Assignment, execute
+from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Attempt, AuditEntry, Node, Run
 from distcron_app.operations.tokens import create_token

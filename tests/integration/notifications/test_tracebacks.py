@@ -8,8 +8,8 @@ from django.core import mail
 
 from distcron_app import job, lifecycle, notifications
 from distcron_app.conf import get_config
-from distcron_app.jobs.masking import MASK
-from distcron_app.jobs.runner import Assignment, execute
+from distcron_app.jobs.execution.runner import Assignment, execute
+from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.models import Notification, RunOutput
 from distcron_app.notifications.scanner import scan
 from distcron_app.notifications.tracebacks import MAX_TRACEBACK_LENGTH, MAX_TRACEBACKS

@@ -11,7 +11,7 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app import cron, current_context, job, lifecycle, schedules
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.runner import Assignment
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle.history import partition_pruning
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job, run_until

@@ -12,7 +12,7 @@ from distcron_app import JobContext, lifecycle
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.context import TIMEOUT
-from distcron_app.jobs.runner import Assignment
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import Level

@@ -9,7 +9,7 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.conf import Config
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.nodes import register
 from distcron_app.locks import Level

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import tests.jobs  # noqa: F401 - registers the jobs that assignments name
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.scheduler.workers import Ended, ProcessPool, Returned, WorkerEvent
 from tests.clock import OffsetClock
 

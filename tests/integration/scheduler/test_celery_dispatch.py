@@ -26,7 +26,8 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BrokerAway, NotYet
-from distcron_app.jobs import capture, registry
+from distcron_app.jobs import registry
+from distcron_app.jobs.output import capture
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks import get_level, schedule_lock_name

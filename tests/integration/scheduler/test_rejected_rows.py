@@ -8,7 +8,7 @@ from django.db import connection
 from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import unpack
-from distcron_app.jobs.runner import Outcome
+from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, RunOutput, Schedule
 from distcron_app.scheduler.contention import RETRY_SECONDS

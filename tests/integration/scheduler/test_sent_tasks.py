@@ -20,10 +20,10 @@ from distcron_app import lifecycle
 from distcron_app.clock import utc_now
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
-from distcron_app.jobs.celery_tasks import CELERY_TASK
 from distcron_app.jobs.context import EarlierAttempt
-from distcron_app.jobs.runner import execute
-from distcron_app.jobs.sent_tasks import SentTask
+from distcron_app.jobs.execution.runner import execute
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.runs.attempts import build_assignment
 from distcron_app.scheduler.tasks import task_calls

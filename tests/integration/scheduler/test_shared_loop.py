@@ -13,7 +13,7 @@ from django.db import connection
 from distcron_app import job
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
-from distcron_app.jobs.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.models import IsolatedSchedule, Run, Schedule
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
 from distcron_app.scheduler.workers import (

@@ -21,7 +21,7 @@ from distcron_app.conf import get_config
 from distcron_app.database import atomicity
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
-from distcron_app.jobs.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.claims.claim_loading import to_claimed_runs
 from distcron_app.lifecycle.history.totals import NodeTotals
@@ -159,7 +159,7 @@ def test_the_outcome_is_not_visible_before_the_writes() -> None:
 
 
 def test_its_output_is_committed_too_and_completed_by_the_node() -> None:
-    from distcron_app.jobs.capture import write as say
+    from distcron_app.jobs.output.capture import write as say
 
     def body() -> None:
         say("one\n")

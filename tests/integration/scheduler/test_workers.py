@@ -23,7 +23,7 @@ from django.db import connection, connections
 from django.test import override_settings
 
 from distcron_app.jobs.context import ParentRun
-from distcron_app.jobs.runner import Assignment
+from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.scheduler.workers import (
     Died,
     Ended,

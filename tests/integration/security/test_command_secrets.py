@@ -11,10 +11,10 @@ from distcron_app import operations, schedules
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.command_names import command_line
-from distcron_app.jobs.command_parser import command_error
-from distcron_app.jobs.masking import MASK
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.commands.command_names import command_line
+from distcron_app.jobs.commands.command_parser import command_error
+from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries.command_search import is_job
 from tests.factories import make_schedule

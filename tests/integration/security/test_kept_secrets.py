@@ -16,7 +16,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn
 from distcron_app.jobs import registry
-from distcron_app.jobs.masking import MASK
+from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.models import AuditEntry, Backfill, Notification, Run, RunOutput, Schedule
 from distcron_app.operations.roles import PERMISSIONS
 from distcron_app.testing import run_due

@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app import job, operations
 from distcron_app.forms.arguments import format_json
-from distcron_app.jobs import command_names
+from distcron_app.jobs.commands import command_names
 from distcron_app.models import Schedule
 from distcron_app.operations.batches import parse_ids
 from distcron_app.parsing.calendars import read_file

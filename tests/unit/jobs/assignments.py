@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from distcron_app import job
-from distcron_app.jobs.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 
 
 def assignment(**changes) -> Assignment:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from distcron_app.jobs.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 
 
 def assignment(job: str, arguments: dict) -> Assignment:

@@ -17,8 +17,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distcron_app.errors import RunStopped
-from distcron_app.jobs import capture
-from distcron_app.jobs.capture import OutputBuffer, captured
+from distcron_app.jobs.output import capture
+from distcron_app.jobs.output.capture import OutputBuffer, captured
 
 
 def routed(test):

@@ -13,7 +13,7 @@ import pytest
 from distcron_app import job
 from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs import registry
-from distcron_app.jobs.runner import Outcome, execute
+from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.timeouts import Deadlines
 from tests.clock import ManualClock

@@ -11,8 +11,8 @@ from distcron_app import job
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import key_problem
-from distcron_app.jobs.masking import MASK, mask, mask_problem, masked_arguments
-from distcron_app.jobs.restoring import ExposedSecret
+from distcron_app.jobs.secrets.masking import MASK, mask, mask_problem, masked_arguments
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from tests.cost import at_most_calls, hang_guard
 from tests.sizes import size
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from distcron_app.jobs import output_lines
-from distcron_app.jobs.capture import OutputBuffer
+from distcron_app.jobs.output import output_lines
+from distcron_app.jobs.output.capture import OutputBuffer
 
 
 def numbers(found: output_lines.OutputPage) -> list[int]:

@@ -28,7 +28,7 @@ from hypothesis import strategies as st
 from distcron_app import JobContext, job
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
-from distcron_app.jobs.masking import mask, masked_arguments
+from distcron_app.jobs.secrets.masking import mask, masked_arguments
 from distcron_app.jobs.signature import read_signature
 from tests.messages import assert_mentions
 from tests.sizes import size

@@ -17,10 +17,11 @@ from django.db import connection, connections, transaction
 
 from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
-from distcron_app.jobs import capture, registry
-from distcron_app.jobs.capture import write
+from distcron_app.jobs import registry
 from distcron_app.jobs.context import EarlierAttempt
-from distcron_app.jobs.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.jobs.output import capture
+from distcron_app.jobs.output.capture import write
 from tests.unit.jobs.assignments import assignment, raising, run
 
 
@@ -301,7 +302,7 @@ def test_huge_traceback_costs_less_than_50_megabytes():
         os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
         import django; django.setup()
         from distcron_app import job
-        from distcron_app.jobs.runner import execute
+        from distcron_app.jobs.execution.runner import execute
         from tests.unit.jobs.assignments import assignment
         sys.setrecursionlimit(60_000)
 

@@ -3,7 +3,8 @@
 import pytest
 
 from distcron_app import job
-from distcron_app.jobs import django_tasks, registry
+from distcron_app.jobs import registry
+from distcron_app.jobs.tasks import django_tasks
 
 
 def refund(card: str) -> None:

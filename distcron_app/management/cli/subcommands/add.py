@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app import operations
-from distcron_app.jobs.command_names import (
+from distcron_app.jobs.commands.command_names import (
     command_arguments,
     command_line,
     is_command,

@@ -29,7 +29,7 @@ from distcron_app.checks.doctor.host import evaluate_start_method
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.conf.platforms import IS_POSIX
-from distcron_app.jobs.memory import resident_mb
+from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.locks import close_backends
 from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import seconds

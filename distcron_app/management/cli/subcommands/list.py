@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
 
 from distcron_app.formatting import format_duration, format_relative
-from distcron_app.jobs.command_names import shown_name
+from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.console import Cell, Column, Console

@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.redraws import apply_redraws
+from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit

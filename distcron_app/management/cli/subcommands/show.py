@@ -14,7 +14,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.errors import TimetableError
 from distcron_app.formatting import format_duration, format_relative
-from distcron_app.jobs.command_names import command_line
+from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
 from distcron_app.lifecycle import audit
 from distcron_app.management.cli import states, times

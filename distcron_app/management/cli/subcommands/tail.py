@@ -15,8 +15,8 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_duration
-from distcron_app.jobs.output_lines import LEVELS, level_of
-from distcron_app.jobs.redraws import last_states
+from distcron_app.jobs.output.output_lines import LEVELS, level_of
+from distcron_app.jobs.output.redraws import last_states
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
 from distcron_app.management.cli.console import Console

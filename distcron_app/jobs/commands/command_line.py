@@ -14,7 +14,7 @@ from django.core.management import BaseCommand, CommandError, get_commands, load
 from django.db import connections
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs import capture
+from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 
 # They would let an editor load any code, in the worker or in its child processes.

@@ -17,7 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.failover import close_if_outdated, retire_connections
 from distcron_app.database.failures import is_read_only
 from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
-from distcron_app.jobs import finished_threads
+from distcron_app.jobs.execution import finished_threads
 from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")

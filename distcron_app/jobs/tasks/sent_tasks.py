@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs import capture
+from distcron_app.jobs.output import capture
 
 _SENT_ONLY = "sent only"
 

@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django.apps import apps
 
 from distcron_app.conf.config import get_valid_config
-from distcron_app.jobs.secret_patterns import MASK, SecretSpan, is_secret_name
+from distcron_app.jobs.secrets.secret_patterns import MASK, SecretSpan, is_secret_name
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from django.core import management
 
-    from distcron_app.jobs import command_line
+    from distcron_app.jobs.commands import command_line
 else:
     # They import the database layer, which the job registry must not.
     management = deferred("django.core.management")
-    command_line = deferred("distcron_app.jobs.command_line")
+    command_line = deferred("distcron_app.jobs.commands.command_line")
 
 logger = logging.getLogger("distcron.jobs")
 

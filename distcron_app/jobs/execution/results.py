@@ -7,7 +7,7 @@ import reprlib
 from collections.abc import Callable
 from typing import Any
 
-from distcron_app.jobs.capture import clean_text
+from distcron_app.jobs.output.capture import clean_text
 
 # A larger or non-JSON result is kept as its short repr.
 RESULT_LIMIT_BYTES = 65_536

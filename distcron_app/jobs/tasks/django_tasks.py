@@ -14,8 +14,8 @@ from django.utils.module_loading import module_has_submodule
 
 from distcron_app.errors import JobError
 from distcron_app.jobs.conversion import to_json
-from distcron_app.jobs.sent_tasks import SentTask, TaskOutcome, is_allowed
 from distcron_app.jobs.signature import call_signature
+from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome, is_allowed
 
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 

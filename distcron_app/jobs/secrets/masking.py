@@ -18,10 +18,15 @@ from urllib.parse import quote, quote_plus, unquote
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.command_secrets import find_in_args, find_in_line
 from distcron_app.jobs.conversion import short_repr
-from distcron_app.jobs.secret_patterns import MASK as MASK
-from distcron_app.jobs.secret_patterns import SecretSpan, find_in_list, find_in_text, is_secret_name
+from distcron_app.jobs.secrets.command_secrets import find_in_args, find_in_line
+from distcron_app.jobs.secrets.secret_patterns import MASK as MASK
+from distcron_app.jobs.secrets.secret_patterns import (
+    SecretSpan,
+    find_in_list,
+    find_in_text,
+    is_secret_name,
+)
 
 # Shorter values are ordinary words: hiding each would make a text unreadable.
 SHORTEST_MASKED_VALUE = 4

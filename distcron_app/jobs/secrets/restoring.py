@@ -16,7 +16,13 @@ from django.utils.translation import gettext as _
 
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.conversion import Parameter, ValueType, to_json
-from distcron_app.jobs.masking import MASK, Declared, find_secrets, masked_arguments, unmasked
+from distcron_app.jobs.secrets.masking import (
+    MASK,
+    Declared,
+    find_secrets,
+    masked_arguments,
+    unmasked,
+)
 
 
 class ExposedSecret(ValueError):

@@ -10,8 +10,8 @@ from types import TracebackType
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.capture import OutputBuffer, clean_text
-from distcron_app.jobs.stack_cache import use_cached_frames
+from distcron_app.jobs.execution.stack_cache import use_cached_frames
+from distcron_app.jobs.output.capture import OutputBuffer, clean_text
 
 ERROR_LENGTH = 500
 FINGERPRINT_LENGTH = 100
@@ -21,7 +21,8 @@ FRAME_LIMIT = 100
 
 # Frames from these modules are stripped from the top of a traceback.
 _RUNNER_MODULES = re.compile(
-    r"(distcron_app\.jobs\.(runner|middleware|shared_loop)|asgiref|asyncio|concurrent\.futures)"
+    r"(distcron_app\.jobs\.(execution\.runner|middleware|shared_loop)"
+    r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
 

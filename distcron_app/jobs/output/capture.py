@@ -25,8 +25,8 @@ from typing import Any
 
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
-from distcron_app.jobs import inheritance
-from distcron_app.jobs.descriptors import DescriptorCapture
+from distcron_app.jobs.execution import inheritance
+from distcron_app.jobs.output.descriptors import DescriptorCapture
 from distcron_app.private_apis import MethodPatch
 
 # Characters encoded at a time, so that one huge write needs no huge copy.

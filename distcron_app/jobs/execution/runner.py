@@ -32,14 +32,7 @@ from distcron_app.errors import (
     RunTimedOut,
     UnknownJob,
 )
-from distcron_app.jobs import memory, registry, stop_signal
-from distcron_app.jobs.capture import captured, write
-from distcron_app.jobs.connections import (
-    clean_up_connections,
-    prepare_connections,
-    reconnect_if_read_only,
-    repairing_connections,
-)
+from distcron_app.jobs import registry
 from distcron_app.jobs.context import (
     SHUTDOWN,
     TIMEOUT,
@@ -49,8 +42,15 @@ from distcron_app.jobs.context import (
     ParentRun,
     use_context,
 )
-from distcron_app.jobs.environment import new_context
-from distcron_app.jobs.error_text import (
+from distcron_app.jobs.execution import memory, stop_signal
+from distcron_app.jobs.execution.connections import (
+    clean_up_connections,
+    prepare_connections,
+    reconnect_if_read_only,
+    repairing_connections,
+)
+from distcron_app.jobs.execution.environment import new_context
+from distcron_app.jobs.execution.error_text import (
     ERROR_LENGTH,
     error_line,
     exception_names,
@@ -58,11 +58,12 @@ from distcron_app.jobs.error_text import (
     traceback_text,
     with_hint,
 )
-from distcron_app.jobs.failure_log import FailureRecord
+from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.results import cleaned, storable_result
 from distcron_app.jobs.history import find_last_success
-from distcron_app.jobs.masking import MASK, masker
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
-from distcron_app.jobs.results import cleaned, storable_result
+from distcron_app.jobs.output.capture import captured, write
+from distcron_app.jobs.secrets.masking import MASK, masker
 
 # Keyword arguments for Outcome.
 OutcomeFields = dict[str, Any]

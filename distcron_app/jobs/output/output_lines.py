@@ -10,8 +10,8 @@ import dataclasses
 import re
 from collections.abc import Iterator, Sequence
 
-from distcron_app.jobs.capture import TRUNCATION_MARKER
-from distcron_app.jobs.redraws import last_states
+from distcron_app.jobs.output.capture import TRUNCATION_MARKER
+from distcron_app.jobs.output.redraws import last_states
 
 LEVELS = ("debug", "info", "warning", "error", "critical")  # in ascending order
 # Per page; more lines slow down the browser.

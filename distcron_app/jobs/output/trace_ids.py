@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from distcron_app.jobs import capture
+from distcron_app.jobs.output import capture
 
 # How much of the output to search. Outer middleware may have written to it first.
 SEARCH_LENGTH = 1000

@@ -16,12 +16,12 @@ from django.utils.translation import gettext_noop
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments, JobError
-from distcron_app.jobs.celery_app import broker_connection, project_app
-from distcron_app.jobs.celery_messages import message_problems
-from distcron_app.jobs.celery_publishing import Publication
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.registry import job
-from distcron_app.jobs.sent_tasks import SentTask, TaskOutcome, is_allowed, report_not_sent
+from distcron_app.jobs.tasks.celery_app import broker_connection, project_app
+from distcron_app.jobs.tasks.celery_messages import message_problems
+from distcron_app.jobs.tasks.celery_publishing import Publication
+from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome, is_allowed, report_not_sent
 
 CELERY_TASK = "distcron.celery_task"
 # The apply_async() options that the job's ``options`` may contain, with their types.

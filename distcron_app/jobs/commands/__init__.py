@@ -1,0 +1,1 @@
+"""Management commands and programs as jobs."""

@@ -1,0 +1,1 @@
+"""Execute one attempt, and clean up after it."""

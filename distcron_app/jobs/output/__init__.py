@@ -1,0 +1,1 @@
+"""Capture and read a run's output."""

@@ -1,0 +1,1 @@
+"""Find, mask and restore the secrets in job arguments."""

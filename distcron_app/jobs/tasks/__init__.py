@@ -1,0 +1,1 @@
+"""Celery and Django tasks as jobs."""

@@ -20,11 +20,11 @@ from distcron_app.database.bulk import inline_ids, insert_instances
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.context import ParentRun
-from distcron_app.lifecycle import catching_up
-from distcron_app.lifecycle.admission import admit, uncount
 from distcron_app.lifecycle.arrays import pk_in
-from distcron_app.lifecycle.overlap import (
-    POLICY_FIELDS,
+from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.admission import admit, uncount
+from distcron_app.lifecycle.policies.overlap import (
+    OVERLAP_FIELDS,
     REPLACE_CAUSE,
     OpenRuns,
     OverlapAction,
@@ -41,13 +41,13 @@ _CHUNK = 200
 # The fields that are read here. Any other would cost a query for each run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
-    *("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at"),
+    *Run.SCHEDULED_TIME_FIELDS,
     *("cancel_requested_at", "cancel_cause"),
     *("schedule__key", "schedule__environments", "chain_start__depth", "chain_start__scheduled_at"),
 )
 _FOLLOWER_FIELDS = (
     *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
-    *("state", "environments", *POLICY_FIELDS),
+    *("state", "environments", *OVERLAP_FIELDS),
 )
 
 _EVENTS = {

@@ -21,7 +21,8 @@ from django.urls import clear_url_caches, include, path
 from distcron_app import lifecycle, notifications, operations, schedules
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import expired_runs, nodes
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.history import expired_runs
 from distcron_app.models import (
     ApiToken,
     Attempt,
@@ -36,7 +37,7 @@ from distcron_app.models import (
     Schedule,
     relations,
 )
-from distcron_app.scheduler import pruner
+from distcron_app.scheduler.housekeeping import pruner
 from tests.clock import ManualClock
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for

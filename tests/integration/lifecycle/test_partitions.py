@@ -20,7 +20,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
 from distcron_app.models import Attempt, Backfill, Run, RunDay, RunOutput, Schedule
 from distcron_app.queries.statistics import daily_counts
-from distcron_app.scheduler.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.clock import ManualClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.partitioned import partition_as_if_earlier
@@ -28,8 +28,8 @@ from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.databases("postgresql")]
 
-partitions_module: Any = importlib.import_module("distcron_app.lifecycle.partitions")
-pruning_module: Any = importlib.import_module("distcron_app.lifecycle.partition_pruning")
+partitions_module: Any = importlib.import_module("distcron_app.lifecycle.history.partitions")
+pruning_module: Any = importlib.import_module("distcron_app.lifecycle.history.partition_pruning")
 
 
 @pytest.fixture(autouse=True)

@@ -7,7 +7,7 @@ from django.urls import reverse
 from distcron_app import cron, job, lifecycle, once, schedules
 from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.conf import get_config
-from distcron_app.jobs.celery_tasks import CELERY_TASK
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.dropped_work import count_dropped_one_offs, followers_that_may_skip
 from distcron_app.queries.run_explanations import explain_run
@@ -247,6 +247,12 @@ class TestResume:
         ctl("resume", "--all", "--yes", *(["--missed", flag] if flag else []))
         run_due()
         assert count == 1 - Run.objects.filter(job="remind", state="succeeded").count()
+
+    def test_start_jitter_postpones_the_deadline(self):
+        ids = self.pause_one_offs(start_deadline_seconds=3600, misfire_grace_seconds=86_400)
+        assert count_dropped_one_offs(ids, "misfire") == 1
+        Schedule.objects.update(spread_seconds=86_400, spread_key="k97")  # almost a day
+        assert count_dropped_one_offs(ids, "misfire") == 0
 
     def test_the_advice_after_an_unconfirmed_resume_still_works(self):
         self.pause_one_offs()

@@ -11,15 +11,16 @@ from distcron_app.checks.doctor.trigger import check_trigger
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import nodes, totals
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.history import totals
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.health import read_health
 from distcron_app.queries.metrics import gauge_families
 from distcron_app.queries.nodes import read_membership
-from distcron_app.scheduler.console import JsonConsole
 from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
-from distcron_app.scheduler.pruner import Pruner
+from distcron_app.scheduler.housekeeping.pruner import Pruner
+from distcron_app.scheduler.logging.console import JsonConsole
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Member

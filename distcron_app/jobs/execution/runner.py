@@ -1,0 +1,550 @@
+"""Execute one attempt in the calling thread.
+
+``execute()`` turns an Assignment into an Outcome and never propagates a job's exceptions. Both are
+serialized as lists between processes. Writing run state and scheduling retries is up to the caller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import dataclasses
+import functools
+import inspect
+import os
+import re
+import subprocess
+import threading
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Literal, NamedTuple
+
+from asgiref.sync import async_to_sync
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import utc_now
+from distcron_app.conf import get_config
+from distcron_app.errors import (
+    InvalidArguments,
+    RetryLater,
+    RunStopped,
+    RunTimedOut,
+    UnknownJob,
+)
+from distcron_app.jobs import registry
+from distcron_app.jobs.context import (
+    SHUTDOWN,
+    TIMEOUT,
+    WORKER_DIED,
+    EarlierAttempt,
+    JobContext,
+    ParentRun,
+    use_context,
+)
+from distcron_app.jobs.execution import memory, stop_signal
+from distcron_app.jobs.execution.connections import (
+    clean_up_connections,
+    prepare_connections,
+    reconnect_if_read_only,
+    repairing_connections,
+)
+from distcron_app.jobs.execution.environment import new_context
+from distcron_app.jobs.execution.error_text import (
+    ERROR_LENGTH,
+    error_line,
+    exception_names,
+    fingerprint,
+    traceback_text,
+    with_hint,
+)
+from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.results import cleaned, storable_result
+from distcron_app.jobs.history import find_last_success
+from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
+from distcron_app.jobs.output.capture import captured, write
+from distcron_app.jobs.secrets.masking import MASK, masker
+
+# Keyword arguments for Outcome.
+OutcomeFields = dict[str, Any]
+_TIMED_OUT = RunTimedOut.__name__
+_NOT_MAIN_THREAD = "only works in main thread"
+# What asyncio raises if a connection or lock is used after the loop that created it has ended.
+_STALE_LOOP = re.compile(
+    r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
+    re.MULTILINE,
+)
+
+_UNLIMITED = contextlib.nullcontext()
+# Cached because many runs share a scheduled time.
+_format_datetime = functools.lru_cache(256)(datetime.isoformat)
+_parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
+
+
+# Named tuples are faster to create than frozen dataclasses, and each run needs both.
+class Assignment(NamedTuple):
+    """A request to a worker to execute one attempt. ``arguments`` are JSON values."""
+
+    run_id: int
+    schedule_id: int
+    schedule_key: str
+    job: str
+    arguments: dict[str, Any]
+    scheduled_at: datetime
+    attempt: int
+    fencing_token: int
+    # Only needed to commit a transactional run.
+    owner_token: str = ""
+    delivery: str = ""
+    # The name of a lock to hold on the job's database connection, or "".
+    transaction_lock: str = ""
+    last_checkpoint: Any = None
+    # Use a separate process, which can be killed and have its memory limited.
+    own_process: bool = False
+    # Measured from the start of execution. ``timeout_cause`` describes which limit applies.
+    timeout_seconds: float | None = None
+    timeout_cause: str = ""
+    kill_grace_seconds: float = 10.0
+    memory_limit_mb: int | None = None
+    # In a process that runs no other job at the same time, but may be reused afterwards.
+    dedicated_process: bool = False
+    recovered_from: EarlierAttempt | None = None
+    parent: ParentRun | None = None
+
+    def __repr__(self) -> str:
+        # The other fields may contain secrets.
+        return f"Assignment(run_id={self.run_id}, job={self.job!r}, attempt={self.attempt})"
+
+    def to_wire(self) -> list[Any]:
+        """Serialize to a JSON-compatible list, omitting the optional fields if all are unset."""
+        if self[_EXTRAS:] == _NO_EXTRAS:
+            wire = list(self[:_EXTRAS])
+        else:
+            wire = list(self)
+            if self.recovered_from is not None:
+                wire[-2] = dataclasses.asdict(self.recovered_from)
+            if self.parent is not None:
+                wire[-1] = self.parent.to_wire()
+        wire[_SCHEDULED_AT_INDEX] = _format_datetime(self.scheduled_at)
+        return wire
+
+    @classmethod
+    def from_wire(cls, wire: list[Any]) -> Assignment:
+        """Deserialize the result of ``to_wire``. Modifies ``wire``."""
+        wire[_SCHEDULED_AT_INDEX] = _parse_datetime(wire[_SCHEDULED_AT_INDEX])
+        if len(wire) > _EXTRAS:
+            if wire[-2] is not None:
+                wire[-2] = EarlierAttempt(**wire[-2])
+            if wire[-1] is not None:
+                wire[-1] = ParentRun.from_wire(wire[-1])
+        return cls(*wire)
+
+    def context(
+        self,
+        on_progress: Callable[[int, float, str], None] | None = None,
+        on_checkpoint: Callable[[int, Any], None] | None = None,
+    ) -> JobContext:
+        """Return a fresh context for this attempt. The callbacks must not block.
+
+        They get the run's id and a masked progress message, or the exact checkpoint.
+        """
+        seconds = self.timeout_seconds
+        return JobContext(
+            run_id=self.run_id,
+            schedule_id=self.schedule_id,
+            schedule_key=self.schedule_key,
+            job=self.job,
+            scheduled_at=self.scheduled_at,
+            attempt=self.attempt,
+            fencing_token=self.fencing_token,
+            recovered_from=self.recovered_from,
+            last_checkpoint=self.last_checkpoint,
+            parent=self.parent,
+            find_last_success=find_last_success,
+            timeout_at=None if seconds is None else utc_now() + timedelta(seconds=seconds),
+            is_transactional=self.delivery == TRANSACTIONAL,
+            on_progress=on_progress and functools.partial(self._report_progress, on_progress),
+            on_checkpoint=on_checkpoint and functools.partial(on_checkpoint, self.run_id),
+        )
+
+    def _report_progress(
+        self, on_progress: Callable[[int, float, str], None], percent: float, message: str
+    ) -> None:
+        on_progress(self.run_id, percent, cleaned(message, self.masker()))
+
+    def masker(self) -> Callable[[str], str]:
+        """Return a function that masks this attempt's secrets in a text."""
+        if not self.arguments:
+            return str
+        return masker(self.arguments, registry.declared_secrets(self.job, self.arguments))
+
+
+# Runs the attempt (the last argument) and commits what it wrote together with its success;
+# see ``transactional.run_in_transaction``.
+Transact = Callable[[Assignment, JobContext, Callable[[], OutcomeFields]], OutcomeFields]
+# Equals Schedule.Delivery.TRANSACTIONAL; this package cannot import models.
+TRANSACTIONAL = "transactional"
+
+
+_SCHEDULED_AT_INDEX = Assignment._fields.index("scheduled_at")
+# The index of the first field that ``to_wire`` may omit.
+_EXTRAS = Assignment._fields.index("transaction_lock")
+_NO_EXTRAS = tuple(Assignment._field_defaults[name] for name in Assignment._fields[_EXTRAS:])
+
+
+class Outcome(NamedTuple):
+    """The result of an attempt. All text is masked, sanitized and limited in length.
+
+    ``reason`` is empty on success. Otherwise it is error, exit_code, job_not_found,
+    invalid_arguments or the context's cancel reason. A job that exceeds its timeout fails with the
+    reason timeout, whatever it returns. A ``result`` that is not JSON becomes ``{"repr": "..."}``.
+    ``error`` is one line of at most 500 characters.
+    """
+
+    run_id: int
+    fencing_token: int
+    state: Literal["succeeded", "failed", "cancelled"]
+    # The duration of the attempt.
+    seconds: float = 0.0
+    reason: str = ""
+    result: Any = None
+    error: str = ""
+    # Groups failures with the same cause. If empty, they are grouped by reason.
+    fingerprint: str = ""
+    output: str = ""
+    traceback: str = ""
+    # The outcome was already committed together with the job's writes.
+    committed: bool = False
+    # Dotted names of the exception class and its bases, and the delay from RetryLater.
+    exceptions: tuple[str, ...] = ()
+    retry_seconds: float | None = None
+    # The failure was logged in the worker, where its exception exists.
+    is_logged: bool = False
+    # The job failed because it tried to install a signal handler in a thread.
+    needs_main_thread: bool = False
+
+    def to_wire(self) -> Sequence[Any]:
+        """Serialize to a sequence, omitting the optional fields if all are unset."""
+        return self[:_DETAILS] if self[_DETAILS:] == _NO_DETAILS else self
+
+    @classmethod
+    def from_wire(cls, wire: Iterable[Any]) -> Outcome:
+        """Deserialize the result of ``to_wire``."""
+        outcome = cls(*wire)
+        return (
+            outcome._replace(exceptions=tuple(outcome.exceptions))
+            if outcome.exceptions
+            else outcome
+        )
+
+
+# The index of the first field that ``to_wire`` may omit.
+_DETAILS = Outcome._fields.index("reason")
+_NO_DETAILS = tuple(Outcome._field_defaults[name] for name in Outcome._fields[_DETAILS:])
+
+
+def execute(
+    assignment: Assignment,
+    *,
+    context: JobContext,
+    output_limit_bytes: int,
+    transact: Transact | None = None,
+    observe: Callable[[BaseException], object] | None = None,
+    prepare: Callable[[], set[str]] = prepare_connections,
+) -> Outcome:
+    """Run the job, blocking until it ends, and turn its result or exception into an outcome.
+
+    ``transact`` is required for transactional delivery. ``observe`` receives the exception that
+    ended the attempt, if any.
+
+    ``prepare`` checks the thread's database connections and returns the aliases to leave alone.
+    Afterwards, broken and expired ones are closed and transactions left open by the job are rolled
+    back. The caller's own transaction is not affected.
+    """
+    return new_context().run(
+        _execute, assignment, context, output_limit_bytes, transact, observe, prepare
+    )
+
+
+def _execute(
+    assignment: Assignment,
+    context: JobContext,
+    output_limit_bytes: int,
+    transact: Transact | None,
+    observe: Callable[[BaseException], object] | None,
+    prepare: Callable[[], set[str]],
+) -> Outcome:
+    mask = assignment.masker()
+    outer_transactions = prepare()
+    started = context.clock.monotonic()
+    try:
+        with captured(output_limit_bytes, mask) as output, use_context(context):
+            context.attach_output(lambda: mask(output.text()), lambda: output.total_bytes)
+            if middleware := get_config().job_middleware:
+                run_job = functools.partial(_attempt_with_delivery, assignment, context, transact)
+                fields = attempt_with_middleware(middleware, assignment, context, run_job)
+            else:
+                fields = _attempt_with_delivery(assignment, context, transact)
+    finally:
+        clean_up_connections(outer_transactions)
+    seconds = context.clock.monotonic() - started
+    exception = fields.pop("exception", None)
+    if exception is not None and observe is not None:
+        observe(exception)
+    if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
+        log_failure(fields, exception, assignment, context)
+        clean_up_connections(outer_transactions)  # a log handler may use the database
+    return Outcome(
+        run_id=assignment.run_id,
+        fencing_token=assignment.fencing_token,
+        output=mask(output.text()),
+        seconds=seconds,
+        **fields,
+    )
+
+
+def log_failure(
+    fields: OutcomeFields, exception: BaseException, assignment: Assignment, context: JobContext
+) -> None:
+    # Masked like the job's own records, but not added to its output.
+    mask = assignment.masker()
+    with captured(0, mask) as buffer, use_context(context):
+        # Without secrets, the traceback need not be formatted a second time.
+        buffer.takes_records = mask is not str
+        run = (assignment.schedule_key, assignment.run_id, assignment.job, assignment.attempt)
+        FailureRecord(*run, "failed", fields["reason"], fields["error"]).log(exception)
+    fields["is_logged"] = True
+
+
+def attempt_with_middleware(
+    paths: tuple[str, ...],
+    assignment: Assignment,
+    context: JobContext,
+    run_job: Callable[[], OutcomeFields],
+) -> OutcomeFields:
+    """Run the attempt inside the middleware.
+
+    A failure is logged before the middleware returns, while its tenant, scope or span is active.
+    """
+    fields: OutcomeFields = {}
+
+    def finish() -> AttemptResult:
+        exception = fields.get("exception")
+        if exception is not None and fields["state"] == "failed":
+            log_failure(fields, exception, assignment, context)
+        return AttemptResult(
+            state=fields["state"],
+            reason=str(fields.get("reason", "")),
+            value=copy.deepcopy(fields.get("result")),
+            error=fields.get("error", ""),
+            traceback=fields.get("traceback", ""),
+            exception=exception,
+        )
+
+    def run() -> AttemptResult:
+        with repairing_connections():
+            fields.update(run_job())
+        return finish()
+
+    def fail(error: BaseException) -> AttemptResult:
+        if isinstance(error, RunStopped):
+            fields.update(_stopped(error, assignment, context))
+        else:
+            fields.update(_failure("error", error, assignment, with_traceback=True))
+        return finish()
+
+    attempt = JobAttempt(context, assignment.arguments, assignment.masker(), run=run, fail=fail)
+    run_middleware(paths, attempt)
+    return fields
+
+
+def _attempt_with_delivery(
+    assignment: Assignment, context: JobContext, transact: Transact | None
+) -> OutcomeFields:
+    """Run the attempt, inside a transaction if its delivery is transactional."""
+    attempt = functools.partial(_attempt, assignment, context)
+    if assignment.delivery != TRANSACTIONAL:
+        return attempt()
+    if transact is None:
+        raise ValueError(f"Run {assignment.run_id}: transactional delivery requires 'transact'.")
+    try:
+        return transact(assignment, context, attempt)
+    except RunStopped as error:
+        # Cancelled while waiting for the lock, before the job started.
+        return _failure(context.cancel_reason, error, assignment) | {"state": "cancelled"}
+    except BaseException as error:  # noqa: BLE001 - job code may raise during the commit
+        return _failure("error", error, assignment, with_traceback=True)
+
+
+def _attempt(assignment: Assignment, context: JobContext) -> dict[str, Any]:
+    """Look up the job, validate its arguments and call it."""
+    call = bind_job(assignment, context)
+    if isinstance(call, dict):
+        return call
+    started, pid = context.clock.monotonic(), os.getpid()
+    return final_fields(_call(call, assignment, context), context, started=started, pid=pid)
+
+
+def bind_job(assignment: Assignment, context: JobContext) -> Callable[[], Any] | OutcomeFields:
+    """Return the job bound to its validated arguments, or else the fields of the failure."""
+    try:
+        job = registry.get(assignment.job)
+        values = job.check(assignment.arguments)
+    except UnknownJob as error:
+        return _failure("job_not_found", error, assignment)
+    except InvalidArguments as error:
+        return _failure("invalid_arguments", error, assignment)
+    except BaseException as error:  # noqa: BLE001 - the job's validator may raise anything
+        return _failure("error", error, assignment, with_traceback=True)
+    if job.signature.context_parameter is not None:
+        values[job.signature.context_parameter] = context
+    if assignment.parent is not None and MASK in str(assignment.parent.result):
+        write(_masked_parent_note(assignment.parent))
+    return functools.partial(job.function, **values)
+
+
+def _masked_parent_note(parent: ParentRun) -> str:
+    note = _(
+        "The result of the parent run %(run)d (%(key)s) contains %(mask)s in place of a secret "
+        "argument. If the value is not secret, name its parameter in @job(not_secret=[...]) of "
+        "the parent's job."
+    )
+    values = {"run": parent.run_id, "key": parent.schedule_key, "mask": MASK}
+    return f"[{note % values}]\n"
+
+
+def final_fields(
+    fields: OutcomeFields, context: JobContext, *, started: float, pid: int
+) -> OutcomeFields:
+    """Apply the timeout to a job that process ``pid`` called at the monotonic time ``started``."""
+    if os.getpid() != pid:
+        # A child of os.fork() has left the job. Only the worker may commit and report.
+        code = getattr(fields.get("exception"), "code", None)
+        os._exit(code if isinstance(code, int) else fields["state"] != "succeeded")
+    if context.cancel_reason == TIMEOUT and fields.get("reason") != TIMEOUT:
+        return fields | _timeout_fields(fields, context, context.clock.monotonic() - started)
+    return fields
+
+
+def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) -> OutcomeFields:
+    limit_mb = assignment.memory_limit_mb if assignment.own_process else None
+    try:
+        with _UNLIMITED if limit_mb is None else memory.limited(limit_mb), context.in_job():
+            result = call()
+            if inspect.iscoroutine(result):
+                # Unlike asyncio.run, it runs the ORM's calls in this thread, on its connections.
+                result, raised = async_to_sync(_await_job)(result, context)
+                if raised is not None:
+                    raise raised
+    except MemoryError as error:
+        fields = _failure("error", error, assignment, with_traceback=True)
+        if limit_mb is None:
+            return fields
+        return fields | {
+            "error": _("MemoryError: the process exceeded its limit of %d MB") % limit_mb
+        }
+    except BaseException as error:  # noqa: BLE001 - whatever a job raises ends this run only
+        if not context.cancel_reason and stop_signal.ended_program(error):
+            # Not in error_fields(), which must not block a shared event loop.
+            stop_signal.has_reached_node(within_seconds=stop_signal.SPREAD_SECONDS)
+        fields = error_fields(error, assignment, context)
+        in_thread = threading.current_thread() is not threading.main_thread()
+        if (
+            in_thread
+            and fields.get("reason") == "error"
+            and _NOT_MAIN_THREAD in fields["traceback"]
+        ):
+            hint = _("Nodes run this schedule in a separate process from now on.")
+            fields["error"] = with_hint(fields["error"], hint)
+            fields["needs_main_thread"] = True
+        elif fields.get("reason") == "error" and _STALE_LOOP.search(fields["traceback"]):
+            hint = _(
+                "An async client has outlived its event loop. Create it inside the job, or use "
+                "an async job with shared_loop=True."
+            )
+            fields["error"] = with_hint(fields["error"], hint)
+        return fields
+    return {"state": "succeeded", "result": storable_result(result, assignment.masker())}
+
+
+def error_fields(
+    error: BaseException, assignment: Assignment, context: JobContext
+) -> OutcomeFields:
+    """Return the outcome of a job that raised ``error``."""
+    if isinstance(error, SystemExit) and not error.code:
+        return {"state": "succeeded"}
+    if isinstance(error, RunStopped):
+        return _stopped(error, assignment, context)
+    is_own_stop = context.cancel_reason not in ("", SHUTDOWN)
+    if stop_signal.has_reached_node() and stop_signal.ended_program(error) and not is_own_stop:
+        return _failure(SHUTDOWN, error, assignment) | {"state": "cancelled"}
+    reconnect_if_read_only(error)
+    has_exit_code = isinstance(error, SystemExit | subprocess.CalledProcessError)
+    reason = "exit_code" if has_exit_code else "error"
+    return _failure(reason, error, assignment, with_traceback=True)
+
+
+def _stopped(error: RunStopped, assignment: Assignment, context: JobContext) -> OutcomeFields:
+    if not context.cancel_reason:
+        # Raised by a lock that the job acquired itself.
+        return _failure("error", error, assignment, with_traceback=True)
+    state = "failed" if context.cancel_reason in (TIMEOUT, WORKER_DIED) else "cancelled"
+    # The traceback of a timeout shows where the job was blocked.
+    trace = traceback_text(error, assignment.masker()) if state == "failed" else ""
+    fields = _failure(context.cancel_reason, error, assignment)
+    return fields | {"state": state, "traceback": trace}
+
+
+async def _await_job(
+    coroutine: Coroutine[Any, Any, Any], context: JobContext
+) -> tuple[Any, BaseException | None]:
+    """Await the job, cancelling it on request; return its result or its exception.
+
+    The exception is returned because SystemExit and KeyboardInterrupt would stop the event loop.
+    """
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None  # noqa: S101 - async_to_sync runs this in a task
+    with context.interrupted_by(functools.partial(loop.call_soon_threadsafe, task.cancel)):
+        try:
+            return await coroutine, None
+        except BaseException as error:  # noqa: BLE001 - raised again by the caller
+            if isinstance(error, asyncio.CancelledError):
+                context.check()
+            return None, error
+
+
+def _timeout_fields(fields: dict[str, Any], context: JobContext, seconds: float) -> dict[str, Any]:
+    """Return the overrides for a job that finished after its timeout."""
+    timeout = RunTimedOut(_("Run %d") % context.run_id, context.cancel_cause)
+    ended = _("The job ended after %(seconds).1f s") % {"seconds": seconds}
+    text = f"{_TIMED_OUT}: {timeout} {ended}"
+    if fields.get("error"):
+        text += f": {fields['error']}"
+    return {
+        "state": "failed",
+        "reason": TIMEOUT,
+        "exception": fields.get("exception", timeout),
+        "fingerprint": "",
+        "error": text[:ERROR_LENGTH],
+        "retry_seconds": None,
+    }
+
+
+def _failure(
+    reason: str,
+    error: BaseException,
+    assignment: Assignment,
+    *,
+    with_traceback: bool = False,
+) -> dict[str, Any]:
+    mask = assignment.masker()
+    return {
+        "state": "failed",
+        "reason": reason,
+        "exception": error,
+        "error": error_line(error, mask),
+        "traceback": traceback_text(error, mask) if with_traceback else "",
+        "fingerprint": fingerprint(error) if with_traceback else "",
+        "exceptions": exception_names(error) if with_traceback else (),
+        "retry_seconds": error.delay_seconds if isinstance(error, RetryLater) else None,
+    }

@@ -1,0 +1,388 @@
+"""Capture each run's output, even if several runs share a process.
+
+``install()`` replaces ``sys.stdout`` and ``sys.stderr`` with routers that write to the active
+run's buffer, or to the original stream outside a run. Log records are copied to the buffer on
+their way to the project's handlers. A process that runs one job at a time also calls
+``capture_descriptors()`` for the output of child processes and C libraries.
+
+A buffer keeps the first and the last part of the output. Its memory is bounded by
+twice its limit, whatever the job writes.
+"""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import contextvars
+import io
+import logging
+import os
+import re
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from distcron_app.database.exact_json import UNSTORABLE
+from distcron_app.errors import RunStopped
+from distcron_app.jobs.execution import inheritance
+from distcron_app.jobs.output.descriptors import DescriptorCapture
+from distcron_app.private_apis import MethodPatch
+
+# Characters encoded at a time, so that one huge write needs no huge copy.
+_SLICE_LENGTH = 65_536
+# Truncate at a line break if there is one within this many characters.
+_MAX_LINE_LENGTH = 4096
+_FORMATTER = logging.Formatter("%(levelname)s %(name)s: %(message)s")
+# Replaces the truncated middle. It includes the number of the next line, so that line numbers stay
+# stable. Stored output is parsed for this text, so it must not change.
+_TRUNCATION_LINE = "[... {bytes} bytes cut, line {line} follows ...]\n"
+TRUNCATION_MARKER = re.compile(
+    r"^\[\.\.\. \d+ bytes cut, line (?P<line>\d+) follows \.\.\.\]$", re.MULTILINE
+)
+
+_active: inheritance.AttemptVar[OutputBuffer] = inheritance.AttemptVar("distcron_output")
+# Set while log handlers run: their console output would repeat the record in the buffer.
+_in_log_handler = contextvars.ContextVar("distcron_in_log_handler", default=False)
+_install_lock = threading.Lock()
+# The state of ``installed()``.
+_open_blocks = 0
+_undo = contextlib.ExitStack()
+_descriptors: DescriptorCapture | None = None
+_is_forked = False
+
+
+def clean_text(text: str) -> str:
+    """Return ``text`` with NUL and lone surrogates replaced by U+FFFD."""
+    return UNSTORABLE.sub("\ufffd", text)
+
+
+class OutputBuffer:
+    """A thread-safe buffer that keeps the head and tail of a text, ``limit_bytes`` in total."""
+
+    def __init__(self, limit_bytes: int, mask: Callable[[str], str] = str) -> None:
+        self.mask = mask
+        self._head_limit = limit_bytes // 2
+        self._tail_limit = limit_bytes - self._head_limit
+        self._head = bytearray()
+        self._tail = bytearray()
+        self._total = 0
+        self._lines = 0
+        self._lock = threading.RLock()  # a job's signal handler may print
+        self.is_closed = False
+        self.takes_records = True
+
+    @property
+    def total_bytes(self) -> int:
+        """The number of bytes written, including truncated ones."""
+        return self._total
+
+    def write(self, text: str) -> None:
+        for start in range(0, len(text), _SLICE_LENGTH):
+            encoded = clean_text(text[start : start + _SLICE_LENGTH]).encode()
+            with self._lock:
+                self._append(encoded)
+
+    def text(self) -> str:
+        """Return the buffered text, with a marker line if the middle was truncated."""
+        if not self._total:
+            return ""
+        with self._lock:
+            head, tail, total, lines = (
+                bytes(self._head),
+                bytes(self._tail),
+                self._total,
+                self._lines,
+            )
+        if total == len(head) + len(tail) and total <= self._head_limit + self._tail_limit:
+            return (head + tail).decode()
+        # Only the two cut edges can hold part of a character.
+        first = _up_to_line_end(head.decode(errors="ignore"))
+        last = tail[len(tail) - min(len(tail), self._tail_limit) :].decode(errors="ignore")
+        last = _from_line_start(last)
+        cut = total - len(first.encode()) - len(last.encode())
+        gap = "" if not first or first.endswith("\n") else "\n"
+        line = lines - last.count("\n") + 1
+        return f"{first}{gap}{_TRUNCATION_LINE.format(bytes=cut, line=line)}{last}"
+
+    def _append(self, encoded: bytes) -> None:
+        self._total += len(encoded)
+        self._lines += encoded.count(b"\n")
+        remaining = self._head_limit - len(self._head)
+        if remaining > 0:
+            self._head += encoded[:remaining]
+            encoded = encoded[remaining:]
+        self._tail += encoded
+        # Cutting only at twice the limit keeps a write's cost constant on average.
+        if len(self._tail) > 2 * self._tail_limit:
+            del self._tail[: len(self._tail) - self._tail_limit]
+
+
+class captured(contextlib.AbstractContextManager[OutputBuffer]):
+    """Collect what the block writes, in this context, into a new buffer.
+
+    ``mask`` removes secrets from the log records that the block emits.
+    """
+
+    __slots__ = ("_buffer", "_outer_target", "_token")
+
+    def __init__(self, limit_bytes: int, mask: Callable[[str], str] = str) -> None:
+        self._buffer = OutputBuffer(limit_bytes, mask)
+
+    def __enter__(self) -> OutputBuffer:
+        self._token = _active.set(self._buffer)
+        if _descriptors is not None:
+            self._outer_target = _descriptors.target
+            if self._outer_target is not None:
+                _descriptors.drain()  # pending output belongs to the enclosing block
+            _descriptors.target = self._buffer.write
+        return self._buffer
+
+    def __exit__(self, *_: object) -> None:
+        if _descriptors is not None:
+            _flush_replaced_streams()
+            _descriptors.drain()
+            _descriptors.target = self._outer_target
+        _active.reset(self._token)
+        self._buffer.is_closed = True
+
+
+def write(text: str) -> None:
+    """Write to the active run's buffer, or to ``sys.stdout`` where no run is active."""
+    buffer = _active_buffer()
+    if buffer is None:
+        sys.stdout.write(text)
+    else:
+        _append(buffer, text)
+
+
+def install() -> None:
+    """Route this process's output. Call it once, after logging is configured.
+
+    A second call changes nothing.
+    """
+    with _install_lock:
+        _route_streams()
+        for patch in _PATCHES:
+            patch.install()
+
+
+@contextlib.contextmanager
+def installed() -> Iterator[None]:
+    """Route output during the block, then leave the process as it was.
+
+    Blocks may overlap, in any threads. The last one to end restores the process.
+    """
+    global _open_blocks
+    with _install_lock:
+        if not _open_blocks:
+            _undo.enter_context(contextlib.redirect_stdout(sys.stdout))
+            _undo.enter_context(contextlib.redirect_stderr(sys.stderr))
+        _open_blocks += 1
+        _route_streams()
+        for patch in _PATCHES:
+            if patch.install():
+                _undo.callback(patch.uninstall)
+    try:
+        yield
+    finally:
+        with _install_lock:
+            _open_blocks -= 1
+            if not _open_blocks:
+                _undo.close()
+
+
+def capture_descriptors() -> None:
+    """Also capture descriptors 1 and 2. Only for a process that runs one job at a time."""
+    global _descriptors
+    _descriptors = DescriptorCapture()
+
+
+def discard_later_output() -> None:
+    """Let the processes that inherited descriptors 1 and 2 write after this one has exited."""
+    if _descriptors is not None:
+        _descriptors.start_sink()
+
+
+def after_fork() -> None:
+    """In a process that a job has forked, write to the descriptors: the buffer is only a copy."""
+    global _is_forked
+    _is_forked = True
+
+
+def uninstall() -> None:
+    """Put the original streams and methods back."""
+    with _install_lock:
+        for patch in _PATCHES:
+            patch.uninstall()
+        if isinstance(sys.stdout, _Router):
+            sys.stdout = sys.stdout.original
+        if isinstance(sys.stderr, _Router):
+            sys.stderr = sys.stderr.original
+
+
+def _route_streams() -> None:
+    if not isinstance(sys.stdout, _Router):
+        sys.stdout = _Router(sys.stdout, 1)
+        sys.stderr = _Router(sys.stderr, 2)
+
+
+def _flush_replaced_streams() -> None:
+    """Flush the buffered wrappers that a job has put around the standard streams."""
+    for stream in (sys.stdout, sys.stderr):
+        if not isinstance(stream, _Router):
+            with contextlib.suppress(Exception):
+                stream.flush()
+
+
+def _append(buffer: OutputBuffer, text: str) -> None:
+    if _is_forked:
+        os.write(2, text.encode(errors="replace"))
+        return
+    if _descriptors is not None:
+        _descriptors.drain()  # keeps the order with the output of a child process
+    buffer.write(text)
+
+
+# Half a line could show half a secret, which masking by value would not find.
+def _up_to_line_end(text: str) -> str:
+    end = text.rfind("\n", max(0, len(text) - _MAX_LINE_LENGTH))
+    return text if end < 0 else text[: end + 1]
+
+
+def _from_line_start(text: str) -> str:
+    start = text.find("\n", 0, _MAX_LINE_LENGTH)
+    return text if start < 0 else text[start + 1 :]
+
+
+def _active_buffer() -> OutputBuffer | None:
+    buffer = _active.get()
+    # A thread that outlived its run still carries the run's context.
+    return None if buffer is None or buffer.is_closed or _in_log_handler.get() else buffer
+
+
+class _Router(io.TextIOBase):
+    """A text stream that writes to the active run, or to the stream it replaced."""
+
+    mode = "w"
+    line_buffering = write_through = True
+
+    def __init__(self, original: Any, descriptor: int) -> None:
+        super().__init__()
+        self._descriptor = descriptor
+        self.name = "<stdout>" if descriptor == 1 else "<stderr>"
+        self.original = original
+        self.buffer = _BinaryRouter(self)
+
+    @property
+    def encoding(self) -> str:  # type: ignore[override]
+        return "utf-8"
+
+    @property
+    def errors(self) -> str:  # type: ignore[override]
+        return "replace"
+
+    def write(self, text: str) -> int:
+        if not isinstance(text, str):
+            raise TypeError(f"write() argument must be str, not {type(text).__name__}")
+        buffer = _active_buffer()
+        if buffer is not None:
+            _append(buffer, text)
+        elif self.original is not None:
+            self.original.write(text)
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:  # type: ignore[override]
+        for line in lines:
+            self.write(line)
+
+    def flush(self) -> None:
+        if _active_buffer() is None and self.original is not None:
+            self.original.flush()
+
+    def writable(self) -> bool:
+        return True
+
+    def isatty(self) -> bool:
+        return _active_buffer() is None and self.original is not None and self.original.isatty()
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def detach(self) -> Any:
+        """Return the binary stream, but stay usable for later runs."""
+        return self.buffer
+
+    def reconfigure(self, **options: Any) -> None:
+        """Accept any options: a run's output is always unbuffered UTF-8."""
+
+    def close(self) -> None:
+        """Stay open: one run must not close the output of the others."""
+
+
+class _BinaryRouter(io.RawIOBase):
+    """``sys.stdout.buffer`` of a router: bytes are read as UTF-8."""
+
+    def __init__(self, router: _Router) -> None:
+        super().__init__()
+        self._router = router
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        if _active_buffer() is None and hasattr(self._router.original, "buffer"):
+            return int(self._router.original.buffer.write(data))
+        self._router.write(codecs.decode(bytes(data), "utf-8", "replace"))
+        return len(data)
+
+    def flush(self) -> None:
+        self._router.flush()
+
+    def fileno(self) -> int:
+        return self._router.fileno()
+
+    def close(self) -> None:
+        """Stay open, as the router does."""
+
+
+def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., None]:
+    """Copy each record to the active run, on its way to the handlers.
+
+    A root handler would miss loggers that do not propagate, turn ``basicConfig()`` into a no-op
+    and be removed by ``dictConfig()``.
+    """
+
+    def capture_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
+        buffer = _active_buffer()
+        if buffer is not None and buffer.takes_records:
+            _capture_record(buffer, record)
+        token = _in_log_handler.set(True)
+        try:
+            call_handlers(logger, record)
+        finally:
+            _in_log_handler.reset(token)
+
+    return capture_and_call
+
+
+_PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *inheritance.PATCHES)
+
+
+def _capture_record(buffer: OutputBuffer, record: logging.LogRecord) -> None:
+    """Copy the record to the buffer, and mask its secrets for the project's handlers."""
+    exc_text = record.exc_text
+    try:
+        text = _FORMATTER.format(record)
+    except RunStopped:
+        raise  # from a signal that arrived just now
+    except Exception:  # noqa: BLE001 - the project's handlers report the malformed record
+        return
+    _append(buffer, text + "\n")
+    if buffer.mask(text) == text:
+        record.exc_text = exc_text  # the project's formatter may render tracebacks differently
+        return
+    record.exc_text = record.exc_text and buffer.mask(record.exc_text)
+    record.message = buffer.mask(record.message)
+    if not isinstance(record.msg, dict):  # structlog's formatter needs its dictionary
+        record.msg, record.args = record.message, ()

@@ -1,0 +1,91 @@
+"""Store the progress, checkpoints and output of running jobs, without changing their state.
+
+``tokens`` maps run ids to (fencing token, owner token). Runs that are no longer running with those
+tokens are ignored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import Any
+
+from django.db import connection, transaction
+
+from distcron_app.database.bulk import update_instances
+from distcron_app.database.exact_json import pack
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.lifecycle.attempts.output import store_output
+from distcron_app.lifecycle.attempts.ownership import lock_owned
+from distcron_app.models import Run, RunOutput
+
+Tokens = Mapping[int, tuple[int, str]]
+
+
+def report_progress(progress: Mapping[int, tuple[float, str]], tokens: Tokens) -> None:
+    """Store each run's (percent, message)."""
+    with transaction.atomic():
+        rows = [
+            Run(pk=pk, progress_percent=progress[pk][0], progress_message=progress[pk][1][:200])
+            for pk in _lock_running(progress, tokens)
+        ]
+        update_instances(rows, ["progress_percent", "progress_message"])
+
+
+def store_checkpoints(
+    checkpoints: Mapping[int, Any], tokens: Tokens, *, as_text: bool = False
+) -> None:
+    """Store each run's checkpoint for later attempts. ``as_text`` suits any encoding."""
+    is_mysql = connection.display_name == "MySQL"
+    with transaction.atomic():
+        rows = [
+            Run(pk=pk, checkpoint=pack(checkpoints[pk], rounds_floats=is_mysql, as_text=as_text))
+            for pk in _lock_running(checkpoints, tokens)
+        ]
+        update_instances(rows, ["checkpoint"])
+
+
+def store_live_output(outputs: Mapping[int, str], tokens: Tokens) -> None:
+    """Store the output so far. The final output replaces it."""
+    with transaction.atomic():
+        store_output(
+            [RunOutput(run_id=pk, output=outputs[pk]) for pk in _lock_running(outputs, tokens)]
+        )
+
+
+def record_lease_lost(causes: Mapping[int, str], tokens: Tokens) -> None:
+    """Record why each run lost its lease. This does not affect its outcome."""
+    with transaction.atomic():
+        rows = [
+            Run(pk=pk, details={"lease_lost": causes[pk][:200]})
+            for pk in _lock_running(causes, tokens)
+        ]
+        update_instances(rows, ["details"])
+
+
+def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
+    """Move each attempt's start to the time at which its job began. Repeating it is harmless.
+
+    This includes a transactional run, which has committed its own success.
+    """
+    with transaction.atomic():
+        owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])
+        fields = ["started_at", "first_started_at"]
+        rows = list(Run.objects.filter(pk__in=owned).only(*fields, "attempt", "finished_at"))
+        for run in rows:
+            start = min(starts[run.pk], run.finished_at or starts[run.pk])
+            run.started_at = max(start, run.started_at or start)
+            if run.attempt == 1:
+                run.first_started_at = run.started_at
+        update_instances(rows, fields)
+
+
+def record_timeout_exceeded(tokens: Tokens) -> None:
+    """Set ``over_limit_at`` to the current time."""
+    with transaction.atomic():
+        running = _lock_running(tokens, tokens)
+        Run.objects.filter(pk__in=running).update(over_limit_at=DatabaseNow())
+
+
+def _lock_running(run_ids: Iterable[int], tokens: Tokens) -> list[int]:
+    return lock_owned({pk: tokens[pk] for pk in run_ids if pk in tokens}, [Run.State.RUNNING])

@@ -1,0 +1,110 @@
+"""Load claimed runs with the data needed to execute them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from uuid import UUID
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.database.exact_json import unpack
+from distcron_app.jobs.context import ParentRun
+from distcron_app.lifecycle.chains import parent_runs
+from distcron_app.lifecycle.types import (
+    SNAPSHOT_COLUMNS,
+    ClaimedRun,
+    EndedAttempt,
+    ScheduleSnapshot,
+    new_claimed_run,
+)
+from distcron_app.models import (
+    Attempt,
+    Run,
+    RunQuerySet,
+    Schedule,
+)
+
+# A run's own copy of a snapshot field takes precedence over its schedule's current value.
+_FROM_RUN = tuple(name for name in ScheduleSnapshot._fields if hasattr(Run, name))
+_FROM_SCHEDULE = {
+    name: column
+    for name, column in zip(ScheduleSnapshot._fields, SNAPSHOT_COLUMNS, strict=True)
+    if name not in _FROM_RUN
+}
+# The fields that ``to_claimed_runs`` reads. Any other would cost a query if it were deferred.
+RUN_FIELDS = (
+    *("id", *_FROM_RUN),
+    *Run.SCHEDULED_TIME_FIELDS,
+    *("state", "reason", "attempt"),
+    *("recoveries", "fencing_token", "owner_token", "checkpoint", "first_started_at"),
+    "backfill_id",
+)
+SCHEDULE_FIELDS = ("id", *_FROM_SCHEDULE.values())
+
+
+def committed_claims(owner_tokens: Collection[str], node_id: UUID) -> list[ClaimedRun]:
+    """Return the runs that were committed with these owner tokens.
+
+    Use this after losing the connection during COMMIT: a missing claim was not committed.
+    """
+    rows = Run.objects.filter(
+        owner_token__in=list(owner_tokens), node_id=node_id, state__in=Run.ACTIVE_STATES
+    )
+    return claimed_runs(rows)
+
+
+def claimed_runs(rows: RunQuerySet) -> list[ClaimedRun]:
+    """Load active runs with the data needed to execute them."""
+    return to_claimed_runs(rows.select_related("schedule"))
+
+
+def to_claimed_runs(runs: Iterable[Run]) -> list[ClaimedRun]:
+    """Convert runs whose schedules are loaded, using at most two queries."""
+    runs = list(runs)
+    parents = parent_runs(runs)
+    earlier = _newest_attempts([run.pk for run in runs if _has_ended_attempts(run)])
+    return [_to_claimed_run(run, parents.get(run.pk), earlier.get(run.pk)) for run in runs]
+
+
+def _has_ended_attempts(run: Run) -> bool:
+    return run.attempt > (1 if run.state == Run.State.RUNNING else 0)
+
+
+def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EndedAttempt]:
+    """Return the latest finished attempt of each run, using at most one query."""
+    if not run_ids:
+        return {}
+    rows = Attempt.objects.filter(run__in=inline_ids(run_ids)).order_by("fencing_token")
+    columns = ("run", "number", "node__name", "reason", "progress_percent", "progress_message")
+    return {
+        run_id: EndedAttempt(
+            number=number,
+            node=node or "",
+            reason=reason,
+            progress_percent=percent,
+            progress_message=message,
+        )
+        for run_id, number, node, reason, percent, message in rows.values_list(*columns)
+    }
+
+
+def _to_claimed_run(run: Run, parent: ParentRun | None, earlier: EndedAttempt | None) -> ClaimedRun:
+    schedule = run.schedule or Schedule()
+    values = {name: getattr(schedule, column) for name, column in _FROM_SCHEDULE.items()}
+    values |= {name: getattr(run, name) for name in _FROM_RUN}
+    values["schedule_id"] = run.schedule_id or 0
+    return new_claimed_run(
+        run_id=run.pk,
+        scheduled_at=run.scheduled_time,
+        due_at=run.due_at,
+        state=run.state,
+        attempt=run.attempt,
+        recoveries=run.recoveries,
+        fencing_token=run.fencing_token,
+        owner_token=run.owner_token,
+        checkpoint=unpack(run.checkpoint),
+        earlier=earlier,
+        first_started_at=run.first_started_at if run.attempt else None,
+        parent=parent,
+        had_to_wait=run.reason == Run.Reason.OVERLAP or run.backfill_id is not None,
+        schedule=ScheduleSnapshot(**values),
+    )

@@ -1,0 +1,235 @@
+"""Claim queued runs."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.db import connection, transaction
+
+from distcron_app.conf import current_environment
+from distcron_app.database.bulk import update_instances
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
+from distcron_app.lifecycle.chains import queue_followers
+from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
+from distcron_app.lifecycle.nodes import claim_time
+from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.admission import Admission, admit, uncount
+from distcron_app.lifecycle.policies.overlap import (
+    OVERLAP_FIELDS,
+    OpenRuns,
+    OverlapAction,
+    Scope,
+    ScopeIndex,
+    open_runs,
+    overlap_action,
+    replace_runs,
+)
+from distcron_app.lifecycle.policies.scope_locks import lock_scopes
+from distcron_app.lifecycle.types import (
+    Claimed,
+    ClaimedRun,
+    SkippedRun,
+)
+from distcron_app.models import (
+    Backfill,
+    Run,
+    Schedule,
+)
+
+
+def claim_queued(
+    owner_tokens: Mapping[int, str], node_id: UUID, *, only_if_active: Collection[int] = ()
+) -> Claimed:
+    """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens.
+
+    A run stays queued while its scope is at the concurrency limit, or its backfill is. A run
+    delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
+    paused meanwhile. Scopes and schedules are locked first, as in ``claim``, so each function sees
+    the other's runs.
+
+    The node has no lock or slot for the run ids in ``only_if_active``. They are never claimed, but
+    get their overlap decision if another run is in their way.
+    """
+    if not owner_tokens:
+        return Claimed()
+    queued = Run.objects.here().filter(pk_in(owner_tokens), state="queued")
+    candidates = list(queued.values_list("pk", "schedule_id", "concurrency_key", "backfill_id"))
+    keys = {key for _pk, _schedule_id, key, _backfill in candidates if key}
+    with transaction.atomic():
+        locked_keys = {"", *lock_scopes(keys)}
+        rows = {
+            pk: schedule_id for pk, schedule_id, key, _backfill in candidates if key in locked_keys
+        }
+        schedules = _lock_schedules(set(rows.values()))
+        if not schedules or (now := claim_time(node_id)) is None:
+            return Claimed()
+        counts = open_runs(
+            [Scope(pk or 0, key) for _id, pk, key, _backfill in candidates if key in locked_keys]
+        )
+        backfills = _backfills(backfill for *_rest, backfill in candidates)
+        run_ids = [pk for pk, schedule_id in rows.items() if schedule_id in schedules]
+        locked = (
+            Run.objects.select_for_update(skip_locked=_can_skip_locked())
+            .filter(pk_in(run_ids), state="queued", due_at__lte=now)
+            .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
+            .order_by("id")
+        )
+        batch = _Batch(schedules, counts, backfills, now)
+        for run in locked:
+            batch.decide(run, may_claim=run.pk not in only_if_active)
+        return batch.write(owner_tokens, node_id)
+
+
+class _Batch:
+    """The decisions for locked runs, each of which counts against the next."""
+
+    def __init__(
+        self,
+        schedules: Mapping[int, Schedule],
+        counts: dict[Scope, OpenRuns],
+        backfills: dict[int, Backfill],
+        now: datetime,
+    ) -> None:
+        self.schedules, self.counts, self.backfills = schedules, counts, backfills
+        self.backfill_counts = Counter(active_counts(backfills))
+        self.scopes = ScopeIndex(counts)
+        self.now = now
+        self.claimed: list[Run] = []
+        self.decided: list[Run] = []
+        self.replacing: dict[Scope, tuple[OverlapAction, OpenRuns]] = {}
+
+    def decide(self, run: Run, *, may_claim: bool) -> None:
+        """Claim the run, skip it or leave it queued."""
+        schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
+        backfill_id = run.backfill_id or 0
+        if run.is_undecided and schedule.state == Schedule.State.PAUSED:
+            self._skip(run, Run.Reason.PAUSED, None)
+            return
+        if run.waits_in_backfill and not backfill_may_start(
+            self.backfills[backfill_id], existing, self.backfill_counts[backfill_id]
+        ):
+            return
+        if run.is_jitter_pending:
+            admission = admit(schedule, existing, due_at=run.due_at, now=self.now)
+            action = admission.action
+            if may_claim or action != "start":
+                self._apply(run, admission, existing)
+        else:
+            action = overlap_action(schedule, existing, has_begun=run.attempt > 0, was_queued=True)
+        if may_claim and action == "start":
+            self.claimed.append(run)
+            self._count_as_active(run)
+            self.backfill_counts[backfill_id] += 1
+
+    def write(self, owner_tokens: Mapping[int, str], node_id: UUID) -> Claimed:
+        """Store the decisions, and queue the followers of the runs that they ended."""
+        schedules, now = self.schedules, self.now
+        runs = _write_queued_claims(self.claimed, schedules, owner_tokens, node_id, now)
+        # Before the replacing runs are stored as waiting, or they would replace themselves.
+        replaced = replace_runs(self.replacing, now)
+        update_instances(self.decided, ["state", "reason", "details", "finished_at"])
+        skipped = [run for run in self.decided if run.state == Run.State.SKIPPED]
+        uncount([*replaced, *skipped], now)
+        reported = tuple(_to_skipped_run(run, schedules[run.schedule_id or 0]) for run in skipped)
+        catching_up.mark_skips(catching_up.blockers_of(reported))
+        followers_skipped = queue_followers([run.pk for run in (*replaced, *skipped)])
+        return Claimed(
+            runs=tuple(runs), skipped=reported, also_skipped=len(replaced) + followers_skipped
+        )
+
+    def _apply(self, run: Run, admission: Admission, existing: OpenRuns) -> None:
+        scope = _scope_of(run)
+        if admission.replaces:
+            self.replacing[scope] = (admission.action, existing)
+        if admission.action == "skip":
+            self._skip(run, admission.reason, admission.details)
+        elif admission.action == "queue":
+            run.reason, run.details = admission.reason, admission.details
+            self.decided.append(run)
+            self.counts[scope] = dataclasses.replace(existing, waiting=existing.waiting + 1)
+
+    def _count_as_active(self, run: Run) -> None:
+        """Add a claimed run to the counts that the rest of the batch is checked against."""
+        added = 0 if run.attempt else 1
+        for scope in self.scopes.affected_by(_scope_of(run)):
+            existing = self.counts[scope]
+            self.counts[scope] = OpenRuns(
+                active=existing.active + added,
+                executing=existing.executing + 1,
+                backfilling=existing.backfilling + (added if run.backfill_id else 0),
+                blocked_by=existing.blocked_by or run.pk,
+                waiting=existing.waiting,
+            )
+
+    def _skip(self, run: Run, reason: str, details: dict[str, Any] | None) -> None:
+        run.state, run.reason, run.details = Run.State.SKIPPED, reason, details
+        run.finished_at = self.now
+        self.decided.append(run)
+
+
+def _backfills(ids: Iterable[int | None]) -> dict[int, Backfill]:
+    backfill_ids = {pk for pk in ids if pk is not None}
+    return (
+        Backfill.objects.filter(pk_in(backfill_ids)).only("overlap", "most_active").in_bulk()
+        if backfill_ids
+        else {}
+    )
+
+
+def _scope_of(run: Run) -> Scope:
+    return Scope(run.schedule_id or 0, run.concurrency_key)
+
+
+def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
+    return SkippedRun(
+        run_id=run.pk or 0,
+        schedule_key=schedule.key,
+        scheduled_at=run.scheduled_time,
+        reason=run.reason,
+        details=run.details,
+    )
+
+
+def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]:
+    """Lock the available schedules in key order."""
+    rows = (
+        Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
+        .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
+        .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, "state", "fencing_token")
+        .order_by("pk")
+    )
+    return {schedule.pk: schedule for schedule in rows}
+
+
+def _can_skip_locked() -> bool:
+    return connection.features.has_select_for_update_skip_locked
+
+
+def _write_queued_claims(
+    runs: Sequence[Run],
+    schedules: Mapping[int, Schedule],
+    owner_tokens: Mapping[int, str],
+    node_id: UUID,
+    now: datetime,
+) -> list[ClaimedRun]:
+    environment = current_environment().name or None
+    for run in runs:
+        schedule = schedules[run.schedule_id or 0]
+        schedule.fencing_token += 1
+        run.schedule = schedule
+        run.state = Run.State.CLAIMED
+        run.fencing_token = schedule.fencing_token
+        run.owner_token = owner_tokens[run.pk]
+        run.node_id, run.environment = node_id, environment
+        run.claimed_at = now
+    update_instances([schedules[run.schedule_id or 0] for run in runs], ["fencing_token"])
+    update_instances(
+        runs, ["state", "fencing_token", "owner_token", "node_id", "environment", "claimed_at"]
+    )
+    return to_claimed_runs(runs)

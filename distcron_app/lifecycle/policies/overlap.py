@@ -1,0 +1,241 @@
+"""Overlap policies: start, queue or skip a run, depending on the open runs in its scope."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime
+from typing import Any, Literal, NamedTuple
+
+from django.db import models
+
+from distcron_app.database.bulk import inline_ids, update_instances
+from distcron_app.database.exact import ExactText
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.models import Run, RunQuerySet, Schedule
+
+# Stored in Run.cancel_cause and matched for translation, so the text must not change.
+REPLACE_CAUSE = "a newer occurrence replaces it"
+
+OverlapAction = Literal["start", "queue", "skip"]
+# The fields of a schedule that ``overlap_action`` reads.
+OVERLAP_FIELDS = ("kind", "overlap", "max_active", "max_queued")
+
+
+# Manual and backfill runs do not count towards the queue limit.
+_IN_QUEUE = models.Q(
+    state=Run.State.QUEUED,
+    attempt=0,
+    reason=Run.Reason.OVERLAP,
+    trigger__in=[Run.Trigger.TIMETABLE, Run.Trigger.CHAIN],
+)
+
+
+class Scope(NamedTuple):
+    """The group of runs that may overlap: those of a schedule or of a concurrency key."""
+
+    schedule_id: int
+    key: str = ""
+
+    def counts_for(self, scope: Scope) -> bool:
+        """Return whether a run in this scope counts towards the limits of ``scope``."""
+        if scope.key and self.key:
+            return scope.key == self.key
+        return scope.schedule_id == self.schedule_id
+
+
+class ScopeIndex:
+    """Finds the scopes that a run counts for, without comparing it with every scope of a batch."""
+
+    def __init__(self, scopes: Iterable[Scope]) -> None:
+        # By schedule id and by concurrency key.
+        self._scopes: dict[int | str, list[Scope]] = {}
+        for scope in scopes:
+            self._scopes.setdefault(scope.schedule_id, []).append(scope)
+            if scope.key:
+                self._scopes.setdefault(scope.key, []).append(scope)
+
+    def affected_by(self, run_scope: Scope) -> set[Scope]:
+        """Return the scopes towards whose limits a run in ``run_scope`` counts."""
+        related = (
+            *self._scopes.get(run_scope.schedule_id, ()),
+            *self._scopes.get(run_scope.key, ()),
+        )
+        return set(filter(run_scope.counts_for, related))
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class OpenRuns:
+    """Counts of a scope's open runs, excluding queued backfill runs.
+
+    ``executing`` (claimed or running) and ``backfilling`` are subsets of ``active``. ``blocked_by``
+    is the id of the oldest active run, or else of the oldest waiting one.
+    """
+
+    active: int = 0
+    executing: int = 0
+    backfilling: int = 0
+    blocked_by: int | None = None
+    waiting: int = 0
+
+    @property
+    def skip_details(self) -> dict[str, Any]:
+        """Return the ``details`` of a run that is skipped because of these runs."""
+        details = {"blocked_by": self.blocked_by}
+        return details | ({"waiting": self.waiting} if self.waiting else {})
+
+
+def overlap_action(
+    schedule: Schedule, runs: OpenRuns, *, has_begun: bool = False, was_queued: bool = False
+) -> OverlapAction:
+    """Return whether to start, queue or skip a run. Runs no query.
+
+    A run that ``has_begun`` counts as active while it waits for a retry. Only executing runs block
+    it, or waiting retries would block each other forever. A new run goes to the back of the queue,
+    unlike one that ``was_queued``. If only backfill runs are blocking, one occurrence may wait
+    under any policy, so that a backfill does not displace scheduled runs.
+    """
+    limit, policy = schedule.active_limit, schedule.effective_overlap
+    overtakes = bool(runs.waiting) and policy in _FIFO_POLICIES and not was_queued
+    blocking = runs.executing if has_begun else runs.active
+    if limit is None or (blocking < limit and not overtakes):
+        return "start"
+    queue_limits: dict[str, int] = {
+        Schedule.Overlap.QUEUE_ONE: 1,
+        Schedule.Overlap.QUEUE_ALL: schedule.max_queued,
+        # Always has room, because it replaces the waiting runs.
+        Schedule.Overlap.REPLACE: runs.waiting + 1,
+    }
+    queue_limit = queue_limits.get(policy, 0)
+    if runs.active - runs.backfilling - has_begun < limit:
+        queue_limit = max(queue_limit, 1)
+    return "queue" if runs.waiting < queue_limit else "skip"
+
+
+_FIFO_POLICIES = (Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.QUEUE_ALL)
+
+
+def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
+    """Count the open runs of each scope, using one query, or two with concurrency keys.
+
+    A scope without a key covers all runs of its schedule. A scope with a key covers the runs of any
+    schedule with that key, and its own schedule's runs that have none.
+    """
+    keys = {scope.key for scope in scopes if scope.key}
+    own = _count_open_runs("schedule_id", inline_ids({scope.schedule_id for scope in scopes}))
+    shared = _count_open_runs("concurrency_key", keys) if keys else {}
+    return {
+        scope: _sum_counts(
+            each
+            for each in (
+                *(row for row in own.get(scope.schedule_id, ()) if not (scope.key and row.key)),
+                *(shared.get(scope.key, ()) if scope.key else ()),
+            )
+        )
+        for scope in scopes
+    }
+
+
+def runs_in_scope(scope: Scope) -> RunQuerySet:
+    """Return the runs that ``open_runs`` counts for ``scope``."""
+    own = models.Q(schedule=scope.schedule_id)
+    if scope.key:
+        # The first condition uses the index; the second ignores the collation.
+        same = models.Q(concurrency_key=scope.key, exactly=ExactText(models.Value(scope.key)))
+        own = same | (own & models.Q(concurrency_key=""))
+    return Run.objects.open().annotate(exactly=ExactText("concurrency_key")).filter(own)
+
+
+class _RunCounts(NamedTuple):
+    key: str
+    active: int
+    executing: int
+    backfilling: int
+    first: int | None
+    waiting: int
+    first_waiting: int | None
+
+
+def _sum_counts(counted: Iterable[_RunCounts]) -> OpenRuns:
+    rows = list(counted)
+    active_ids = [row.first for row in rows if row.first is not None]
+    waiting_ids = [row.first_waiting for row in rows if row.first_waiting is not None]
+    return OpenRuns(
+        active=sum(row.active for row in rows),
+        executing=sum(row.executing for row in rows),
+        backfilling=sum(row.backfilling for row in rows),
+        blocked_by=min(active_ids or waiting_ids, default=None),
+        waiting=sum(row.waiting for row in rows),
+    )
+
+
+def _count_open_runs(column: str, values: object) -> dict[Any, list[_RunCounts]]:
+    """Count open runs by ``column``, with one entry per schedule and concurrency key.
+
+    Keys are compared exactly, regardless of the collation.
+    """
+    is_active = ~models.Q(state=Run.State.QUEUED) | models.Q(attempt__gt=0)
+    rows = (
+        Run.objects.open()
+        .filter(**{f"{column}__in": values})
+        .order_by()
+        .annotate(exactly=ExactText("concurrency_key"))
+        .values_list("schedule_id", "concurrency_key", "exactly")
+        .annotate(
+            active=models.Count("id", filter=is_active),
+            executing=models.Count("id", filter=~models.Q(state=Run.State.QUEUED)),
+            backfilling=models.Count("id", filter=is_active & models.Q(backfill__isnull=False)),
+            first=models.Min("id", filter=is_active),
+            waiting=models.Count("id", filter=_IN_QUEUE),
+            first_waiting=models.Min("id", filter=_IN_QUEUE),
+        )
+    )
+    grouped: dict[Any, list[_RunCounts]] = {}
+    for schedule_id, key, _exactly, *counts in rows:
+        name = schedule_id if column == "schedule_id" else key
+        grouped.setdefault(name, []).append(_RunCounts(key, *counts))
+    return grouped
+
+
+# Chained runs that are not claimed yet are replaced too.
+_IS_REPLACEABLE = _IN_QUEUE | models.Q(
+    state=Run.State.QUEUED, attempt=0, reason=Run.Reason.NONE, trigger=Run.Trigger.CHAIN
+)
+_IS_STOPPABLE = models.Q(state__in=Run.ACTIVE_STATES, cancel_requested_at=None, backfill=None)
+
+
+def replace_runs(
+    overlapped: Mapping[Scope, tuple[OverlapAction, OpenRuns]], now: datetime
+) -> list[Run]:
+    """Apply the "replace" policy: ask blocking runs to stop, and skip and return waiting ones.
+
+    Queued manual runs and backfill runs are kept, since a newer occurrence is no substitute for
+    them. The number of statements does not depend on the number of scopes.
+    """
+    if not overlapped:
+        return []
+    index = ScopeIndex(overlapped)
+    affected = Run.objects.open().filter(_IS_REPLACEABLE | _IS_STOPPABLE).order_by()
+    rows = affected.values_list("pk", "state", "schedule_id", "concurrency_key")
+    blockers: dict[int, int | None] = {}
+    stopping: list[int] = []
+    for pk, state, schedule_id, key in (
+        *rows.filter(schedule__in=inline_ids({scope.schedule_id for scope in overlapped})),
+        *rows.filter(concurrency_key__in={scope.key for scope in overlapped if scope.key}),
+    ):
+        for scope in index.affected_by(Scope(schedule_id or 0, key)):
+            action, runs = overlapped[scope]
+            if state == Run.State.QUEUED:
+                blockers[pk] = runs.blocked_by if runs.active else None
+            if action == "queue":
+                stopping.append(pk)  # also if it is queued, since it may be claimed meanwhile
+    waiting = Run.objects.select_for_update().filter(pk_in(blockers), _IS_REPLACEABLE)
+    skipped = list(waiting.only("schedule", "trigger").order_by("pk")) if blockers else []
+    for run in skipped:
+        run.state, run.reason, run.finished_at = Run.State.SKIPPED, Run.Reason.OVERLAP, now
+        run.details = {"blocked_by": blockers[run.pk], "replaced": True}
+    update_instances(skipped, ["state", "reason", "finished_at", "details"])
+    if stopping:
+        active = Run.objects.filter(pk_in(stopping), _IS_STOPPABLE)
+        active.update(cancel_requested_at=now, cancel_cause=REPLACE_CAUSE)
+    return skipped

@@ -1,0 +1,544 @@
+"""Claim due work: read it, select a batch, plan it, acquire its locks and write the claims.
+
+Every step handles the whole batch: one read, one lock call per level and one transaction, whether
+one schedule is due or a thousand. A node that loses a lock race sends no claim for that schedule.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import operator
+import random
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from uuid import UUID
+
+from distcron_app import lifecycle
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
+from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
+from distcron_app.lifecycle.repairs.rejected import fail_queued
+from distcron_app.locks import is_scope_lock
+from distcron_app.models import Schedule
+from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
+from distcron_app.scheduler.claiming.planner import Planner
+from distcron_app.scheduler.due import (
+    HEAD_START,
+    READ_AHEAD,
+    READ_AHEAD_BUSY,
+    DueReader,
+    DueSchedule,
+    QueuedRun,
+)
+from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
+from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
+from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
+
+# The wait after meeting locked rows, or losing every lock race in a backlog. Other work is
+# available right away.
+BACKLOG_BACKOFF_SECONDS = 0.02
+# How long a late run waits for its predecessor before the overlap policy applies.
+OVERLAP_GRACE_SECONDS = 0.5
+# The most batches of queued runs that one poll reads, since other nodes may take the first ones.
+MAX_QUEUED_BATCHES = 3
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Tick:
+    """The result of one poll for due schedules."""
+
+    claimed: Claimed = dataclasses.field(default_factory=Claimed)
+    # Schedule keys.
+    lost_races: tuple[str, ...] = ()
+    invalid: tuple[str, ...] = ()
+    lag_seconds: float = 0.0
+    # Until the next known scheduled time, at most one poll interval.
+    wait_seconds: float = 0.0
+
+
+class Dispatcher:
+    """Claims due schedules and queued runs for one node.
+
+    Without ``may_start``, no run starts together with its claim, because Celery will execute it.
+    The dispatchers of a node's lanes share one ``gate``. ``ended_runs`` returns the ids of this
+    node's runs whose job has ended and whose outcome is about to be written.
+
+    The methods that claim leave the run ids in ``active_here`` to other nodes, so that this one
+    never executes two attempts with one id at once.
+    """
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        clock: Clock,
+        find_level: FindLevel,
+        leases: LeaseRegistry,
+        may_start: bool = True,
+        lane: Lane = ALL_WORK,
+        gate: LockGate | None = None,
+        ended_runs: Callable[[], Collection[int]] = tuple,
+    ) -> None:
+        self._ended_runs = ended_runs
+        self._config = config
+        self._leases = leases
+        self._may_start = may_start
+        self.gate = gate or LockGate(config, clock, find_level)
+        self._reader = DueReader(config, clock, lane=lane)
+        self._planner = Planner(config, self.gate.level)
+        self._locked_schedules = self._reader.locked_schedules
+        self._locked_runs = self._reader.locked_runs
+        self._filled_capacity = False
+        # The locks of claims whose COMMIT has not been confirmed, by owner token.
+        self._unconfirmed: dict[str, Grant] = {}
+        # As of the last read. Nothing is claimed before the first one.
+        self._database_time = datetime.min.replace(tzinfo=UTC)
+        # Whether the last read found queued runs, even ones that wait for their time or a lock.
+        self.has_queued = False
+        # Whether the last poll had free slots and found no work, not even upcoming work.
+        self.is_idle = False
+        # Until the next queued run is due, at most one poll interval.
+        self.queued_wait_seconds = config.poll_seconds
+
+    @property
+    def is_due(self) -> bool:
+        """Return True if a schedule is known to be due now, without a query."""
+        return self._reader.has_preloaded_due
+
+    @property
+    def seconds_until_due(self) -> float:
+        """Return the time until a schedule is known to become due, or infinity. No query."""
+        return self._reader.preloaded_wait_seconds
+
+    def may_have_work(self) -> bool:
+        """Return False if a poll would find nothing in any lane. One cheap query."""
+        return self._reader.may_have_work(without=self.gate.blocked_levels())
+
+    def tick(
+        self,
+        node_id: UUID,
+        capacity: int,
+        *,
+        reserved: int = 0,
+        shard: Shard = SINGLE_SHARD,
+        active_here: Collection[int] = (),
+    ) -> Tick:
+        """Claim up to ``capacity`` runs of due schedules, highest priority first.
+
+        Up to ``reserved`` more are claimed if they have the reserved priority. A node without
+        capacity handles only the schedules that it is running, because no other node decides
+        their overlaps. Each node starts with its own shard, so lock races are
+        rare. After a DatabaseError, call ``reconcile_claims`` to learn what was committed.
+        """
+        if capacity + reserved <= 0 and self.is_due:
+            # The rest of a burst waits for a slot.
+            return Tick(wait_seconds=HEAD_START.total_seconds())
+        preloaded = self._reader.take_preloaded() if capacity > 0 else []
+        rows = preloaded or self._read_due(capacity, reserved, shard)
+        self.is_idle = capacity > 0 and not (rows or self.has_queued)
+        if not rows:
+            return Tick(
+                wait_seconds=min(self._config.poll_seconds, self._locked_schedules.wait_seconds)
+            )
+        self._database_time = rows[0].now
+        due, wait = self._due_and_wait(rows)
+        selected = self._select_due(due, capacity, reserved, shard)
+        self._filled_capacity = len(selected) >= capacity
+        if preloaded:
+            selected_ids = {row.pk for row in selected}
+            self._reader.keep_preloaded([row for row in rows if row.pk not in selected_ids])
+        if not selected:
+            return Tick(wait_seconds=min(wait, BACKOFF_SECONDS) if due else wait)
+        # Other schedules may have become due since the rows were preloaded.
+        return self._dispatch(
+            selected, node_id, active_here, due_count=len(due), wait=0.0 if preloaded else wait
+        )
+
+    def claim_queued(
+        self,
+        node_id: UUID,
+        capacity: int,
+        *,
+        reserved: int = 0,
+        shard: Shard = SINGLE_SHARD,
+        active_here: Collection[int] = (),
+    ) -> Claimed:
+        """Claim the queued runs (manual, requeued, recovered or backfill) that are due.
+
+        ``capacity`` and ``reserved`` are as in ``tick``. All nodes read the same runs, so a node
+        that gets none of the first batch tries the next one. Even without capacity, it decides
+        the overlaps of its active runs with those whose start jitter has ended.
+        """
+        blocked_levels = self.gate.blocked_levels()
+        self._locked_runs.refresh()
+        batches = min(shard.nodes, MAX_QUEUED_BATCHES)
+        wanted = capacity * batches
+        rows = self._reader.queued(wanted, reserved, without=blocked_levels)
+        backfill_rows = self._reader.backfill_runs(wanted, reserved, without=blocked_levels)
+        # Last, so that the regular runs of the same schedule go first.
+        rows += backfill_rows
+        if capacity <= 0:
+            rows += self._reader.queued_when_full(
+                self._leases.schedules(), scopes=self._holds_scopes, without=blocked_levels
+            )
+        self.has_queued = bool(rows)
+        if rows:
+            self._database_time = rows[0].now
+        waits = [(row.due_at - row.now).total_seconds() for row in rows if row.due_at > row.now]
+        self.queued_wait_seconds = min(
+            self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
+        )
+        due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
+        overlapping = dict.fromkeys(self._select_overlapping(due), "")
+        claimed = self._write_runs(overlapping, node_id) if overlapping else Claimed()
+        for _batch in range(batches):
+            if claimed.runs or not (selected := self._select_queued(due, capacity, reserved)):
+                break
+            claimed = _merge([claimed, self._claim_runs(selected, node_id)])
+            tried = {row.scope for row in selected}
+            due = [row for row in due if row.scope not in tried]
+        if {row.pk for row in backfill_rows} & {run.run_id for run in claimed.runs}:
+            # The backfill's next run may be allowed to start concurrently.
+            self.queued_wait_seconds = 0.0
+        return claimed
+
+    def defer_runs(self, run_ids: Iterable[int], seconds: float) -> None:
+        """Do not claim these queued runs for ``seconds``."""
+        self._locked_runs.writes.defer(run_ids, seconds)
+
+    def reconcile_claims(
+        self, node_id: UUID, *, active_here: Collection[int] = ()
+    ) -> list[ClaimedRun]:
+        """Return the unconfirmed claims that were committed, and release the locks of the rest."""
+        if not self._unconfirmed:
+            return []
+        runs = lifecycle.committed_claims(list(self._unconfirmed), node_id)
+        return list(self._confirm([Claimed(runs=tuple(runs))], active_here).runs)
+
+    @property
+    def _holds_scopes(self) -> bool:
+        return any(map(is_scope_lock, self._leases.names()))
+
+    def _read_due(self, capacity: int, reserved: int, shard: Shard) -> list[DueSchedule]:
+        blocked_levels = self.gate.blocked_levels()
+        self._locked_schedules.refresh()
+        if capacity > 0:
+            return self._reader.schedules(
+                capacity,
+                reserved,
+                ahead=READ_AHEAD_BUSY if self._filled_capacity else READ_AHEAD,
+                without=blocked_levels,
+                shard=shard,
+                at=self._database_time,
+            )
+        return self._reader.schedules_when_full(
+            self._leases.schedules(),
+            scopes=self._holds_scopes,
+            urgent=reserved > 0,
+            without=blocked_levels,
+        )
+
+    def _due_and_wait(self, rows: Sequence[DueSchedule]) -> tuple[list[DueSchedule], float]:
+        """Return the rows that can be decided now, and the seconds until another one can."""
+        now = rows[0].now
+        due = [row for row in rows if row.next_run_at <= now]
+        upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
+        wait = self._reader.seconds_until(min(upcoming)) if upcoming else self._config.poll_seconds
+        wait = min(wait, self._locked_schedules.wait_seconds)
+        if finishing := self._finishing(due):
+            return [row for row in due if row.lock_name not in finishing], 0.0
+        return due, wait
+
+    def _finishing(self, due: Sequence[DueSchedule | QueuedRun]) -> set[str]:
+        """Return the locks of due work that an ended job still holds, which is no overlap."""
+        held = self._leases.names().keys() & (row.lock_name for row in due)
+        return held and held & self._leases.names_of(self._ended_runs())
+
+    def _select_due(
+        self, due: Sequence[DueSchedule], capacity: int, reserved: int, shard: Shard
+    ) -> list[DueSchedule]:
+        held, blocked = self._leases.names(), self._locked_schedules.writes.waiting()
+        delays = self._leases.start_delays() if self._config.trigger_interval_seconds else {}
+        free: list[DueSchedule] = []
+        overlapping: list[DueSchedule] = []
+        for row in due:
+            if row.pk in blocked:
+                continue
+            if row.lock_name in held:
+                delay = delays.get(row.lock_name, 0.0)
+                if not _waits_for_predecessor(
+                    row.next_run_at, row.now, held[row.lock_name], delay, self._config
+                ):
+                    overlapping.append(row)
+            elif not self.gate.is_backing_off(row):
+                free.append(row)
+        if len(free) > min(capacity, self._config.slots):
+            free = self._prefer_own_shard(free, shard)
+            random.shuffle(free)
+        if not reserved:
+            return overlapping + _highest_priority(free, capacity)
+        urgent = _highest_priority(filter(self._is_urgent, free), capacity + reserved)
+        room = min(capacity, capacity + reserved - len(urgent))
+        others = _highest_priority((row for row in free if not self._is_urgent(row)), room)
+        return overlapping + urgent + others
+
+    def _prefer_own_shard(self, rows: list[DueSchedule], shard: Shard) -> list[DueSchedule]:
+        """Return this node's shard or, if that is empty, the rows that other nodes have left.
+
+        Rows above the lowest priority do not wait for a particular node.
+        """
+        index, lowest = shard.part(self._database_time), min(row.priority for row in rows)
+        own = [row for row in rows if row.pk % shard.nodes == index or row.priority > lowest]
+        if own or len(rows) <= self._config.slots:
+            return own or rows
+        return [row for row in rows if row.now - row.next_run_at > HEAD_START]
+
+    def _select_overlapping(self, due: Sequence[QueuedRun]) -> list[QueuedRun]:
+        """Return the first run of each scope whose start jitter ended during a run on this node."""
+        pending = [row for row in due if row.is_jitter_pending]
+        held = self._leases.names() if pending else {}
+        pending = [row for row in pending if row.lock_name in held]
+        if not pending:
+            return []
+        finishing, delays = self._finishing(pending), self._leases.start_delays()
+        selected = [
+            row
+            for name, row in {row.lock_name: row for row in reversed(pending)}.items()
+            if name not in finishing
+            and not _waits_for_predecessor(
+                row.due_at, row.now, held[name], delays.get(name, 0.0), self._config
+            )
+        ]
+        if len(selected) < len(pending):
+            wait = BACKLOG_BACKOFF_SECONDS if selected or finishing else BACKOFF_SECONDS
+            self.queued_wait_seconds = min(self.queued_wait_seconds, wait)
+        return selected
+
+    def _select_queued(
+        self, due: Sequence[QueuedRun], capacity: int, reserved: int
+    ) -> list[QueuedRun]:
+        held = self._leases.names()
+        # Only the first run of each scope. One that waits for a retry still occupies its scope,
+        # so it goes before the others.
+        first = {row.scope: row for row in sorted(reversed(due), key=lambda row: row.attempt > 0)}
+        free = [row for row in due if first[row.scope] is row and row.lock_name not in held]
+        urgent = [row for row in free if self._is_urgent(row)][: capacity + reserved]
+        others = [row for row in free if not self._is_urgent(row)]
+        return urgent + others[: min(capacity, capacity + reserved - len(urgent))]
+
+    def _is_urgent(self, row: DueSchedule | QueuedRun) -> bool:
+        """Return True if the row may use the reserved slots."""
+        return row.priority >= self._config.reserved_priority
+
+    def _dispatch(
+        self,
+        selected: Sequence[DueSchedule],
+        node_id: UUID,
+        active_here: Collection[int],
+        *,
+        due_count: int,
+        wait: float,
+    ) -> Tick:
+        unknown = self._planner.for_other_nodes(selected)
+        if unknown and self._reader.skip_unknown_jobs():
+            wait = 0.0
+        rows = {row.pk: row for row in selected if row.pk not in unknown}
+        decisions, errors = self._planner.decide(list(rows.values()))
+        invalid = self._mark_invalid(rows, errors)
+        claimed, lost_races, rejected, met_locks = self._claim_schedules(
+            decisions, rows, node_id, active_here
+        )
+        may_have_more = due_count > len(rows) or any(decision.run_at for decision in decisions)
+        if may_have_more and (claimed.runs or claimed.skipped):
+            wait = 0.0
+        elif met_locks:
+            wait = min(wait, BACKLOG_BACKOFF_SECONDS)
+        elif lost_races and not claimed.runs:
+            # By then the winners have advanced these schedules.
+            wait = min(
+                wait, BACKLOG_BACKOFF_SECONDS if self._reader.has_backlog else BACKOFF_SECONDS
+            )
+        oldest = min([run.scheduled_at for run in claimed.runs], default=self._database_time)
+        return Tick(
+            claimed=claimed,
+            lost_races=lost_races,
+            invalid=invalid + rejected,
+            lag_seconds=(self._database_time - oldest).total_seconds(),
+            wait_seconds=wait,
+        )
+
+    def _mark_invalid(
+        self, rows: Mapping[int, DueSchedule], reasons: Mapping[int, str]
+    ) -> tuple[str, ...]:
+        """Mark schedules as invalid unless they changed after the read; return the marked keys."""
+
+        def mark(row: DueSchedule) -> bool:
+            unchanged = Schedule.objects.filter(
+                pk=row.pk, version=row.cached.version, next_run_at=row.next_run_at
+            )
+            write = functools.partial(mark_invalid, unchanged, reasons[row.pk])
+            return self._locked_schedules.writes.call(row.pk, write, False)
+
+        return tuple(rows[pk].key for pk in reasons if mark(rows[pk]))
+
+    def _claim_schedules(
+        self,
+        decisions: Sequence[Decision],
+        rows: Mapping[int, DueSchedule],
+        node_id: UUID,
+        active_here: Collection[int],
+    ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...], bool]:
+        """Return the claims, the keys whose lock race was lost, and those that became invalid.
+
+        The last value is True if locked rows were left out.
+        """
+        gate, held = self.gate, self._leases.names()
+        requests = [
+            gate.request_for_schedule(rows[decision.schedule_id], decision.owner_token)
+            for decision in decisions
+        ]
+        acquired = self._acquire(
+            [
+                (request, decision.seen_next_run_at)
+                for decision, request in zip(decisions, requests, strict=True)
+                if request.name not in held
+            ]
+        )
+        admitted: list[Decision] = []
+        lost_races: list[str] = []
+        for decision, request in zip(decisions, requests, strict=True):
+            row, grant = rows[decision.schedule_id], acquired.get(request.owner_token)
+            if grant is None and not gate.may_bypass(request, row.late_seconds):
+                if request.name not in held:
+                    if gate.back_off(row) and request.level.name not in gate.unavailable:
+                        lost_races.append(row.key)
+                    continue
+                # Another run here holds the lock. A strict level allows only an overlap decision.
+                decision = decision._replace(only_if_active=request.level.is_strict)
+            admitted.append(decision)
+            self._unconfirmed[request.owner_token] = grant or request
+        parts: list[Claimed] = []
+        rejected: dict[int, str] = {}
+        self._locked_schedules.writes.write(
+            admitted,
+            lambda batch: parts.append(lifecycle.claim(batch, node_id, may_start=self._may_start)),
+            key=operator.attrgetter("schedule_id"),
+            settle=lambda decision, cause: rejected.update(
+                {decision.schedule_id: REJECTED % cause}
+            ),
+        )
+        # Before the confirmation, so that the claims are reconciled if this fails.
+        invalid = self._mark_invalid(rows, rejected)
+        met_locks = self._locked_schedules.examine(_unclaimed(admitted, rows, parts))
+        if met_locks:
+            self._reader.keep_preloaded([])
+        claimed = self._confirm(parts, active_here)
+        return claimed, tuple(lost_races), invalid, met_locks
+
+    def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
+        requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
+        acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
+        tokens: dict[QueuedRun, str] = {}
+        for row, request in requests.items():
+            grant = acquired.get(request.owner_token)
+            if grant or self.gate.may_bypass(request, (row.now - row.due_at).total_seconds()):
+                tokens[row] = request.owner_token
+                self._unconfirmed[request.owner_token] = grant or request
+        if not tokens:
+            # The holders of the locks are about to release them or to start these runs.
+            self.queued_wait_seconds = min(self.queued_wait_seconds, backoff_seconds())
+        return self._write_runs(tokens, node_id)
+
+    def _write_runs(self, tokens: Mapping[QueuedRun, str], node_id: UUID) -> Claimed:
+        """Claim runs with their owner tokens. One without a token gets only an overlap decision."""
+        unlocked = {row.pk for row, token in tokens.items() if not token}
+        parts: list[Claimed] = []
+        self._locked_runs.writes.write(
+            [(row.pk, token) for row, token in tokens.items()],
+            lambda batch: parts.append(
+                lifecycle.claim_queued(dict(batch), node_id, only_if_active=unlocked)
+            ),
+            key=operator.itemgetter(0),
+            settle=lambda item, cause: fail_queued(item[0], cause),
+        )
+        claimed = {run.run_id for part in parts for run in part.runs}
+        if self._locked_runs.examine(
+            {row.pk: row.concurrency_key for row in tokens if row.pk not in claimed}
+        ):
+            self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
+        return self._confirm(parts)
+
+    def _acquire(self, wanted: Sequence[tuple[Grant, datetime]]) -> dict[str, Grant]:
+        """Acquire locks, each given with its run's due time; return them by owner token."""
+        acquired = self.gate.acquire(request for request, _due_at in wanted)
+        if len(acquired) < len(wanted):
+            # First, so that they are released if the database fails.
+            self._unconfirmed |= acquired
+            self.gate.record_refusals(
+                each for each in wanted if each[0].owner_token not in acquired
+            )
+        return acquired
+
+    def _confirm(self, parts: Sequence[Claimed], active_here: Collection[int] = ()) -> Claimed:
+        """Register the locks of the committed claims and release all others; return the claims."""
+        claimed = _merge(parts)
+        runs = tuple(run for run in claimed.runs if run.run_id not in active_here)
+        if len(runs) < len(claimed.runs):
+            # After a flush or a restore, a new run can get the id of one that is still executing.
+            # The outcome of the old job would be stored as that of the new run.
+            lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in active_here])
+        grants, self._unconfirmed = self._unconfirmed, {}
+        self._leases.hold(
+            [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],
+            since=self._database_time,
+            due_at={run.run_id: run.due_at for run in runs},
+        )
+        self._leases.release(grants.values())
+        return dataclasses.replace(claimed, runs=runs)
+
+
+def _waits_for_predecessor(
+    due_at: datetime, now: datetime, running_since: datetime, delay_seconds: float, config: Config
+) -> bool:
+    """Return True if a run was already due when the active run began a moment ago.
+
+    That is a backlog and not an overlap: after a stall, the runs of a short job execute
+    sequentially. A longer run does count as overlapping, or a slow job would never catch up.
+
+    Runs that have waited for a trigger get its interval to catch up. A later run also waits for
+    as long as the trigger delayed the active one, which overlaps only if it would have anyway.
+    """
+    if (now - due_at).total_seconds() < min(delay_seconds, config.trigger_interval_seconds):
+        return True
+    active_seconds = (now - running_since).total_seconds()
+    limit = OVERLAP_GRACE_SECONDS + config.trigger_interval_seconds
+    return due_at <= running_since and active_seconds <= limit
+
+
+def _highest_priority(rows: Iterable[DueSchedule], count: int) -> list[DueSchedule]:
+    return sorted(rows, key=lambda row: -row.priority)[: max(0, count)]
+
+
+def _unclaimed(
+    decisions: Sequence[Decision], rows: Mapping[int, DueSchedule], parts: Sequence[Claimed]
+) -> dict[int, str]:
+    """Return the concurrency key by schedule id for the decisions without a reported result."""
+    if sum(len(part.runs) for part in parts) == len(decisions):
+        return {}
+    claimed = {run.schedule.schedule_id for part in parts for run in part.runs}
+    skipped = {run.schedule_key for part in parts for run in part.skipped}
+    return {
+        each.schedule_id: each.concurrency_key
+        for each in decisions
+        if each.schedule_id not in claimed and rows[each.schedule_id].key not in skipped
+    }
+
+
+def _merge(parts: Sequence[Claimed]) -> Claimed:
+    return Claimed(
+        runs=tuple(run for part in parts for run in part.runs),
+        skipped=tuple(run for part in parts for run in part.skipped),
+        also_skipped=sum(part.also_skipped for part in parts),
+    )

@@ -1,0 +1,255 @@
+"""Background threads that renew a node's heartbeat and the leases of its runs.
+
+They are separate from each other and from the loop, so a hung database costs no lock and a hung
+Redis no heartbeat. The heartbeat stops if the loop has not run for a whole node lease, because a
+node with a hung loop must look dead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import random
+import threading
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from typing import TypedDict, Unpack
+from uuid import UUID
+
+from django.db import DatabaseError, InterfaceError, connection
+
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.database.deadline import RESPONSE_SECONDS, response_deadline
+from distcron_app.database.failover import follow_primary
+from distcron_app.database.failures import is_lock_timeout
+from distcron_app.jobs.execution.memory import resident_mb
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.nodes import NodeStats
+from distcron_app.scheduler.clocks import DatabaseClock
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
+
+logger = logging.getLogger("distcron.keeper")
+
+# The share of its lease after which a node without an acknowledged heartbeat starts no runs.
+SELF_FENCE_SHARE = 0.8
+RETRY_SECONDS = 0.5
+# Errors for this share of the lease count as an outage, which may have delayed other nodes too.
+# Shorter gaps do not: a connection that is dropped when idle must not hide dead nodes.
+OUTAGE_SHARE = 0.5
+
+
+class LoopStats(TypedDict, total=False):
+    """The figures in a heartbeat that only the node's loop knows."""
+
+    running: int
+    tick_lag_ms: int
+    claimed_last_hour: int
+    alert: str
+
+
+class Heartbeat:
+    """Keeps one node alive. ``on_change`` is called when it is declared dead or loses a lease."""
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        clock: Clock,
+        leases: LeaseRegistry,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._config = config
+        self._clock = clock
+        self._leases = leases
+        self._on_change = on_change
+        self._lock = threading.Lock()
+        self._stop = threading.Event()
+        self._threads: list[threading.Thread] = []
+        self._lost: dict[int, str] = {}
+        self._acknowledged_at = 0.0
+        self._up_since: float | None = None
+        self.has_failed = False
+        self._loop_seen_at = self._hang_logged_for = 0.0
+        self._database_clock = DatabaseClock(clock)
+        self.fenced = False
+        self._stats = LoopStats(running=0, tick_lag_ms=0, claimed_last_hour=0, alert="")
+        self._leases_lost = 0
+        self.shard = nodes.Shard()
+        self.node_id: UUID
+
+    def start(self, node_id: UUID) -> None:
+        """Send heartbeats for ``node_id`` from now on. The first call starts the threads."""
+        now = self._clock.monotonic()
+        with self._lock:
+            self.node_id = node_id
+            self.fenced = False
+            self._acknowledged_at = self._loop_seen_at = now
+            if self._up_since is None:
+                self._up_since = now
+        self._database_clock.measure()
+        if not self._threads:
+            self._threads = [
+                threading.Thread(target=target, name=name, daemon=True)
+                for name, target in (
+                    ("heartbeat", self._heartbeat_loop),
+                    ("leases", self._renewal_loop),
+                )
+            ]
+            for thread in self._threads:
+                thread.start()
+
+    def stop(self) -> None:
+        """Stop the threads. Blocks until they have ended, at most a few seconds."""
+        self._stop.set()
+        for thread in self._threads:
+            thread.join(timeout=5)
+
+    def update_stats(self, **stats: Unpack[LoopStats]) -> None:
+        self._stats.update(stats)
+
+    def mark_loop_alive(self) -> None:
+        self._loop_seen_at = self._clock.monotonic()
+
+    @property
+    def may_claim(self) -> bool:
+        """Return False once a heartbeat is so late that others may soon recover the runs."""
+        share = self._config.node_lease_seconds * SELF_FENCE_SHARE
+        return not self.fenced and self._clock.monotonic() - self._acknowledged_at < share
+
+    @property
+    def database_up_seconds(self) -> float:
+        """Return how long the database has been reachable without an outage.
+
+        This is 0 during an outage, and after a suspension of this process until the next heartbeat.
+        """
+        up_since, now = self._up_since, self._clock.monotonic()
+        if up_since is None or self._is_outage(now - self._acknowledged_at):
+            return 0.0
+        return now - up_since
+
+    def _is_outage(self, gap_seconds: float) -> bool:
+        """Return whether others may not have been able to renew their heartbeats meanwhile."""
+        share = OUTAGE_SHARE if self.has_failed else 1.0
+        return gap_seconds >= share * self._config.node_lease_seconds
+
+    @property
+    def clock_offset_ms(self) -> int:
+        """Return how far the host's clock is behind the database's, in milliseconds."""
+        return round((self.database_time() - self._clock.now()).total_seconds() * 1000)
+
+    def database_time(self) -> datetime:
+        """Return an estimate of the database's time, aware UTC, without a query."""
+        return self._database_clock.now()
+
+    def acknowledged_at(self) -> float:
+        """Return the monotonic time at which the last successful heartbeat was sent."""
+        return self._acknowledged_at
+
+    def check_clock(self, read: Callable[[], datetime]) -> list[float]:
+        """Return the steps of the database's clock since the last call. Raise DatabaseError.
+
+        A step forwards ends every lease at once, so it counts as an outage: other nodes get a
+        full lease to renew theirs.
+        """
+        self._database_clock.measure(read)
+        steps = self._database_clock.take_steps()
+        if any(seconds > 0 for seconds in steps):
+            self._up_since = self._clock.monotonic()
+        return steps
+
+    def add_lost(self, causes: Mapping[int, str]) -> None:
+        """Record that these runs have lost their lease. Safe from any thread."""
+        if causes:
+            with self._lock:
+                self._lost.update(causes)
+                self._leases_lost += len(causes)
+            self._on_change()
+
+    def take_lost(self) -> dict[int, str]:
+        """Return runs whose lease was lost since the last call, with the cause."""
+        with self._lock:
+            lost, self._lost = self._lost, {}
+        return lost
+
+    def _heartbeat_loop(self) -> None:
+        # Short enough to reconnect within the lease.
+        seconds = min(RESPONSE_SECONDS, max(2.0, self._config.node_lease_seconds / 3))
+        with response_deadline(seconds):
+            while not self._stop.is_set():
+                ok = self._log_errors(self._send_heartbeat)
+                delay = self._config.heartbeat_seconds if ok else RETRY_SECONDS
+                self._clock.wait(self._stop, delay * random.uniform(0.9, 1.0))  # noqa: S311
+        connection.close()
+
+    def _renewal_loop(self) -> None:
+        while not self._stop.is_set():
+            self._log_errors(self._renew)
+            self._clock.wait(self._stop, self._config.lock_ttl_seconds / 3)
+        connection.close()
+
+    def _log_errors(self, action: Callable[[], bool]) -> bool:
+        """Log any exception: without these threads the node would be a zombie."""
+        try:
+            return action()
+        except Exception:
+            logger.exception("keeper_failed action=%s", action.__name__)
+            return False
+
+    def _send_heartbeat(self) -> bool:
+        sent_at = self._clock.monotonic()
+        if sent_at - self._loop_seen_at > self._config.node_lease_seconds:
+            if self._hang_logged_for != self._loop_seen_at:
+                self._hang_logged_for = self._loop_seen_at
+                logger.error("loop_hangs seconds=%.1f", sent_at - self._loop_seen_at)
+            return False
+        node_id = self.node_id
+        try:
+            follow_primary()
+            alive = nodes.heartbeat(
+                self._config,
+                node_id,
+                NodeStats(
+                    clock_offset_ms=self.clock_offset_ms,
+                    memory_mb=round(resident_mb(os.getpid()) or 0),
+                    leases_lost=self._leases_lost,
+                    **self._stats,
+                ),
+            )
+            self.shard = nodes.current_shard(node_id)
+            # Sweeps read the clock too, unless the loop is busy.
+            if self._database_clock.age_seconds > self._config.heartbeat_seconds:
+                self._database_clock.measure()
+        except (DatabaseError, InterfaceError) as error:
+            logger.warning("heartbeat_failed error=%s", error)
+            if is_lock_timeout(error):
+                self._abandon_locked_row(node_id)
+            connection.close()
+            self.has_failed = True
+            return False
+        with self._lock:
+            if self._is_outage(sent_at - self._acknowledged_at):
+                # A suspension of this process counts too. Other nodes may have been suspended with
+                # it, and need time to send their heartbeats.
+                self._up_since = sent_at
+            self.has_failed = False
+            if alive:
+                self._acknowledged_at = sent_at
+            elif node_id == self.node_id:
+                self.fenced = True
+        if not alive:
+            self._on_change()
+        return True
+
+    def _abandon_locked_row(self, node_id: UUID) -> None:
+        """Ask for a new id if a lock on the node's own row would keep it from claiming."""
+        with contextlib.suppress(DatabaseError, InterfaceError):
+            if not self.may_claim and nodes.is_locked(node_id):
+                with self._lock:
+                    self.fenced = self.fenced or node_id == self.node_id
+                self._on_change()
+
+    def _renew(self) -> bool:
+        self.add_lost(self._leases.renew())
+        return True

@@ -1,0 +1,249 @@
+"""The node's event log: text lines, or one JSON object per event.
+
+It bypasses the logging module, so a node is never silent, whatever LOGGING says.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Any, Protocol, TypeVar
+
+from django.utils.translation import ngettext
+
+from distcron_app.clock import Clock
+from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
+from distcron_app.scheduler.logging.log_records import are_failures_unhandled
+from distcron_app.timetable import zone
+
+T = TypeVar("T")
+
+# The text log shows this many run events per second, and only the number of the others.
+LINES_PER_SECOND = 40
+_RUN_EVENTS = frozenset({"run_started", "run_finished", "skipped", "stood_back"})
+# These events announce the node's own id.
+_REGISTRATION_EVENTS = ("started", "fenced")
+
+# The level and symbol of each event. Events that are not listed are warnings.
+_INFO, _SUCCESS = ("info", "·"), ("info", "✔")
+_WARNING, _ERROR = ("warning", "⚠"), ("error", "✖")
+_STYLES = {
+    "stood_back": ("debug", "·"),
+    "run_started": ("info", "▶"),
+    "skipped": ("info", "⤼"),
+    **dict.fromkeys(("ready", "workers_spawned", "status", "pruned", "handed_over"), _INFO),
+    **dict.fromkeys(("stop_asked", "drain_asked", "draining", "time_limit"), _INFO),
+    **dict.fromkeys(("started", "left", "reactivated", "resumed", "worker_recycled"), _SUCCESS),
+    **dict.fromkeys(("maintenance_off", "database_back", "locks_back", "broker_back"), _SUCCESS),
+    **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
+    **dict.fromkeys(("node_hung", "worker_died", "worker_broken", "pool_broken", "cut"), _ERROR),
+}
+# How Django prints the error that ends a command.
+_ERROR_MESSAGE = re.compile(r"\w+Error: ")
+_COLOURS = {"✔": "32", "✖": "31", "⚠": "33"}
+# These characters could forge a second line or move the cursor.
+_ESCAPES = str.maketrans(
+    {"\n": "\\n", "\r": "\\r", "\x1b": "\\e", "\u2028": "\\u2028", "\u2029": "\\u2029"}
+)
+
+
+class Stream(Protocol):
+    def write(self, text: str, /) -> object: ...
+
+    def flush(self) -> object: ...
+
+
+class EventLog(Protocol):
+    """Receives a node's events. Implementations are thread-safe."""
+
+    def __call__(self, event: str, **fields: Any) -> None:
+        """Log one event."""
+
+    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+        """Log one event per item. ``fields`` is called only for the items that are shown."""
+
+
+class JsonConsole:
+    """Writes JSON lines. ``debug`` adds debug events, and ``quiet`` leaves only problems.
+
+    An event's own fields override the common ones: ``level`` is the lock level in ``locks_away``
+    and ``locks_back``, and ``node`` is the dead node in ``node_dead``. ``severity`` and
+    ``node_name`` mean the same in every line.
+    """
+
+    def __init__(
+        self,
+        stream: Stream,
+        clock: Clock | None = None,
+        *,
+        node_name: str = "",
+        debug: bool = False,
+        quiet: bool = False,
+    ) -> None:
+        self._stream = stream
+        self._clock = clock or Clock()
+        self.node_name = node_name
+        self._node_id: str | None = None
+        self._debug = debug
+        self._quiet = quiet
+        self._encoder = json.JSONEncoder(default=_to_json, ensure_ascii=False)
+        self._lock = threading.Lock()
+
+    def __call__(self, event: str, **fields: Any) -> None:
+        if event in _REGISTRATION_EVENTS:
+            self._node_id = str(fields["node"])
+        self.each(event, [fields], dict)
+
+    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+        if self._quiet:
+            items = _problems(event, items, fields)
+        if not items or (_is_debug(event) and not self._debug):
+            return
+        at = _to_json(self._clock.now())
+        text = "".join([self._line(at, event, fields(item)) for item in items])
+        with self._lock:
+            self._stream.write(text)
+            self._stream.flush()
+
+    def format(self, event: str, fields: Fields) -> str:
+        """Return the line of an event, for another stream."""
+        return self._line(_to_json(self._clock.now()), event, fields)
+
+    def _line(self, at: str, event: str, fields: Fields) -> str:
+        level, _symbol = _style(event, fields)
+        entry = {
+            "at": at,
+            "event": event,
+            "level": level,
+            "severity": level,
+            "node": self._node_id,
+            "node_name": self.node_name,
+            **fields,
+        }
+        return self._encoder.encode(entry) + "\n"
+
+
+class TextConsole:
+    """Writes the date and time in ``time_zone``, the level, a symbol and the message.
+
+    ``transliterate`` replaces the characters that the stream cannot show.
+    """
+
+    def __init__(
+        self,
+        stream: Stream,
+        *,
+        time_zone: str,
+        colour: bool,
+        transliterate: Callable[[str], str] = str,
+        clock: Clock | None = None,
+        debug: bool = False,
+        quiet: bool = False,
+    ) -> None:
+        self._stream = stream
+        self._zone = zone(time_zone)
+        self._colour = colour
+        self._transliterate = transliterate
+        self._clock = clock or Clock()
+        self._debug = debug
+        self._quiet = quiet
+        self._formatter = EventFormatter(self._clock)
+        self._lock = threading.RLock()
+        self._second = 0
+        self._events_this_second = 0
+
+    def write_line(self, text: str) -> None:
+        """Write a line without a prefix, as in the startup banner."""
+        if not self._quiet:
+            self._write(self._transliterate(text) + "\n")
+
+    def __call__(self, event: str, **fields: Any) -> None:
+        self.each(event, [fields], dict)
+
+    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+        if _is_debug(event) and not self._debug:
+            return
+        if self._quiet:
+            items = _problems(event, items, fields)
+        if event == "run_finished" and are_failures_unhandled():
+            # Nothing else prints a failure, so it is never left out.
+            rows = list(map(fields, items))
+            failed = [row for row in rows if row["state"] == "failed"]
+            others = [row for row in rows if row["state"] != "failed"]
+            rows = others[: self._rate_limit(len(others))] + failed
+        else:
+            count = self._rate_limit(len(items)) if event in _RUN_EVENTS else len(items)
+            rows = list(map(fields, items[:count]))
+        if rows:
+            self._write("".join([self.format(event, row) for row in rows]))
+
+    def format(self, event: str, fields: Fields) -> str:
+        """Return the line of an event, followed by its traceback unless a log handler has it."""
+        if event == "output":
+            return f"{self._transliterate(fields['message'])}\n"
+        text = self._line(_style(event, fields), self._formatter.format(event, fields))
+        if fields.get("traceback") and (event == "log" or are_failures_unhandled()):
+            lines = fields["traceback"].rstrip().split("\n")
+            text += "".join(f"    {line.translate(_ESCAPES)}\n" for line in lines)
+        return self._transliterate(text)
+
+    def _rate_limit(self, count: int) -> int:
+        """Count events; return how many of them may be shown in this second."""
+        second = int(self._clock.monotonic())
+        with self._lock:
+            if second != self._second:
+                omitted = self._events_this_second - LINES_PER_SECOND
+                self._second, self._events_this_second = second, 0
+                if omitted > 0:
+                    text = ngettext("… and %d more event", "… and %d more events", omitted)
+                    self._write(self._transliterate(self._line(_INFO, text % omitted)))
+            allowed = min(count, max(0, LINES_PER_SECOND - self._events_this_second))
+            self._events_this_second += count
+            return allowed
+
+    def _line(self, style: tuple[str, str], message: str) -> str:
+        level, symbol = style
+        if self._colour and symbol in _COLOURS:
+            symbol = f"\x1b[{_COLOURS[symbol]}m{symbol}\x1b[0m"
+        now = self._clock.now().astimezone(self._zone).replace(tzinfo=None)
+        at = now.isoformat(" ", "milliseconds")
+        return f"{at} {level.upper():<7} {symbol} {message.translate(_ESCAPES)}\n"
+
+    def _write(self, lines: str) -> None:
+        if not lines:
+            return  # a command's stdout would add a line break
+        with self._lock:
+            self._stream.write(lines)
+            self._stream.flush()
+
+
+def _problems(event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> list[T]:
+    return [item for item in items if _style(event, fields(item))[0] in ("warning", "error")]
+
+
+def _is_debug(event: str) -> bool:
+    level, _symbol = _STYLES.get(event, _WARNING)
+    return level == "debug"
+
+
+def _style(event: str, fields: Fields) -> tuple[str, str]:
+    if event == "run_finished":
+        return {"succeeded": _SUCCESS, "failed": _ERROR}.get(fields["state"], _WARNING)
+    if event in ("locks_away", "locks_shared") and fields["waits"]:
+        return _ERROR
+    if event == "log":
+        return _ERROR if fields["severity"] == "error" else _WARNING
+    if event == "output":
+        if "traceback" in fields or _ERROR_MESSAGE.match(fields["message"]):
+            return _ERROR
+        return _INFO if fields["stream"] == "stdout" else _WARNING
+    return _STYLES.get(event, _WARNING)
+
+
+def _to_json(value: object) -> str:
+    if isinstance(value, datetime):
+        return value.astimezone(UTC).isoformat(timespec="microseconds")
+    return str(value)

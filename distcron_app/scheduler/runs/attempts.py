@@ -1,0 +1,89 @@
+"""Build a worker's assignment from a claim, and the outcomes that no worker can report."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import JobError, RunTimedOut
+from distcron_app.jobs.context import EarlierAttempt
+from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
+from distcron_app.lifecycle import ClaimedRun, EndedAttempt
+from distcron_app.models import Run, Schedule
+from distcron_app.scheduler.liveness.leases import LeaseRegistry
+
+
+def transaction_lock_name(run: ClaimedRun, leases: LeaseRegistry) -> str:
+    """Return the lock to hold in the job's transaction, or "" if its lock level has none."""
+    if run.schedule.delivery != TRANSACTIONAL:
+        return ""
+    grant = leases.grant_of(run.run_id)
+    if grant is None or "database" not in grant.level.parts:
+        return ""
+    return grant.name if grant.is_exclusive else f"run:{run.run_id}"
+
+
+def build_assignment(
+    run: ClaimedRun,
+    lock_name: str = "",
+    timeout_seconds: float | None = None,
+    timeout_cause: str = "",
+) -> Assignment:
+    schedule = run.schedule
+    return Assignment(
+        run_id=run.run_id,
+        schedule_id=schedule.schedule_id,
+        schedule_key=schedule.schedule_key,
+        job=schedule.job,
+        arguments=schedule.arguments,
+        scheduled_at=run.scheduled_at,
+        attempt=run.attempt_number,
+        fencing_token=run.fencing_token,
+        owner_token=run.owner_token,
+        delivery=schedule.delivery,
+        transaction_lock=lock_name,
+        last_checkpoint=run.checkpoint,
+        own_process=schedule.isolation == Schedule.Isolation.OWN,
+        timeout_seconds=timeout_seconds,
+        timeout_cause=timeout_cause,
+        kill_grace_seconds=schedule.kill_grace_seconds,
+        memory_limit_mb=schedule.memory_limit_mb,
+        recovered_from=None if run.earlier is None else _recovered_from(run, run.earlier),
+        parent=run.parent,
+    )
+
+
+def _recovered_from(run: ClaimedRun, earlier: EndedAttempt) -> EarlierAttempt | None:
+    if earlier.reason not in Run.INTERRUPTION_REASONS:
+        return None
+    return EarlierAttempt(**dataclasses.asdict(earlier), checkpoint=run.checkpoint)
+
+
+def log_failure(run: ClaimedRun, reason: str, error: str) -> None:
+    """Log a failed attempt whose worker could not, because it was killed for example."""
+    key, job = run.schedule.schedule_key, run.schedule.job
+    record = FailureRecord(key, run.run_id, job, run.attempt_number, "failed", str(reason), error)
+    record.log_in_background(JobError(error))
+
+
+def timed_out_before_start(run: ClaimedRun, cause: str) -> Outcome:
+    """Return the outcome of an attempt for which earlier attempts have left no time."""
+    return _timed_out(run, f"{cause}; this attempt did not start")
+
+
+def killed_after_timeout(run: ClaimedRun, detail: str) -> Outcome:
+    """Return the outcome of a job that had timed out and was then killed with its worker."""
+    return _timed_out(run, f"it exceeded its timeout; {detail}")
+
+
+def _timed_out(run: ClaimedRun, cause: str) -> Outcome:
+    error = RunTimedOut(_("Run %d") % run.run_id, cause)
+    return Outcome(
+        run_id=run.run_id,
+        fencing_token=run.fencing_token,
+        state="failed",
+        reason=Run.Reason.TIMEOUT,
+        error=f"{RunTimedOut.__name__}: {error}",
+    )

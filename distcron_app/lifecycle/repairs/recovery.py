@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -17,6 +18,7 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
+from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers
@@ -281,18 +283,20 @@ def _with_deadline(environment: Environment) -> RunQuerySet:
 def _is_too_late(run: Run, now: datetime) -> bool:
     assert run.schedule is not None  # noqa: S101 - the filter joins it
     seconds = run.schedule.start_deadline_seconds or 0
-    return now > _deadline_start(run) + timedelta(seconds=seconds)
+    return now > _deadline_start(run, run.schedule) + timedelta(seconds=seconds)
 
 
-def _deadline_start(run: Run) -> datetime:
+def _deadline_start(run: Run, schedule: Schedule) -> datetime:
     """Return when the start deadline begins.
 
-    That is the scheduled time of a scheduled run, unless start jitter or a manual retry delays it.
-    Any other run may stand for a time long ago.
+    That is the scheduled time of a scheduled run plus its start jitter, unless a manual retry
+    delays it. Any other run may stand for a time long ago.
     """
     is_delayed = run.is_jitter_pending or run.reason == Run.Reason.AGAIN
     if run.trigger == Run.Trigger.TIMETABLE and not is_delayed:
-        return run.scheduled_time
+        # Jitter that raw SQL has made invalid must not stop the sweep.
+        with contextlib.suppress(TimetableError):
+            return schedule.spread(run.scheduled_time)
     due_at: datetime = run.due_at
     return due_at
 

@@ -58,3 +58,10 @@ def test_a_resume_catches_up_on_the_latest_time_that_would_have_run(clock, optio
     clock.move_to(31 * MINUTE)
     schedules.resume("poll", missed="latest")
     assert run_after(0) == expected
+
+
+def test_the_deadline_of_a_waiting_run_counts_from_the_end_of_its_jitter():
+    # This key delays each run by 438 s, so 23:50 has until 00:00:18.
+    jitter = {"spread_seconds": 600, "spread_key": "other", "start_deadline_seconds": 180}
+    add(misfire="run_all", catchup_window_seconds=900, **jitter)
+    assert run_after(13) == ["23:45", "23:50"]

@@ -102,7 +102,8 @@ class Alerts:
         )
         if run.origin == "chain" and (origins & _BURSTS or was_held_up):
             outcome = Outcome(run, "late", now)
-            if origins <= _BURSTS and not any(each.attempt for each in blocking):
+            is_burst = all(_runs_back_to_back(each.first_in_chain) for each in (run, *blocking))
+            if is_burst and not any(each.attempt for each in blocking):
                 self._owe(outcome)
             else:
                 self._outcomes.append(outcome)
@@ -260,3 +261,9 @@ class Alerts:
                 # It was part of an alert whose end is all that is left to report.
                 return True
         return False
+
+
+def _runs_back_to_back(run: Run) -> bool:
+    if run.origin == "catch-up":
+        return run.schedule["misfire"] == "run_all" and run.attempt > 0
+    return run.origin in _BURSTS

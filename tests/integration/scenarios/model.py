@@ -14,6 +14,7 @@ from typing import Any
 
 from tests.integration.scenarios import retries
 from tests.integration.scenarios.alerts import Alerts
+from tests.integration.scenarios.options import OPTIONS
 from tests.integration.scenarios.times import DAY, MINUTE, SECOND, STARTS, TICK, between, is_holiday
 from tests.integration.scenarios.values import ENVIRONMENTS, PUNCTUAL, Fleet, Run, Schedule, expect
 
@@ -73,6 +74,7 @@ class Model:
         self._cover("cancellation", [run])
 
     def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
+        self._plan_again(schedule)
         schedule.paused_by_user_at = self.now
         schedule.is_paused, schedule.paused_until, schedule.disturbed_at = True, until, self.now
         self._cover("pause", self.open_runs(schedule))
@@ -83,6 +85,9 @@ class Model:
 
     def edit(self, schedule: Schedule, options: dict[str, Any]) -> None:
         self._cover("edit", self.open_runs(schedule))
+        current = {name: each.default for name, each in OPTIONS.items()} | schedule.options
+        if current | options != current and not schedule.is_paused:
+            self._plan_again(schedule)
         schedule.options |= options
         schedule.disturbed_at = self.now
         for alerts in self.alerts.values():
@@ -357,7 +362,13 @@ class Model:
             self._cover("overlap", [run])
         return False
 
+    def _plan_again(self, schedule: Schedule) -> None:
+        """A schedule at its run limit has no due times that a change could keep."""
+        if self._runs_left(schedule) <= 0:
+            schedule.decided_until = self.now
+
     def _resume(self, schedule: Schedule, missed: str) -> None:
+        self._plan_again(schedule)
         schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, self.now
         for alerts in self.alerts.values():
             alerts.pause_ended(schedule)

@@ -1,6 +1,6 @@
 """Job middleware for Sentry: a scope for each attempt, masked events and cron monitor check-ins.
 
-It captures no exceptions. The runner logs a failure inside the scope, and ``jobs.execution.failure_log``
+It captures no exceptions. The runner logs a failure inside the scope, and ``failure_log``
 turns that record into one event.
 """
 

@@ -15,8 +15,8 @@ run whose next transition the database rejects is failed (``rejected``).
 
 Each transition is one conditional write. It checks the current state and, if a node owns the run,
 the owner and fencing tokens. Losing a race is reported in the return value, not raised. On
-PostgreSQL a batch of any size takes a fixed number of statements. Other databases use the portable
-path, which locks rows in key order, decides in Python and writes.
+PostgreSQL, an ordinary claim, a start and a finish take one statement per batch. Everything else
+uses the portable path, which locks rows in key order, decides in Python and writes.
 
 Two independent guards ensure one claim per occurrence: the schedule's ``next_run_at`` advances by
 compare-and-set in the transaction that inserts the run, and (schedule, scheduled_at) is unique. The

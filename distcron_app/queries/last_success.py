@@ -2,7 +2,7 @@
 
 A time that is too early makes an incremental job repeat work, and one that is too late makes it
 skip work. So only scheduled and chained runs count: manual and backfill runs may have other
-arguments and any scheduled time. ``lifecycle.history.pruning_sql`` applies the same rule to pruned runs.
+arguments and any scheduled time. ``pruning_sql`` applies the same rule to pruned runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A timed model of ``scheduler/liveness/partition_guard.py``: node A executes a job, node B may recover it.
+"""A timed model of ``partition_guard.py``: node A executes a job, node B may recover it.
 
 The claim model lets a lease end at any moment. This guarantee depends on a job being stopped
 before its lease ends, so here time advances in ticks, in each of which A renews what it can.

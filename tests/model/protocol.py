@@ -408,7 +408,7 @@ class Protocol:
             with_process(world, number, after),
         )
 
-    # --- an owned run: supervisor.py, lifecycle/attempts/outcome.py --------------------------------
+    # --- an owned run: supervisor.py, outcome.py --------------------------------
 
     def _owned(
         self, world: World, number: int, process: Process, owned: Owned

@@ -25,7 +25,8 @@ _RUNNER_MODULES = re.compile(
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
-
+# Fingerprints are stored, and name our modules without the packages that only group them.
+_GROUP = re.compile(r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\.")
 _LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
 
 logger = logging.getLogger("distcron.runner")
@@ -51,7 +52,7 @@ def fingerprint(error: BaseException) -> str:
     """
     location, in_project = "", False
     for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
-        module = str(frame.f_globals.get("__name__", ""))
+        module = _GROUP.sub("", str(frame.f_globals.get("__name__", "")))
         in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
         if not (in_project and in_library):
             location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library

@@ -18,7 +18,9 @@ from django.db import connection, connections, transaction
 from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
 from distcron_app.jobs import registry
+from distcron_app.jobs.commands.command_line import load_command
 from distcron_app.jobs.context import EarlierAttempt
+from distcron_app.jobs.execution.error_text import fingerprint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
@@ -607,6 +609,13 @@ def test_failures_of_one_cause_have_one_fingerprint():
     first, second = (run(lambda text: send(text), text=text) for text in ("{", "[1, 2"))
     assert first.error != second.error
     assert first.fingerprint == second.fingerprint == f"JSONDecodeError in {__name__}.send"
+
+
+def test_a_fingerprint_names_our_modules_as_earlier_releases_did():
+    with pytest.raises(KeyError) as caught:
+        load_command("no_such_command")
+    error = caught.value.with_traceback(caught.tb.tb_next)
+    assert fingerprint(error) == "KeyError in distcron_app.jobs.command_line.load_command"
 
 
 def test_failure_outside_the_job_is_fingerprinted_by_its_reason():

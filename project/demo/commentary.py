@@ -21,6 +21,7 @@ from project.demo.tally import Tally, Verdict
 POLL_SECONDS = 0.25
 # A longer gap between two polls means that the machine was suspended.
 SUSPEND_SECONDS = 10.0
+HEARTBEATS_BEFORE_FAILOVER = 2
 _NUMBERS = {1: "one", 2: "two", 3: "three"}
 _RULE = "─" * 78
 
@@ -81,7 +82,8 @@ class Commentary:
                 self._restart_count("the heartbeat was edited")
             for verdict in self._tally.check(self._now):
                 self._report_verdict(verdict)
-            self._failover.advance(self._now, self._tally.next_at)
+            if self._tally.total >= HEARTBEATS_BEFORE_FAILOVER:
+                self._failover.advance(self._now, self._tally.next_at)
             if self._failover.is_over:
                 self._minority.advance(self._tally.exact)
             self._report_outcomes()

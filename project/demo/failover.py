@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
-from distcron_app.models import Node, Run, Schedule
+from distcron_app import schedules
+from distcron_app.models import Node, Run
 from project.demo.schedules import SLOW_REPORT
 
 # Kill once the report has made progress and no heartbeat run is about to start.
@@ -52,9 +53,12 @@ class Failover:
             self._watch(now, self._killed_at)
 
     def _kill_running_node(self, now: datetime, next_counted_at: datetime) -> None:
-        schedule = Schedule.objects.get(key=SLOW_REPORT)
-        running = Run.objects.filter(schedule_id=schedule.pk, state=Run.State.RUNNING)
-        run = running.filter(cancel_requested_at=None).select_related("node").first()
+        reports = Run.objects.open().filter(schedule__key=SLOW_REPORT, cancel_requested_at=None)
+        if not reports.exists():
+            # A scheduled report can be a minute away, or be skipped for an earlier demo's.
+            schedules.run_now(SLOW_REPORT, queue_if_busy=True, actor="demo")
+        # A second attempt has no recovery left.
+        run = reports.filter(state=Run.State.RUNNING, attempt=1).select_related("node").first()
         if run is None or run.node is None or run.started_at is None:
             return
         if now - run.started_at < RUNS_FOR or next_counted_at - now < QUIET_FOR:

@@ -38,15 +38,16 @@ class Load:
         SIGNATURES.unlink(missing_ok=True)
         keys = [f"load-{number:02}" for number in range(1, SCHEDULES + 1)]
         Schedule.objects.filter(key__in=keys).delete()
-        start = database_now().replace(microsecond=0) + timedelta(seconds=2)
-        schedules = [_add(key, start) for key in keys]
+        schedules, start = add_schedules(keys)
         end = start + timedelta(seconds=round(self._seconds))
         self._print(f" {len(keys)} schedules are due every second, for {self._seconds:.0f} s …\n")
         self._wait_for(lambda: database_now() >= end, self._seconds + GRACE_SECONDS)
         late = Schedule.objects.filter(key__in=keys, next_run_at__lt=end)
         self._wait_for(lambda: not late.exists(), GRACE_SECONDS)
         Schedule.objects.filter(key__in=keys).update(state=Schedule.State.PAUSED)
-        runs = Run.objects.filter(schedule__in=schedules, scheduled_at__lt=end).order_by()
+        runs = Run.objects.filter(
+            schedule__in=schedules, scheduled_at__gte=start, scheduled_at__lt=end
+        ).order_by()
         self._wait_for(lambda: not runs.open().exists(), GRACE_SECONDS)
         seconds = range(round(self._seconds))
         due = {signature(key, start + timedelta(seconds=each)) for key in keys for each in seconds}
@@ -81,14 +82,22 @@ class Load:
         return passed
 
 
-def _add(key: str, start: datetime) -> Schedule:
+def add_schedules(keys: Collection[str]) -> tuple[list[Schedule], datetime]:
+    """Save the schedules, and return them with a time from which all are due every second."""
+    anchor = database_now().replace(microsecond=0)
+    schedules = [_add(key, anchor) for key in keys]
+    # A schedule has no runs before it is saved, and saving can take seconds.
+    return schedules, database_now().replace(microsecond=0) + timedelta(seconds=2)
+
+
+def _add(key: str, anchor: datetime) -> Schedule:
     schedule = Schedule(
         key=key,
         name=key,
         job="project.demo.sign",
         kind=Schedule.Kind.INTERVAL,
         interval_seconds=1,
-        interval_anchor=start,
+        interval_anchor=anchor,
         # On a busy machine, the previous run may still be active.
         overlap=Schedule.Overlap.ALLOW,
     )

@@ -18,6 +18,8 @@ from pathlib import Path
 START_SECONDS = 120.0
 STOP_SECONDS = 8.0
 OWNER = "demo"
+# Sent by `make demo-stop`. The demo then exits with 0, so that `make demo` reports no error.
+STOP_REQUEST = signal.SIGUSR1
 
 
 class AlreadyRunning(Exception):
@@ -126,12 +128,13 @@ def install_stop_signals(is_new_request: Callable[[], bool] = lambda: True) -> N
 
     def stop(signum: int, frame: object) -> None:
         if is_new_request():
-            raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
+            code = 0 if signum == STOP_REQUEST else 128 + signum
+            raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(code)
 
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
         signal.signal(signal.SIGINT, stop)
-    signal.signal(signal.SIGTERM, stop)
-    signal.signal(signal.SIGHUP, stop)
+    for signum in (signal.SIGTERM, signal.SIGHUP, STOP_REQUEST):
+        signal.signal(signum, stop)
 
 
 def kill_one(folder: Path, name: str) -> bool:
@@ -147,8 +150,9 @@ def stop_leftovers(folder: Path, *, owner_too: bool = False) -> list[str]:
     stopped = []
     owner = _live_pid(folder / "pid" / OWNER)
     if owner_too and owner is not None:
-        os.kill(owner, signal.SIGTERM)
-        if not wait_until(lambda: _live_pid(folder / "pid" / OWNER) is None, STOP_SECONDS * 2):
+        os.kill(owner, STOP_REQUEST)
+        # The demo itself can wait twice: for its nodes, and then for its servers.
+        if not wait_until(lambda: _live_pid(folder / "pid" / OWNER) is None, STOP_SECONDS * 3):
             os.kill(owner, signal.SIGKILL)
         stopped.append(OWNER)
     elif owner is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Any
 
 from distcron_app import lifecycle
@@ -90,8 +89,6 @@ _SCHEDULES: dict[str, dict[str, Any]] = {
 _LINKS = (("flaky-mail", "failed", "mail-alarm"),)
 # The demo depends on these. Other schedules keep the user's edits.
 _RESET = (HEARTBEAT, SLOW_REPORT)
-# Early, but after the nodes have started.
-_FIRST_AFTER = {SLOW_REPORT: timedelta(seconds=15)}
 
 
 def seed(lock_level: str) -> int:
@@ -107,14 +104,13 @@ def seed(lock_level: str) -> int:
             setattr(schedule, field, value)
         if schedule.kind == Schedule.Kind.INTERVAL:
             # Restart the interval, so that the time between two demos has no missed runs.
-            start = database_now().replace(microsecond=0)
-            schedule.interval_anchor = start + _FIRST_AFTER.get(key, timedelta())
+            schedule.interval_anchor = database_now().replace(microsecond=0)
             schedule.state = values.get("state", Schedule.State.ACTIVE)
         if key in _RESET:
             schedule.lock_level = lock_level
         schedule.full_clean()
         schedule.save()
-    # A report that an earlier demo left would make the overlap policy skip this demo's.
+    # A report that an earlier demo left would be recovered, and delay this demo's.
     left = Run.objects.open().filter(schedule__key=SLOW_REPORT).values_list("pk", flat=True)
     lifecycle.request_cancel(list(left), cause="the demo was restarted")
     for source, event, target in _LINKS:

@@ -65,8 +65,8 @@ def test_runs_continue_after_the_demo_kills_a_node(folder: Path) -> None:
     demo = Demo(folder)
     demo.wait_for_text("✔ failover", 600)
     wait_for(lambda: "exactly one of" in demo.text.partition("✔ failover")[2], 120, "a later run")
-    demo.process.terminate()
-    assert demo.process.wait(120) == 143, demo.text
+    subprocess.run([*LAUNCH, "--folder", str(folder), "--stop"], cwd=ROOT, check=True)
+    assert demo.process.wait(120) == 0, demo.text
     assert "exited unexpectedly" not in demo.text
     assert processes_of(folder) == []
 

@@ -2,7 +2,7 @@
 
 import shlex
 
-from tests.docs import code_blocks, example
+from tests.docs import code_blocks, example, schedulerctl_calls
 from tests.hosts.environments import Environment
 
 PAGE = "docs/how-to/migrate-from-django-q.md"
@@ -33,7 +33,7 @@ ENQUEUE = "from django_q.tasks import async_task; async_task('shop.tasks.sync_or
 
 
 def test_migrate_and_go_back(make_host):
-    preview, node, apply, check, pause = map(shlex.split, code_blocks(PAGE, "sh"))
+    preview, node, apply, check, _, pause = map(shlex.split, code_blocks(PAGE, "sh"))
     files = {"shop/tasks.py": TASKS}
     host = make_host(DJANGO_Q, database="postgresql", settings=SETTINGS, files=files)
     host.shell(ROWS)
@@ -49,6 +49,9 @@ def test_migrate_and_go_back(make_host):
     cluster = host.spawn("python", "manage.py", "qcluster")
     assert "twice" not in host.run(*apply).stderr
 
+    for arguments in schedulerctl_calls(PAGE):
+        if arguments[0] == "edit":
+            host.manage("schedulerctl", *arguments)
     for key in ("orders", "clear"):
         host.manage("schedulerctl", "run", key, "--wait")
     assert host.runs("orders")[-1]["result"] == ["eu", 5]

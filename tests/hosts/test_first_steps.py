@@ -12,10 +12,11 @@ import pytest
 from tests.docs import ROOT
 from tests.hosts.project import Host
 
-BLOCK = re.compile(r"```(text|python|sh)\n(.*?)```", re.DOTALL)
+BLOCK = re.compile(r"```(python|sh)\n(.*?)```", re.DOTALL)
 PATHS = {"settings.py": "mysite/settings.py", "urls.py": "mysite/urls.py"}
 PLACEHOLDER = "/path/to/distcron"
 # The rest of each page is about this repository, or about other hosts.
+STARTS = {"README.md": "## Your first job", "docs/quickstart.md": "## Install"}
 ENDS = {"README.md": "Continue with", "docs/quickstart.md": "## Add more hosts"}
 
 
@@ -66,13 +67,13 @@ def host(source, tmp_path):
 
 def follow(host, page, fill_in):
     """Apply the page's blocks in order. Yield each command with its output, or with its node."""
-    text = (ROOT / page).read_text().partition(ENDS[page])[0]
+    text = (ROOT / page).read_text().split(STARTS[page])[1].partition(ENDS[page])[0]
     for language, block in BLOCK.findall(text):
         if language != "sh":
             name = re.match(r"# ([\w./]+)", block)[1]
-            host.append(PATHS.get(name, name), fill_in(block) if language == "text" else block)
+            host.append(PATHS.get(name, name), block)
             continue
-        for command in block.splitlines():
+        for command in fill_in(block).splitlines():
             if command.endswith("runscheduler"):
                 yield command, host.spawn(*command.split())
             else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import types
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from distcron_app import signals
+from distcron_app import JobContext, job, signals
 from distcron_app.conf import setting_errors
 from distcron_app.models import Calendar, Schedule
 from distcron_app.notifications.sending import signature
@@ -87,6 +88,20 @@ def test_schedules_are_created_with_the_cli_and_orm() -> None:
     execute(example(page, "python manage.py shell"))
     assert Schedule.objects.get(key="invoices").cron == "0 3 * * *"
     assert Schedule.objects.get(key="final-invoices").next_run_at
+
+
+def test_debugging_example_repeats_a_failed_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "breakpointhook", sys.breakpointhook)  # The example replaces it.
+
+    @job(name="billing.export")
+    def export(ctx: JobContext, batch: int = 100) -> None:
+        raise OSError(batch, ctx.scheduled_at)
+
+    schedule = make_invoice_schedule("invoices")
+    run = make_past_run(schedule, state="failed", job="billing.export", arguments={"batch": 7})
+    with pytest.raises(OSError, match="7") as raised:
+        execute(example("docs/how-to/debugging.md", "python manage.py shell"))
+    assert raised.value.args == (7, run.scheduled_time)
 
 
 def test_chained_schedule_is_created() -> None:

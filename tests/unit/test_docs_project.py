@@ -93,7 +93,7 @@ def test_example_unit_tests_pass(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/logging.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/testing.md", "settings.py, for tests")
-    append(project / "billing/jobs.py", "docs/how-to/jobs.md", "billing/jobs.py")
+    append(project / "billing/jobs.py", "docs/how-to/jobs.md", "billing/jobs.py, with progress")
     append(project / "billing/tests.py", "docs/how-to/testing.md", "billing/tests.py")
     # The Python API can be imported while the apps are still loading.
     (project / "billing/models.py").write_text("from distcron_app import schedules")

@@ -152,7 +152,7 @@ def project() -> dict[str, list[str]]:
 )
 def test_a_clone_is_installed_by_its_path(page: str) -> None:
     text = (ROOT / page).read_text()
-    assert "# requirements.txt\n/path/to/distcron\n" in text
+    assert "pip install /path/to/distcron\n" in text
     assert "file://" not in text
 
 

@@ -177,7 +177,7 @@ class Alerts:
     def _release_if_last(self, failure: Outcome, now: datetime) -> None:
         """A failure alerts before the count is reached if no run will follow it."""
         schedule = failure.run.schedule
-        if failure is not self._counted(schedule)[-1]:
+        if failure.run is not schedule.last_outcome:
             return
         if schedule.is_deleted:
             # It may alert. It must if the deletion came first.

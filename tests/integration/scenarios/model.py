@@ -560,6 +560,8 @@ class Model:
 
     def _end(self, run: Run, state: str, reason: str, result: Any = None) -> None:
         run.state, run.reason, run.result, run.finished_at = state, reason, result, self.now
+        if run.is_automatic and state in ("succeeded", "failed", "lost"):
+            run.schedule.last_outcome = run
         for name in [run.environment] if run.environment else ENVIRONMENTS:
             self.alerts[name].ended(run, self._failures(run.schedule))
         if state == "skipped" and reason not in _SKIPS_WITH_LINKS:

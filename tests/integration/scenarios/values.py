@@ -59,6 +59,8 @@ class Schedule:
     is_paused: bool = False
     paused_until: datetime | None = None
     paused_by_user_at: datetime | None = None
+    # Of its automatic runs in any environment, the last to succeed, fail or be lost.
+    last_outcome: Run | None = None
     resumed_at: datetime = times.EPOCH
     # When something last happened that no prediction could know.
     disturbed_at: datetime = times.EPOCH

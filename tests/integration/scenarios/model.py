@@ -387,7 +387,8 @@ class Model:
         """Return its consecutive failed or lost runs since the last resume, latest first."""
         runs = [run for run in reversed(self.runs) if run.schedule is schedule and run.is_automatic]
         runs = [run for run in runs if run.state in ("succeeded", "failed", "lost")]
-        runs = [run for run in runs if run.finished_at > schedule.resumed_at and not run.is_pruned]
+        runs = [run for run in runs if not run.is_pruned]
+        runs = itertools.takewhile(lambda run: run.finished_at > schedule.resumed_at, runs)
         return list(itertools.takewhile(lambda run: run.state != "succeeded", runs))
 
     def _must_pause(self, schedule: Schedule) -> bool:

@@ -205,7 +205,8 @@ def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], n
     page.set_viewport_size({"width": 320, "height": 800})
     narrow = page.evaluate(WORDS)
     assert wide
-    assert [text for text in wide if text not in narrow] == []
+    # A card omits an empty cell.
+    assert [text for text in wide if text not in narrow and text != "–"] == []
     assert page.evaluate("document.getAnimations().length") == 0
 
 

@@ -135,7 +135,7 @@ def test_see_who_changed_the_time_and_undo_it(page: Page) -> None:
     expect(page.locator("tbody th a").first).to_have_text("Export for Shop 42")
     page.locator("tbody th a").first.click()
     change = page.get_by_role("listitem").filter(has_text="budi")
-    expect(change).to_contain_text("0 5 * * *")
+    expect(change).to_contain_text("At 23:42 every day → At 05:00 every day")
     change.get_by_role("link", name="Revert…").click()
     page.get_by_role("button", name="Revert").click()
     expect(page.get_by_text("At 23:42 every day").first).to_be_visible()

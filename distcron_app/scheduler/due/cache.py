@@ -85,6 +85,9 @@ class ScheduleCache:
             self._refresh(stale)
         return cached
 
+    def may_have_jitter(self, pk: int) -> bool:
+        return pk not in self._schedules or self._schedules[pk].rules.spread_seconds > 0
+
     def _refresh(self, ids: Collection[int]) -> None:
         rows = _read_schedules(ids)
         # One schedule id for each set of rules that is not cached yet.

@@ -248,7 +248,7 @@ class DueReader:
         self, schedule_ids: Collection[int], *, scopes: bool, without: Sequence[str]
     ) -> list[QueuedRun]:
         """Like ``schedules_when_full``, but for the runs whose start jitter is ending."""
-        if not schedule_ids:
+        if not (scopes or any(map(self._cache.may_have_jitter, schedule_ids))):
             return []
         delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)
         return self._read_runs(delayed.rows, self._config.batch_size)

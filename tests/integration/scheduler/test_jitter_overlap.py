@@ -77,6 +77,13 @@ def test_a_full_node_decides_for_another_schedule_with_its_concurrency_key(
     assert states() == ["claimed", "skipped"]
 
 
+def test_a_full_node_without_jitter_does_not_read_the_queue(member, django_assert_num_queries):
+    due_schedule(ago=0)
+    member.tick()
+    with django_assert_num_queries(0):
+        member.dispatcher.claim_queued(member.row.pk, 0)
+
+
 def test_a_run_is_not_claimed_without_its_lock(member, minute):
     due_schedule(ago=0, **JITTER)
     minute()

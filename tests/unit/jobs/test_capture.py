@@ -310,7 +310,7 @@ def test_write_needs_no_installed_routers(capsys):
 @pytest.mark.tier("ci")
 def test_warnings_without_any_logging_setup_still_reach_stderr():
     code = (
-        "import logging; from distcron_app.jobs import capture; capture.install(); "
+        "import logging; from distcron_app.jobs.output import capture; capture.install(); "
         "logging.getLogger('x').warning('seen'); logging.getLogger('x').info('unseen')"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
@@ -320,7 +320,7 @@ def test_warnings_without_any_logging_setup_still_reach_stderr():
 @pytest.mark.tier("ci")
 def test_resident_memory_stays_flat_for_fifty_megabytes_of_print():
     code = (
-        "import resource; from distcron_app.jobs import capture; capture.install()\n"
+        "import resource; from distcron_app.jobs.output import capture; capture.install()\n"
         "before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss\n"
         "with capture.captured(262144) as buffer:\n"
         "    for _ in range(51200): print('x' * 1023)\n"

@@ -76,7 +76,8 @@ class Alerts:
             self._owe(Outcome(run, "failed", now))
         if run.attempt and run.id and run.is_automatic:
             later = (each.run for each in self._counted(run.schedule) if each.run.id > run.id)
-            if any(later):
+            # A failure is not in the streak if a later run has succeeded, in any environment.
+            if any(later) or (run.state in ("failed", "lost") and run not in streak):
                 self._lose_count(run.schedule)
 
     def paused(self, last_failure: Run, now: datetime) -> None:

@@ -30,7 +30,8 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
     # The failure must be the schedule's latest outcome.
     schedule.runs.filter(state="succeeded", due_at__gt=rows["failed"].due_at).delete()
     wide = sign_in(viewport={"width": 1280, "height": 820}).new_page()
-    take(wide, "overview", "/cron/")
+    # Short enough to share the README's first screen with the commands.
+    take(wide, "overview", "/cron/", clip={"x": 0, "y": 0, "width": 1280, "height": 732})
     take(wide, "schedules", "/cron/schedules/")
     take(wide, "schedule", schedule.get_absolute_url())
     take(wide, "timeline", "/cron/timeline/?zoom=6h")

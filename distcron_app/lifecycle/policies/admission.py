@@ -27,7 +27,7 @@ COUNT_FIELDS = ("runs_planned", "next_run_at", "state", "state_reason")
 
 
 class Admission(NamedTuple):
-    """What to do with a run. If it ``replaces`` others, pass its scope to ``replace_runs()``."""
+    """The decision on a run. If it ``replaces`` others, pass its scope to ``replace_runs()``."""
 
     action: OverlapAction
     reason: str = ""

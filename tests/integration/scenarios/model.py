@@ -1,7 +1,7 @@
 """The manual's rules for runs: which start, which wait and which are skipped.
 
-The model does not predict the order of unrelated work. It is told which run or schedule a node has
-turned to, and says what must become of it, and what an idle node must not have left.
+The model does not predict the order of unrelated work. Given the run or schedule that a node has
+selected, it computes the expected result. It also checks that an idle node has left no work.
 """
 
 from __future__ import annotations

@@ -6,9 +6,14 @@ import subprocess
 from pathlib import Path
 
 
+def state_of(pid):
+    """Return the letter that ``ps`` shows, such as S for a process that waits for input."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+
+
 def is_running(pid):
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        return state_of(pid) != "Z"
     except OSError:
         return False
 

@@ -12,7 +12,7 @@ from distcron_app import job
 from distcron_app.jobs import builtin, registry
 from distcron_app.scheduler.workers import Died
 from tests.integration.scheduler.pools import collect, limited, outcome_of
-from tests.processes import is_running
+from tests.processes import is_running, state_of
 from tests.services import wait_for
 
 CI = pytest.mark.tier("ci")
@@ -108,6 +108,8 @@ def leave(pool, tmp_path):
 def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, leave, lane, way):
     outcome, daemon = leave(lane, *DETACHED[way])
     assert (outcome.state, outcome.output) == ("succeeded", "started")
+    # The fork server spares the processes that exist when it reads the report of the success.
+    wait_for(lambda: state_of(pool._server.pid) == "S")
     outcome, other = leave(lane, *DETACHED["popen"], end="failure")
     assert not is_running(other)
     assert f"started\n[{NOTE} (s" in outcome.output

@@ -78,7 +78,7 @@ class Failover:
                 f"as attempt {run.attempt} ✔ failover {self.seconds:.1f} s"
             )
             self._restart(victim.name)
-            self._print(f"{victim.name} restarted with a new node id")
+            self._print(f"restarting {victim.name} with a new node id")
         elif now - killed_at > GIVE_UP_AFTER:
             self.failed = True
             self._print(f"✖ no node recovered run {run.pk}; it is {run.state}")

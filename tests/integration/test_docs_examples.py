@@ -13,8 +13,9 @@ from django.test import Client
 
 from distcron_app import JobContext, job, signals
 from distcron_app.conf import setting_errors
-from distcron_app.models import Calendar, Schedule
+from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.notifications.sending import signature
+from distcron_app.testing import make_context
 from distcron_app.transfer.sync import check_definitions, defined_keys
 from tests.code import Code
 from tests.docs import ENGLISH_PAGES, code_blocks, example, schedulerctl_calls
@@ -102,6 +103,15 @@ def test_debugging_example_repeats_a_failed_run(monkeypatch: pytest.MonkeyPatch)
     with pytest.raises(OSError, match="7") as raised:
         execute(example("docs/how-to/debugging.md", "python manage.py shell"))
     assert raised.value.args == (7, run.scheduled_time)
+
+
+def test_parent_for_debugging_gives_the_chained_runs_key() -> None:
+    parent = make_past_run(make_invoice_schedule("invoices"), result=7)
+    names = {"run": Run(parent=parent)}
+    exec(example("docs/how-to/debugging.md", "For a chained run"), names)
+    context = make_context(schedule_id=5, parent=names["parent"])
+    assert context.idempotency_key == f"5:after:{parent.pk}:{parent.attempt}"
+    assert context.parent.result == 7
 
 
 def test_chained_schedule_is_created() -> None:

@@ -34,6 +34,7 @@ Event = Notification.Event
 FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
 # Rows written before the clock was set back would otherwise hide everything that follows.
+# Do not pair it with a datetime in a range lookup, which would then bypass InstantField.
 _PRESENT = DatabaseNow(CLOCK_TOLERANCE)
 
 
@@ -127,7 +128,8 @@ class _Search:
         paused = self._subscribed.filter(
             state=Schedule.State.PAUSED,
             state_by=Schedule.SCHEDULER_ACTOR,
-            state_at__range=(self._since, _PRESENT),
+            state_at__gte=self._since,
+            state_at__lte=_PRESENT,
             auto_pause_after__isnull=False,
         )
         times = dict(paused.values_list("pk", "state_at"))
@@ -155,7 +157,8 @@ class _Search:
             is_own_run(),
             schedule__in=self._subscribed.filter(*conditions).values("pk"),
             trigger__in=triggers,
-            finished_at__range=(self._since, _PRESENT),
+            finished_at__gte=self._since,
+            finished_at__lte=_PRESENT,
         )
 
     def _failures(self, recovered_at: Mapping[int, datetime]) -> Iterator[DetectedEvent]:

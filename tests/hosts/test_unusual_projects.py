@@ -150,7 +150,7 @@ def test_every_page_and_subcommand_works(make_host, name):
     node = host.start_node("--processes=1")
     assert host.wait_for_runs("first")[0]["state"] == "succeeded"
     assert node.stop() == 0
-    assert "Traceback" not in node.output
+    assert "Traceback" not in node.output, node.output
 
     call = "survey('siti')"
     if "shop.auth" in project["settings"]:

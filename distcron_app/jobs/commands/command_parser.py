@@ -27,6 +27,7 @@ logger = logging.getLogger("distcron.jobs")
 
 _COMMON_OPTIONS = {"--help", *DjangoHelpFormatter.show_last}
 _MAX_MESSAGE_LENGTH = 300
+_MAX_FLAGS = 20
 _OPTION_NAME = re.compile(r"--[\w-]*[= ]?|-[A-Za-z][= ]?|")
 
 
@@ -79,6 +80,9 @@ def _without_stray_values(error: str, args: Sequence[str]) -> str:
         return error
     problem, choose, choices = rest.partition(" (choose from ") if colon else (error, "", "")
     forms = {form for arg in args if arg.strip() for form in (arg, repr(arg)[1:-1])}
+    # Recent versions of argparse report "-qPvalue" without its known flags, as "-Pvalue".
+    joined = [arg for arg in args if re.match(r"-\w", arg)]
+    forms |= {f"-{arg[start:]}" for arg in joined for start in range(2, len(arg))[:_MAX_FLAGS]}
     words = "|".join(map(re.escape, sorted(forms, key=len, reverse=True))) or "(?!)"
 
     def name_only(word: re.Match[str]) -> str:

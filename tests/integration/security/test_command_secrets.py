@@ -110,6 +110,7 @@ def test_parser_errors_are_masked(line, secret):
         *("--pasword X", "--pasword=X", "-P X", "-PX", "-qPX", "--api-keys=a X", "-w X login ana"),
         *("show --pasword X", "show '--pasword X'", "show -P 'a\\X b'", "--pasword 'a\\X b'"),
         *("--no-color=X", "--p=X"),
+        pytest.param("-qqPX", marks=pytest.mark.tier("ci")),  # which has a newer argparse
     ],
 )
 def test_an_error_does_not_repeat_the_value_of_a_mistyped_option(line):

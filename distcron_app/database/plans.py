@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from django.db import connections
-from django.db.models import BooleanField, Func, Q, QuerySet, Subquery
+from django.db.models import BooleanField, ExpressionWrapper, Func, Q, QuerySet, Subquery
 from django.db.models.lookups import Exact, In
 
 # The first table of a subquery, and its alias.
@@ -73,5 +73,12 @@ def rarely(comparison: Q, using: str) -> Q:
     """Tell SQLite that few rows are in a range. It would expect much of the table to be."""
     if connections[using].vendor != "sqlite":
         return comparison
-    template = "likelihood(%(expressions)s, 0.000001)"
-    return Q(Func(comparison, template=template, output_field=BooleanField()))
+    return Q(_Unlikely(comparison, output_field=BooleanField()))
+
+
+class _Unlikely(ExpressionWrapper):  # type: ignore[type-arg]
+    """Not a ``Func``, which Django 6.1 compares with true, so that no index applies."""
+
+    def as_sqlite(self, compiler: Any, connection: Any, **options: Any) -> tuple[str, Any]:
+        sql, params = self.as_sql(compiler, connection)
+        return f"likelihood({sql}, 0.000001)", params

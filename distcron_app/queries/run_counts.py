@@ -114,7 +114,9 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     # Read first and left out of this count, so that a run ending meanwhile is counted once.
     last_id = Run.objects.aggregate(last=Max("pk"))["last"] or 0
     active = list(runs.filter(state__in=Run.ACTIVE_STATES).values_list("pk", flat=True))
-    is_ended = Q(schedule__in=list(names), state__in=OUTCOMES, pk__lte=last_id) & ~Q(pk__in=active)
+    # Given a range of ids, SQLite may read each schedule's whole history.
+    was_ended = unindexed(Q(pk__lte=last_id) & ~Q(pk__in=active))
+    is_ended = Q(was_ended, schedule__in=list(names), state__in=OUTCOMES)
     fresh, new_durations = _tally(names, _uncounted(is_ended, row, until))
     lost = runs.filter(state=Run.State.LOST, finished_at__gt=until - _LATE_REPORT)
     durations = sum(new_durations.values(), DurationHistogram(**row.counts.get("durations", {})))

@@ -35,9 +35,10 @@ NOW = utc_now()
 INPUTS = {
     "reason": "survey",
     "name": "Survey",
-    "until": "2090-01-01 03:00",
-    "first_at": "2026-06-01 00:00",
-    "last_at": "2026-06-03 00:00",
+    "until_date": "2090-01-01",
+    "until_time": "03:00",
+    "first_at_date": "2026-06-01",
+    "last_at_date": "2026-06-03",
     "lock": "survey",
     "timezone": "Europe/Riga",
 }

@@ -49,7 +49,7 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
         without_footer = {"x": 0, "y": 0, "width": 1280, "height": 1330}
         take(low, "run", running.get_absolute_url(), full_page=True, clip=without_footer)
 
-    form = sign_in(viewport={"width": 1280, "height": 1060}).new_page()
+    form = sign_in(viewport={"width": 1280, "height": 1280}).new_page()
     form.goto("/admin/distcron/schedule/add/")
     form.get_by_label("Name:").fill("Weekly report")
     form.get_by_label("Job:").fill("project.demo.slow_report")

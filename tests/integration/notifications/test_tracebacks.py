@@ -7,6 +7,7 @@ from django.contrib.auth.models import User
 from django.core import mail
 
 from distcron_app import job, lifecycle, notifications
+from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.jobs.secrets.masking import MASK
@@ -48,9 +49,9 @@ def send_emails() -> dict[str, str]:
 
 
 def test_only_the_permitted_address_gets_the_masked_traceback():
-    user = make_user(VIEW_OUTPUT, email=ADDRESS.title())
+    make_user(VIEW_OUTPUT, email=ADDRESS.title())
     arguments = {"password": "hunter22"}
-    attempt = Assignment(1, 1, "login", "tests.reject_login", arguments, user.date_joined, 1, 1)
+    attempt = Assignment(1, 1, "login", "tests.reject_login", arguments, utc_now(), 1, 1)
     fail_run(execute(attempt, context=attempt.context(), output_limit_bytes=100).traceback)
     emails = send_emails()
     assert FRAME in emails[ADDRESS]

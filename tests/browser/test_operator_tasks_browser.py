@@ -111,6 +111,7 @@ def test_a_capped_start_delay_says_at_least(page: Page) -> None:
         RunTotal.objects.create(node=node, period="minute", start=start, succeeded=1, lag_19=1)
 
     page.goto("/cron/")
+    page.keyboard.press("p")  # a refresh would redraw the chart, and clear its legend
 
     expect(page.get_by_role("link", name="start delay")).to_contain_text("at least 4 min 22 s")
     expect(page.locator(".dc-table--hours")).to_contain_text("at least 262144")

@@ -46,6 +46,8 @@ def _configure(settings, monkeypatch):
     }
     for limit in LIMITS:
         monkeypatch.setattr(f"distcron_app.{limit}", 200)
+    # The stopped schedule has only 50 runs in the short history.
+    monkeypatch.setattr("distcron_app.queries.durations._RUNS_PER_PERIOD", 2)
 
 
 def growth(schedules, length, names=None):

@@ -13,7 +13,7 @@ def state_of(pid):
 
 def is_running(pid):
     try:
-        return state_of(pid) != "Z"
+        return state_of(pid) not in "ZX"  # X while its parent reaps it
     except OSError:
         return False
 

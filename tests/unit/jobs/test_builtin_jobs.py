@@ -44,7 +44,7 @@ def is_alive(pid: int) -> bool:
     try:
         # An orphan waiting for init to reap it is dead too.
         with open(f"/proc/{pid}/stat") as stat:
-            return stat.read().rpartition(")")[2].split()[0] != "Z"
+            return stat.read().rpartition(")")[2].split()[0] not in "ZX"
     except FileNotFoundError:
         return False
 

@@ -30,6 +30,9 @@ _PF_EXITING = 0x4
 _WAIT_ALL = 0x40000000
 # A process in uninterruptible I/O dies when that returns, and runs no more code until then.
 _KILL_WAIT_SECONDS = 2.0
+_EXEC_WAIT_SECONDS = 1.0
+# Larger than the environment that Linux allows by default.
+_ENVIRONMENT_BYTES = 2 * 1024 * 1024
 
 
 def adopt_orphans() -> None:
@@ -206,9 +209,14 @@ def _is_multiprocessing_helper(pid: int) -> bool:
     )
 
 
+def _stat_fields(pid: int) -> list[bytes]:
+    """Return the fields after the program's name: index 0 is field 3 in proc_pid_stat(5)."""
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+
+
 def _is_exiting(pid: int) -> bool:
     try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        fields = _stat_fields(pid)
     except OSError:
         return sys.platform == "linux"
     return bool(int(fields[6]) & _PF_EXITING)
@@ -218,7 +226,28 @@ def _is_marked(pid: int, workers: Collection[int]) -> bool:
     try:
         if os.getsid(pid) in workers:
             return True
-        variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+        variables = _environment(pid).split(b"\0")
     except OSError:
         return False
     return any(f"{_WORKER_VARIABLE}={worker}".encode() in variables for worker in workers)
+
+
+def _environment(pid: int) -> bytes:
+    """Return a process's environment. During ``exec`` it reads as empty, so wait for that."""
+    clock = Clock()
+    deadline = clock.monotonic() + _EXEC_WAIT_SECONDS
+    while True:
+        with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
+            data = file.read(_ENVIRONMENT_BYTES)  # in one call, which an exec cannot cut short
+        if data or not _may_have_environment(pid) or clock.monotonic() >= deadline:
+            return data
+        clock.wait(threading.Event(), 0.001)
+
+
+def _may_have_environment(pid: int) -> bool:
+    fields = _stat_fields(pid)
+    state, memory, code_address = fields[0], int(fields[20]), int(fields[23])
+    environment_bounds = set(fields[47:49])
+    # An exec sets the address of the code last, after the bounds of the environment.
+    is_in_exec = state in b"RD" and memory > 0 and code_address == 0
+    return is_in_exec or len(environment_bounds) > 1

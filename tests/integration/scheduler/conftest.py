@@ -28,6 +28,7 @@ def make_pool(
         "children.DETACH_SECONDS",
         "loop_handle.BLOCKED_SECONDS",
         "pool.FLUSH_SECONDS",
+        "processes._EXEC_WAIT_SECONDS",
         "processes._KILL_WAIT_SECONDS",
     ):
         monkeypatch.setattr(f"distcron_app.scheduler.workers.{limit}", 60.0)

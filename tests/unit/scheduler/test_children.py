@@ -1,7 +1,10 @@
+import os
 import subprocess
 import sys
 
 import pytest
+
+from distcron_app.scheduler.workers import processes
 
 SCRIPT = """
 import os, sys
@@ -30,3 +33,17 @@ print(tracker.has_leftovers(), tracker.has_leftovers())
 def test_leftover_is_found_after_clean_runs(kind):
     output = subprocess.check_output([sys.executable, "-c", SCRIPT, kind], text=True, timeout=60)
     assert output.split() == ["False", "False", "True", "True"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize("padding", [0, 100_000])
+def test_detached_process_keeps_its_worker_during_exec(padding):
+    environment = {"PADDING": "x" * padding, "DISTCRON_WORKER_PID": "-1"}
+    command = [*["/usr/bin/env"] * 100, "/bin/sleep", "600"]
+    with subprocess.Popen(command, env=environment, start_new_session=True) as child:
+        try:
+            table = processes.ProcessTable(os.getpid())
+            for _ in range(300):
+                assert table.started_by([-1]) == {child.pid}
+        finally:
+            child.kill()

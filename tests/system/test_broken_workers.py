@@ -60,7 +60,7 @@ def test_victim_of_a_running_leak_names_the_culprit(cluster):
 
 def test_blocked_loop_loses_its_unstarted_runs_and_alerts_name_the_culprit(make_cluster, stack):
     hook = stack.enter_context(webhook_server())
-    alerts = {"NOTIFY_CHANNELS": {"ops": {"webhook": hook.url}}, "NOTIFY": ["ops"]}
+    alerts = {"NOTIFY_CHANNELS": {"ops": {"webhook": hook.url}}}
     cluster = make_cluster(
         config={"MISFIRE_GRACE_SECONDS": 2, "NOTIFY_GATHER_SECONDS": 0, **alerts}
     )
@@ -78,6 +78,8 @@ def test_blocked_loop_loses_its_unstarted_runs_and_alerts_name_the_culprit(make_
     cluster.wait_for_run("healthy", count=done + 3, state="succeeded")
     assert {run["attempt"] for run in cluster.runs("healthy", state="succeeded")} == {1}
     wait(lambda: "culprit" in node_alert(cluster, node), "the node's alert")
+    # "stuck" skips runs even before the loop is blocked, so an earlier alert may have no culprit.
+    cluster.database.rows("UPDATE distcron_schedule SET notify = 'ops' RETURNING id")
 
     def messages():
         return [each for post in hook.posts for each in post["events"] if each["key"] == "stuck"]

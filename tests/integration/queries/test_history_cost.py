@@ -34,6 +34,8 @@ PARTLY_BOUNDED = r"=failed|schedule=\S+&state|since=\S+&schedule|/runs/failing/$
 if connection.vendor == "postgresql":
     # It finds the failing schedules in the index of failures.
     PARTLY_BOUNDED += r"|^/cron/$|dashboard|/health|metrics|scrape"
+    # It expects few failures of one schedule, so it sorts them all for the duration chart.
+    PARTLY_BOUNDED += r"|^/cron/schedules/failing/($|\?show=)"
 
 
 @pytest.fixture(autouse=True)
@@ -79,7 +81,8 @@ def test_the_main_pages_and_a_node_do_not_read_the_history():
         "node",
     ]
 
-    assert growth(10, 50, names) == {}
+    # MariaDB scans the table until it has about twelve times the runs that a list shows.
+    assert growth(10, 100, names) == {}
 
 
 @pytest.mark.tier("matrix")

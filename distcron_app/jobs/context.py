@@ -30,6 +30,7 @@ PROGRESS_INTERVAL_SECONDS = 0.25
 PROGRESS_MESSAGE_LENGTH = 200
 # Checkpoints are stored in the run's row, so they have to be small.
 CHECKPOINT_LIMIT_BYTES = 65_536
+CANCELLED = "cancelled"
 LEASE_LOST = "lease_lost"
 SHUTDOWN = "shutdown"
 TIMEOUT = "timeout"

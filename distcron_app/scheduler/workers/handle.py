@@ -80,6 +80,8 @@ class WorkerHandle:
         self.is_recalling = False
         self.is_retired = False
         self.stop: StopRequest | None = None
+        # In a worker with several runs, those for which it may be killed.
+        self.stops: dict[int, StopRequest] = {}
         # Held back until the separate process and its children have exited.
         self.outcome: Outcome | None = None
         # What the fork server killed after the worker's exit.
@@ -106,6 +108,11 @@ class WorkerHandle:
         deadline = self._exit_by if self.is_ready else self._ready_by
         return deadline is not None and self._clock.monotonic() > deadline
 
+    @property
+    def spared_runs(self) -> list[int]:
+        """Return the runs that must end before the worker is killed for a stuck job."""
+        return sorted(self.running.keys() - self.stops.keys())
+
     def assign(self, assignment: Assignment) -> None:
         if not self.running:
             self.quiet_since = self._clock.monotonic()
@@ -114,6 +121,7 @@ class WorkerHandle:
 
     def release(self, run_id: int) -> None:
         self.running.pop(run_id, None)
+        self.stops.pop(run_id, None)
         self.quiet_since = self._clock.monotonic()
         if self.is_retired:
             self.retire()
@@ -169,6 +177,11 @@ class WorkerHandle:
             return []
         if self.outcome:
             return [self.ended(self.outcome)]
+        if self.stop is None and self.stops and self._killed_at is not None:
+            return [
+                Ended(stop.outcome(self.running[run_id], "killed with its worker"))
+                for run_id, stop in self.stops.items()
+            ]
         if self.stop is None:
             how = self._describe_exit(exit_code)
             if self.killed_programs:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from distcron_app.scheduler.workers.events import Broken, Died, Ended, WorkerEvent
-from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
+from distcron_app.scheduler.workers.events import Broken, Died, WorkerEvent
+from distcron_app.scheduler.workers.handle import WorkerHandle
 
 # A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
 UNRESPONSIVE_SECONDS = 30.0
@@ -19,7 +19,6 @@ _BLAME_SECONDS = 1.0
 class LoopHandle(WorkerHandle):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.stops: dict[int, StopRequest] = {}
         # Runs that are still executing after their grace period.
         self._stuck: set[int] = set()
         self._answer_by = math.inf
@@ -95,11 +94,8 @@ class LoopHandle(WorkerHandle):
     def exit_events(self, exit_code: int) -> list[WorkerEvent]:
         if self.stop is not None or self._killed_at is None:
             return super().exit_events(exit_code)
-        events: list[WorkerEvent] = [
-            Ended(stop.outcome(self.running[run_id], "killed with its worker"))
-            for run_id, stop in self.stops.items()
-        ]
-        if others := tuple(sorted(self.running.keys() - self.stops.keys())):
+        events = super().exit_events(exit_code) if self.stops else []
+        if others := tuple(self.spared_runs):
             cause = "worker process killed because a job blocked its event loop"
             events.append(Died(others, cause, is_crash=False))
         return events

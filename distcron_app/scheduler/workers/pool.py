@@ -20,9 +20,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.context import LEASE_LOST
+from distcron_app.jobs.context import CANCELLED, LEASE_LOST
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
+from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
 from distcron_app.scheduler.workers.events import (
     Broken,
@@ -48,7 +49,7 @@ from distcron_app.scheduler.workers.loop_handle import LoopHandle
 from distcron_app.scheduler.workers.process_queue import ProcessQueue
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
-from distcron_app.scheduler.workers.timeouts import TimeoutEnforcer
+from distcron_app.scheduler.workers.timeouts import FLUSH_SECONDS, TimeoutEnforcer
 from distcron_app.scheduler.workers.worker import WorkerOptions
 from distcron_app.scheduler.workers.worker_list import RECALL_SECONDS, WorkerList
 
@@ -59,8 +60,6 @@ SPARE_PROCESSES = 2
 MAX_STARTING = 4
 # An idle dedicated worker exits after this time.
 IDLE_SECONDS = 120.0
-# Time for a worker to flush its buffers if its job was stopped or the node shuts down.
-FLUSH_SECONDS = 3.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
 CHECK_SECONDS = 2.0
@@ -287,6 +286,26 @@ class ProcessPool:
                 worker.mark_stopping(reason, causes[min(affected)])
                 worker.retire()
                 self._pending_events += self._timeouts.apply(worker, min(affected), "kill")
+
+    @_synchronized
+    def force_stop(self, run_id: int, cause: str) -> None:
+        """End a cancelled job in a thread. ``cancel`` already does that for the other kinds."""
+        worker = self._worker_by_run.get(run_id)
+        if worker is not None and worker.kind == "shared" and run_id not in worker.stops:
+            if not worker.is_retired:
+                self._recycle(worker, f"to stop run {run_id}")
+            self._timeouts.force(worker, run_id, StopRequest(CANCELLED, cause))
+
+    @_synchronized
+    def placement(self, run_id: int) -> Placement | None:
+        """Return where a job is executing, or None if no worker has it."""
+        worker = self._worker_by_run.get(run_id)
+        if worker is None:
+            return None
+        if worker.kind not in SHARED_KINDS:
+            return Placement("process", worker.pid)
+        waits_for = worker.spared_runs if worker.is_retired and run_id in worker.stops else []
+        return Placement("loop" if worker.kind == "loop" else "thread", worker.pid, waits_for)
 
     @_synchronized
     def poll(self, seconds: float) -> list[WorkerEvent]:

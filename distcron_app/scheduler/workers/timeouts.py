@@ -18,10 +18,12 @@ from distcron_app.scheduler.workers.loop_handle import LoopHandle
 
 # The delay of a signal to a worker whose pid the fork server has not reported yet.
 _PID_WAIT_SECONDS = 0.05
-# How often to check whether a loop worker with a stuck job can be killed.
+# How often to check whether a worker with a stuck job can be killed.
 _EVICT_SECONDS = 0.5
+# Time for a worker to flush its buffers if its job was stopped or the node shuts down.
+FLUSH_SECONDS = 3.0
 # limit: the job is asked to stop. terminate, kill: its process is signalled.
-# interrupt, evict: their counterparts on a shared event loop, which spare the other runs.
+# interrupt, evict: their counterparts in a worker with several runs, which spare the other runs.
 Step = Literal["limit", "terminate", "kill", "interrupt", "evict"]
 
 
@@ -80,6 +82,11 @@ class TimeoutEnforcer:
             self._deadlines.put(assignment.run_id, "terminate", now + grace / 2)
             self._deadlines.put(assignment.run_id, "kill", now + grace)
 
+    def force(self, worker: WorkerHandle, run_id: int, request: StopRequest) -> None:
+        """Kill the retired worker of a job in a thread, once its other runs have ended."""
+        worker.stops[run_id] = request
+        self._deadlines.put(run_id, "evict", self._clock.monotonic())
+
     def enforce(self) -> list[WorkerEvent]:
         """Carry out the steps that are due."""
         events: list[WorkerEvent] = []
@@ -101,6 +108,8 @@ class TimeoutEnforcer:
             worker.connection.send("interrupt", [run_id])
         elif step == "evict" and isinstance(worker, LoopHandle):
             return self._evict(worker, run_id)
+        elif step == "evict":
+            self._evict_thread(worker, run_id)
         elif step == "terminate":
             self._send_signal(worker.pid, signal.SIGTERM)
         else:
@@ -120,6 +129,15 @@ class TimeoutEnforcer:
             worker.stops[run_id] = request
             self._deadlines.put(run_id, "interrupt", now + grace / 2)
             self._deadlines.put(run_id, "evict", now + max(grace, _EVICT_SECONDS))
+
+    def _evict_thread(self, worker: WorkerHandle, run_id: int) -> None:
+        if worker.spared_runs:
+            self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)
+            return
+        # Its buffers may hold the log records of jobs that have finished.
+        worker.mark_killed()
+        worker.connection.send("abort")
+        self.kill_after(run_id, FLUSH_SECONDS)
 
     def _evict(self, worker: LoopHandle, run_id: int) -> list[WorkerEvent]:
         """Keep interrupting a stuck job, and kill its worker once that harms no other run."""

@@ -47,6 +47,7 @@ from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness import watchdog
+from distcron_app.scheduler.logging import log_files
 from distcron_app.scheduler.workers import dedicated, forking, forkserver, pool_job
 from distcron_app.testing import run_job
 from distcron_app.transfer import calls, celery_beat_settings
@@ -224,6 +225,16 @@ def async_exception(monkeypatch):
 @listed(CONTRACTS, "sys._current_frames")
 def current_frames(monkeypatch):
     assert sys._current_frames()[threading.get_ident()].f_code.co_name == "current_frames"
+
+
+@listed(CONTRACTS, "logging._handlerList")
+def log_handlers(monkeypatch):
+    handler = logging.FileHandler(__file__, "r", delay=True)
+    assert handler in [reference() for reference in logging._handlerList]
+    handler.mode = "rb"
+    handler.encoding = None
+    with handler._open() as stream:
+        assert (stream.name, stream.mode) == (handler.baseFilename, "rb")
 
 
 @listed(CONTRACTS, "dis.opmap")
@@ -459,6 +470,14 @@ def without_async_exceptions(monkeypatch):
 def without_current_frames(monkeypatch):
     monkeypatch.delattr(sys, "_current_frames")
     assert watchdog._main_stack() == []
+
+
+@listed(FALLBACKS, "SimpleNamespace._handlerList")
+def without_a_list_of_log_handlers(monkeypatch):
+    handler = logging.FileHandler("unused", delay=True)
+    monkeypatch.setattr(log_files, "logging", SimpleNamespace())
+    log_files.follow_rotations()
+    assert handler.filters == []
 
 
 @listed(FALLBACKS, "dis.IMPORT_NAME")

@@ -52,6 +52,7 @@ from distcron_app.management.cli.width import encodable
 from distcron_app.models import Schedule
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
+from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
@@ -195,6 +196,7 @@ class Command(BaseCommand):
             relays_log=self._relay is not None,
         )
         preload()
+        follow_rotations()
         # Before the node opens connections or starts threads, which would prevent forking.
         close_backends()
         start_log = self._relay.start if self._relay else lambda: None

@@ -27,6 +27,7 @@ from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact, execute
 from distcron_app.jobs.output import capture
+from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
 from distcron_app.scheduler.workers.children import ChildTracker
@@ -91,6 +92,7 @@ class Worker(abc.ABC):
 
     def run(self) -> None:
         """Serve until the node asks the worker to stop."""
+        follow_rotations()
         _size_connection_pools(self._options.threads)
         save_startup_context()
         capture.install()

@@ -8,7 +8,7 @@ clients get the session next, the settings are local to each transaction.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -16,6 +16,7 @@ from django.db.backends.signals import connection_created
 
 CONNECT_TIMEOUT_SECONDS = 3
 _MYSQL_TIMEOUT_SECONDS = 15
+_SQLITE_TIMEOUT_MS = 10_000
 _POSTGRESQL_SETTINGS = {
     "statement_timeout": "10s",
     # Short, because the loop does nothing else meanwhile; see scheduler/contention.py.
@@ -67,6 +68,27 @@ def prepare_session(*, connection: Any, **_: Any) -> None:
     else:
         # First, because an enclosing execute_wrapper() block removes the last one.
         connection.execute_wrappers.insert(0, _limit_transaction)
+
+
+@contextlib.contextmanager
+def short_sqlite_waits() -> Iterator[None]:
+    """Cap this thread's waits for SQLite's write lock, also after it reconnects.
+
+    With a long ``timeout`` option, a loop that waits for a job's transaction would look hung.
+    """
+    own: Any = connections[DEFAULT_DB_ALIAS]
+
+    def shorten(*, connection: Any, **_: Any) -> None:
+        if connection is own and own.vendor == "sqlite" and own.connection is not None:
+            (timeout_ms,) = own.connection.execute("PRAGMA busy_timeout").fetchone()
+            own.connection.execute(f"PRAGMA busy_timeout = {min(timeout_ms, _SQLITE_TIMEOUT_MS)}")
+
+    shorten(connection=own)
+    connection_created.connect(shorten)
+    try:
+        yield
+    finally:
+        connection_created.disconnect(shorten)
 
 
 def _is_direct(connection: Any) -> bool:

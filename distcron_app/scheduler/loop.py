@@ -19,6 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
+from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.models import Maintenance, Run
@@ -109,7 +110,8 @@ class Scheduler:
             self._log("started", node=self._session.node_id)
             self._pruner.start()
             self._liveness.ready()
-            return self._loop(watchdog)
+            with short_sqlite_waits():
+                return self._loop(watchdog)
         except PoolBroken as error:
             self._log("pool_broken", error=str(error))
             self._shutdown.abort(Run.Reason.WORKER_DIED, Run.State.FAILED, str(error))

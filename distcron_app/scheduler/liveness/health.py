@@ -30,7 +30,8 @@ class NodeHealth:
     """The loop's backoff after database errors, and the alert that is shown beside the node.
 
     The loop has stalled if SQL errors have stopped it for ``stall_seconds``. An unreachable or
-    read-only database does not count: a restart would only interrupt the running jobs.
+    read-only database does not count: a restart would only interrupt the running jobs. Neither does
+    SQLite's only write lock, which one of those jobs may be holding.
     """
 
     def __init__(
@@ -81,7 +82,8 @@ class NodeHealth:
                 self._last_error = cause
                 logger.error("database_error cause=%s", cause)
                 self._log("database_error", cause=cause)
-        if is_outage(error) or is_unwritable(error):
+        is_file_locked = connection.vendor == "sqlite" and is_contention(error)
+        if is_outage(error) or is_unwritable(error) or is_file_locked:
             self._record_progress(None)
         else:
             self._record_progress(

@@ -1,6 +1,7 @@
 """When connections become outdated. The system tests have real failovers."""
 
 import contextlib
+import weakref
 
 import pytest
 from django.contrib.auth.models import Group
@@ -30,6 +31,25 @@ def test_reconnecting_to_the_same_server_outdates_nothing(django_assert_num_quer
     with django_assert_num_queries(0):
         failover.follow_primary()
     assert failover.current_primary() == before
+
+
+@pytest.mark.parametrize("servers", [("old", "new"), ("old", "", "old")], ids=["other", "promoted"])
+def test_finding_a_new_primary_outdates_the_other_connections(monkeypatch, servers):
+    monkeypatch.setattr(failover, "_primary", failover.current_primary())
+    monkeypatch.setattr(failover, "_last_seen", None)
+    monkeypatch.setattr(failover, "_sessions", weakref.WeakKeyDictionary())
+    monkeypatch.setattr(failover, "primary_identity", iter(servers).__next__)
+    with contextlib.closing(connection.copy()) as other, contextlib.closing(connection):
+        other.ensure_connection()
+        for _server in servers:
+            assert not failover.close_if_outdated(other)
+            connection.close()
+            connection.ensure_connection()
+            failover.follow_primary()
+
+        assert failover.close_if_outdated(other)
+        assert not failover.close_if_outdated(connection)
+        assert failover.current_primary().server == servers[-1]
 
 
 def test_a_refused_write_of_a_job_outdates_the_connections():

@@ -92,6 +92,22 @@ def test_a_run_is_not_claimed_without_its_lock(member, minute):
     assert states() == ["lost", "queued"]
 
 
+@pytest.mark.parametrize("trigger", [Run.Trigger.MANUAL, Run.Trigger.CHAIN])
+def test_skipping_an_unscheduled_run_does_not_extend_the_limit(member, frozen_clock, trigger):
+    schedule = due_schedule(ago=0, max_runs=1, start_deadline_seconds=5)
+    member.tick()
+    Run.objects.update(state="lost")
+    extra = lifecycle.queue_manual(schedule, by="siti")
+    Run.objects.filter(pk=extra.pk).update(trigger=trigger)
+    frozen_clock.advance(30)
+
+    lifecycle.expire()
+
+    schedule.refresh_from_db()
+    assert states() == ["lost", "skipped"]
+    assert (schedule.state, schedule.runs_planned) == ("exhausted", 1)
+
+
 def test_an_expired_run_does_not_use_up_the_limit(member, frozen_clock):
     schedule = due_schedule(ago=0, max_runs=1, start_deadline_seconds=5, **JITTER)
     member.tick()

@@ -89,7 +89,7 @@ class Decision(NamedTuple):
     active, because the node holds no lock for starting one. ``concurrency_key`` is the rendered
     key, or "". ``snapshot`` and ``seen_fencing_token`` come from the node's last read and allow a
     cheaper claim. With ``digest``, the decision applies only while the schedule has that
-    ``DEFINITION_DIGEST``.
+    ``DEFINITION_DIGEST``. With ``is_catch_up``, ``run_at`` waits for other runs as ``queue`` does.
     """
 
     schedule_id: int
@@ -106,6 +106,7 @@ class Decision(NamedTuple):
     snapshot: ScheduleSnapshot | None = None
     seen_fencing_token: int = -1
     digest: int | str | None = None
+    is_catch_up: bool = False
 
     @property
     def is_ordinary(self) -> bool:

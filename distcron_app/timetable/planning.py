@@ -13,7 +13,14 @@ from typing import Any, NamedTuple
 
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.kinds import MICROSECOND, Timetable
-from distcron_app.timetable.rules import SHORTEST_CATCHUP, SKIP, Span, first_after, latest, plan
+from distcron_app.timetable.rules import (
+    RUN_LATEST,
+    SHORTEST_CATCHUP,
+    Span,
+    first_after,
+    latest,
+    plan,
+)
 from distcron_app.timetable.spread import with_jitter
 
 
@@ -57,9 +64,9 @@ class SchedulingRules:
         )
 
     def may_be_late(self, late: timedelta) -> bool:
-        """Return True if a single missed run is still executed after this delay."""
+        """Return True if a single missed run is treated like a punctual one after this delay."""
         window = self.catchup_window or SHORTEST_CATCHUP
-        return self.misfire != SKIP and late <= window
+        return self.misfire == RUN_LATEST and late <= window
 
     @property
     def catchup_window(self) -> timedelta | None:

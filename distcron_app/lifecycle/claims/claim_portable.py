@@ -171,7 +171,11 @@ def _admit(claim: _Claim, row: PlannedRow, now: datetime) -> Admission:
     if row.reason:  # decided by the planner
         action: OverlapAction = "queue" if row.reason == Run.Reason.CATCH_UP else "skip"
         return Admission(action, row.reason, row.details)
-    return admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
+    admission = admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
+    # A run that start jitter delays would be skipped later, behind the rest of its catch-up.
+    if claim.decision.is_catch_up and (admission.action == "skip" or row.due_at > now):
+        return Admission("queue", Run.Reason.CATCH_UP)
+    return admission
 
 
 def _advanced(claim: _Claim, rows: Iterable[tuple[PlannedRow, Admission]]) -> tuple[Any, ...]:

@@ -18,7 +18,7 @@ from distcron_app.models import Run
 from distcron_app.scheduler.due import DueSchedule
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
-from distcron_app.timetable.rules import runs_left
+from distcron_app.timetable.rules import RUN_ALL, runs_left
 from distcron_app.timetable.spread import with_jitter
 
 _MAX_CACHED_TIMES = 10_000
@@ -132,6 +132,7 @@ def _apply_policies(row: DueSchedule, grace_seconds: float, owner_token: str) ->
         run_at=step.run,
         due_at=None if step.run is None else with_jitter(rules, row.pk, step.run),
         queue=step.queue,
+        is_catch_up=rules.misfire == RUN_ALL and row.late_seconds > grace_seconds,
         skips=tuple(_skip(row, span, reason) for span, reason in step.skips),
     )
 

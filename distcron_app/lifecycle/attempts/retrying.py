@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
+
+from django.db.models import OuterRef
 
 from distcron_app.database.bulk import (
     update_instances,
@@ -30,9 +32,11 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     rows: list[Run] = []
     attempts: list[Attempt] = []
     runs = Run.objects.filter(pk_in(owned)).select_related("schedule").only(*_RETRY_INPUTS)
-    for run in runs.order_by("pk"):
+    runs = runs.order_by("pk")
+    superseded = _superseded(runs)
+    for run in runs:
         due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
-        if due_at is None:
+        if due_at is None or run.pk in superseded:
             continue
         retried[run.pk] = due_at
         report = by_id[run.pk]
@@ -47,6 +51,23 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     store_attempts(attempts)
     update_instances(rows, _RETRY_FIELDS)
     return retried
+
+
+def _superseded(runs: Iterable[Run]) -> set[int]:
+    """Return the runs with ``retry_stops_at_next`` during which a scheduled time has passed.
+
+    ``next_run_at`` does not show this, because skipping that time has moved it on.
+    """
+    ids = [
+        run.pk
+        for run in runs
+        if run.schedule and run.schedule.retry_stops_at_next and run.schedule.runs_here
+    ]
+    if not ids:
+        return set()
+    last = Run.objects.filter(schedule=OuterRef("schedule")).last_scheduled("scheduled_at")
+    passed = Run.objects.filter(pk_in(ids), first_started_at__lt=last).order_by()
+    return set(passed.values_list("pk", flat=True))
 
 
 def _next_attempt_at(run: Run, failure: Failure | None, now: datetime) -> datetime | None:

@@ -207,9 +207,9 @@ class _EventFormatter:
     def _details(self) -> Iterator[tuple[str, str]]:
         data = self._data
         yield _("Scheduled time"), self._local_time(data.get("scheduled_at"))
-        is_recovered = self.event == Event.RECOVERED
-        since = _("First failure") if is_recovered else _("Failing since")
-        yield _("Detected") if self.row.problem else since, self._local_time(data["since"])
+        # With ``alert_after``, the first failure is earlier than this.
+        since = _("Detected") if self.row.problem else _("First alert")
+        yield since, self._local_time(data["since"])
         if data.get("attempt", 0) > 1:
             yield _("Attempts"), str(data["attempt"])
         yield _("Node"), Node.label_of(data.get("node", ""), data.get("node_id", ""))
@@ -249,7 +249,7 @@ class _OutageFormatter:
         self._others = len(names) - len(self._examples)
         self._job = _one_line(first.row.job_label)[:_MAX_NAME_LENGTH]
         self._template = f"%(name)s: {_OUTAGE_COUNTS[first.topic] % len(names)}"
-        # A missed one-off alerts as failed, but is not on the failures page.
+        # A missed run alerts as failed, but is not on the failures page.
         self._is_failure = first.row.facts.get("state") in Run.BROKEN_STATES and (
             first.event in Notification.FAILURE_EVENTS
         )

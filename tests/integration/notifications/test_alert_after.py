@@ -16,6 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
 from distcron_app.notifications import scanner, streaks
 from distcron_app.notifications.events import find_events
+from distcron_app.notifications.messages import compose
 from distcron_app.testing import run_due
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
@@ -106,6 +107,14 @@ def test_the_concurrent_run_that_ends_last_completes_the_count(play):
     assert play(schedule, "fail fail day") == "-"
     Run.objects.filter(pk=slow.pk).update(state="failed", finished_at=database_now())
     assert play(schedule) == "failed"
+
+
+def test_recovery_does_not_call_the_alert_the_first_failure(play):
+    schedule = make_schedule(alert_after=3)
+    assert [play(schedule, "fail fail fail"), play(schedule, "ok")] == ["failed", "recovered"]
+    text = compose([Notification.objects.get(event="recovered")], get_config()).text
+    assert "First alert: " in text
+    assert "First failure" not in text
 
 
 def test_a_missed_one_off_alerts(play):

@@ -25,6 +25,7 @@ from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
+from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
 from distcron_app.queries.related_rows import (
     deleted_with,
@@ -163,7 +164,8 @@ class Resume(AdminAction):
 
     def description(self, schedule_ids: Sequence[int]) -> str:
         warning = describe_dropped_one_offs(schedule_ids)
-        return f"{super().description(schedule_ids)} {warning}".rstrip()
+        held = describe_held(count_held(schedule_ids))
+        return " ".join(filter(None, (super().description(schedule_ids), held, warning)))
 
     def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         return {"pause_reasons": count_pause_reasons(schedule_ids)}

@@ -71,6 +71,17 @@ def open_failures(latest: Any) -> Any:
     return latest.monitored().filter(is_broken, ~Exists(pruned_success))
 
 
+def unresolved_misses(run_model: Any) -> Any:
+    """Return the missed runs that no outcome has followed, and no pause has acknowledged."""
+    counts = Q(schedule__state="active") | Q(
+        schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD)
+    )
+    is_current = Q(schedule__state_at=None) | Q(schedule__state_at__lt=F("finished_at"))
+    later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")))
+    missed = run_model.objects.missed().monitored().filter(counts, is_current)
+    return missed.alias(later=later).filter(later__isnull=True)
+
+
 def unacknowledged_failures(latest: Any) -> Any:
     """Given latest outcomes, return the open failures that need attention.
 

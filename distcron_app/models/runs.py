@@ -9,6 +9,7 @@ from typing import Any
 from django.db import connections, models
 from django.db.models import Exists, Q
 from django.db.models.functions import Coalesce
+from django.db.models.lookups import Exact
 from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 
@@ -115,9 +116,23 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         """Return runs that wait for the outcome of a Celery or Django task."""
         return self.filter(state=Run.State.RUNNING, node=None)
 
+    def held(self) -> RunQuerySet:
+        """Return the runs that wait for their schedule to be resumed."""
+        return self.filter(is_held(), state=Run.State.QUEUED)
+
+    def not_held(self) -> RunQuerySet:
+        """Exclude the runs that a pause holds. They neither start nor delay another run."""
+        return self.exclude(is_held())
+
     def blocking(self) -> RunQuerySet:
         """Return open runs that would block a new run of their schedule."""
-        return self.open().exclude(_waits_in_backfill())
+        return self.open().exclude(_waits_in_backfill()).not_held()
+
+    def missed(self) -> RunQuerySet:
+        """Return the misfires that the default catch-up window left without a replacement."""
+        # SQLite uses the index of reasons only if the query repeats its condition.
+        misfires = self.filter(reason=Run.Reason.MISFIRE).exclude(reason="")
+        return misfires.filter(details__has_key=Run.MISSED)
 
     def skipped_while_catching_up(self) -> RunQuerySet:
         """Return runs that were skipped as overlapping only because of a catch-up or backfill."""
@@ -150,12 +165,12 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def queued_due(self, within_seconds: float = 0.0) -> RunQuerySet:
         """Return queued runs that are due now or within ``within_seconds``.
 
-        Due runs come first, by highest priority and then by age. Runs waiting in a backfill are
-        excluded, because they would fill every batch.
+        Due runs come first, by highest priority and then by age. Runs waiting in a backfill or for
+        a resume are excluded, because they would fill every batch.
         """
         horizon = DatabaseNow(timedelta(seconds=within_seconds))
         queued = self.filter(state=Run.State.QUEUED, due_at__lte=horizon)
-        return queued.exclude(_waits_in_backfill()).in_queue_order()
+        return queued.exclude(_waits_in_backfill()).not_held().in_queue_order()
 
     def in_queue_order(self) -> RunQuerySet:
         """Order runs as ``queued_due`` does."""
@@ -247,6 +262,15 @@ def unindexed(condition: Q) -> models.Case:
     whole index of open runs for each outer row.
     """
     return models.Case(models.When(condition, then=True), default=False)
+
+
+def is_held() -> models.Case:
+    """Match the runs that have ``waits_during_pause``, and whose schedule is paused."""
+    waits = Q(state=Run.State.QUEUED, attempt=0, trigger=Run.Trigger.TIMETABLE)
+    waits &= ~Q(reason=Run.Reason.AGAIN) & ~IS_JITTER_PENDING
+    # A lookup by key. With a join or EXISTS, the database may read every schedule.
+    state = Schedule.objects.filter(pk=models.OuterRef("schedule")).order_by().values("state")
+    return unindexed(waits & Q(Exact(models.Subquery(state), Schedule.State.PAUSED.value)))
 
 
 def _executing_in_schedule() -> RunQuerySet:
@@ -365,6 +389,8 @@ class Run(PrimaryModel):
     POSTPONED_FIELDS = ("due_at", "effective_at")
     # A key in the details of a run that overlapped another only in a catch-up or backfill.
     CATCHING_UP = "catching_up"
+    # A key in the details of a misfire that nobody asked for and that no other run makes up for.
+    MISSED = "missed"
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
@@ -636,12 +662,24 @@ class Run(PrimaryModel):
 
     @property
     def is_undecided(self) -> bool:
-        """Return whether pausing the schedule would still prevent this run.
+        """Return whether pausing the schedule would still skip this run.
 
         This holds for runs delayed by start jitter and for chained runs that have not started.
         """
         is_chained = self.trigger == self.Trigger.CHAIN and self.attempt == 0
         return self.is_jitter_pending or (is_chained and self.reason != self.Reason.AGAIN)
+
+    @property
+    def waits_during_pause(self) -> bool:
+        """Return whether this scheduled run stays queued for as long as its schedule is paused."""
+        is_waiting = self.state == self.State.QUEUED and self.attempt == 0
+        is_scheduled = self.trigger == self.Trigger.TIMETABLE and self.reason != self.Reason.AGAIN
+        return is_waiting and is_scheduled and not self.is_jitter_pending
+
+    @property
+    def is_missed(self) -> bool:
+        """Return whether ``RunQuerySet.missed()`` includes the run."""
+        return isinstance(self.details, dict) and self.MISSED in self.details
 
     @property
     def is_final(self) -> bool:

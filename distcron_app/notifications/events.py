@@ -199,7 +199,7 @@ class _Search:
                 )
 
     def _failed_run_ids(self) -> list[int]:
-        """Return failed and lost runs, and one-offs that were skipped although nobody asked."""
+        """Return failed and lost runs, and runs that were skipped although nobody asked."""
         failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
         # Its queue was full, or the node was of a release in which one-offs do not wait.
         waiting = self._schedules.filter(
@@ -223,7 +223,8 @@ class _Search:
             unindexed(is_dropped | is_failed_stand_in),
             state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES),
         )
-        others = (runs.values_list("pk") for runs in (one_offs, self._left_unreported()))
+        missed = self._ended_runs().filter(state=Run.State.SKIPPED).missed()
+        others = (runs.values_list("pk") for runs in (one_offs, missed, self._left_unreported()))
         return [pk for (pk,) in failed.values_list("pk").union(*others, all=True).order_by()]
 
     def _left_unreported(self) -> RunQuerySet:
@@ -429,7 +430,7 @@ class _Audience(NamedTuple):
 
 
 def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience]) -> list[_Failure]:
-    """Leave out the failures that ``alert_after`` holds back. A dropped one-off is never held."""
+    """Leave out the failures that ``alert_after`` holds back. A dropped run is never held."""
     counted = {
         run.pk: run.schedule_id
         for run in failures

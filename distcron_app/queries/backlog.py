@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from django.db.models import Count, Min, Q
+from django.utils.translation import ngettext
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.models import Backfill, Run, Schedule
+from distcron_app.models.runs import is_held
 from distcron_app.queries.run_search import with_schedule_and_node
+from distcron_app.timetable.text.phrases import group_digits
 
 # Each list shows only its oldest entries.
 MAX_ROWS = 20
@@ -20,8 +24,8 @@ MAX_ROWS = 20
 class QueueDepth:
     """The queued runs of one queue and priority, excluding backfills.
 
-    ``waiting`` runs are due, the first since ``oldest_at``. ``later`` runs, such as retries, are
-    not due yet.
+    ``waiting`` runs are due, the first since ``oldest_at``. ``later`` runs are not due yet, or
+    wait for their schedule to be resumed.
     """
 
     queue: str
@@ -61,13 +65,14 @@ def backlog(now: datetime) -> Backlog:
     """Return the backlog at the database time ``now``, in four queries."""
     queued = Run.objects.here().filter(state=Run.State.QUEUED)
     in_backfill = Q(backfill__isnull=False, attempt=0, reason="")
-    is_due = Q(due_at__lte=now) & ~in_backfill
+    is_later = Q(due_at__gt=now) | Q(is_held())
+    is_due = ~is_later & ~in_backfill
     rows = (
         queued.order_by()
         .values_list("queue", "priority", "backfill_id")
         .annotate(
             waiting=Count("pk", filter=is_due),
-            later=Count("pk", filter=Q(due_at__gt=now) & ~in_backfill),
+            later=Count("pk", filter=is_later & ~in_backfill),
             oldest_at=Min("due_at", filter=is_due),
             held=Count("pk", filter=in_backfill),
         )
@@ -93,6 +98,21 @@ def backlog(now: datetime) -> Backlog:
         has_more_unclaimed=len(unclaimed) > MAX_ROWS,
         backfills=[(backfill, held[backfill.pk]) for backfill in active[:MAX_ROWS]],
     )
+
+
+def count_held(schedule_ids: Collection[int]) -> int:
+    """Count the runs that wait for these schedules to be resumed."""
+    return Run.objects.held().filter(schedule__in=inline_ids(schedule_ids)).count()
+
+
+def describe_held(count: int) -> str:
+    """Return the notice for a resume, or "" if no run has waited."""
+    message = ngettext(
+        "%s queued run has waited during the pause, and starts after the resume.",
+        "%s queued runs have waited during the pause, and start after the resume.",
+        count,
+    )
+    return message % group_digits(count) if count else ""
 
 
 def _merge(first: QueueDepth, second: QueueDepth) -> QueueDepth:

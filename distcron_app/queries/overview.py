@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Deployment, FailureKey, Incident, Run, RunQuerySet, Schedule
+from distcron_app.models.failing import unresolved_misses
 from distcron_app.queries.failures import PERIOD_DAYS
 from distcron_app.queries.health import Health, failing_outcomes, read_health
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
@@ -41,6 +42,7 @@ _COLUMNS = (
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
     *("node__name", "node__state", "node__heartbeat_at", "node__expires_at"),
 )
+_MISSED_COLUMNS = ("schedule_name", "scheduled_at", "schedule__timezone")
 # A run is slow if it takes this many times its schedule's median.
 _SLOW_FACTOR = 3
 
@@ -118,6 +120,9 @@ class Overview:
     unreached: int = 0
     # Release changes in the last hour.
     deployments: Sequence[Deployment] = ()
+    # Runs that an outage dropped, of schedules that have not run since.
+    missed: Sequence[Run] = ()
+    has_more_missed: bool = False
 
     @property
     def failing(self) -> Sequence[ScheduleFailure]:
@@ -154,7 +159,7 @@ class Overview:
         """Return whether nothing needs attention."""
         cannot_alert = bool(self.health.checks["cannot_alert"])
         problems = (self.failures, self.broken, self.unserved, self.unreached, self.many_overdue)
-        return not (any(problems) or self.blocked or self.paused or cannot_alert)
+        return not (any(problems) or self.blocked or self.paused or self.missed or cannot_alert)
 
 
 def overview(
@@ -177,6 +182,8 @@ def overview(
     # Many overdue schedules usually share one cause, and would hide the other problems.
     is_many = summary.counts["overdue"] > _MAX_OVERDUE_ROWS
     broken = [*(() if is_many else summary.overdue), *summary.invalid]
+    misses = unresolved_misses(Run).select_related("schedule").only(*_MISSED_COLUMNS)
+    missed = list(misses.order_by("-id")[: _MAX_ROWS + 1])
     return Overview(
         health=health,
         locks=locks,
@@ -194,6 +201,8 @@ def overview(
         unserved=unserved_queues(members.served),
         unreached=health.checks["undelivered"],
         deployments=deployments_since(members, now - timedelta(minutes=_MINUTES)),
+        missed=missed[:_MAX_ROWS],
+        has_more_missed=len(missed) > _MAX_ROWS,
     )
 
 

@@ -11,6 +11,7 @@ from django.db import connection, transaction
 
 from distcron_app.lifecycle.claims import claim_portable, claim_postgres
 from distcron_app.lifecycle.policies import catching_up
+from distcron_app.lifecycle.policies.missed import mark_missed
 from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.lifecycle.types import (
     Claimed,
@@ -49,6 +50,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
             return Claimed()
         claimed = _write(ordered, node_id, may_start=may_start)
         catching_up.mark_skips(catching_up.blockers_of(claimed.skipped))
+        mark_missed(ordered, claimed.skipped)
         return claimed
 
 

@@ -50,8 +50,8 @@ def claim_queued(
 
     A run stays queued while its scope is at the concurrency limit, or its backfill is. A run
     delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
-    paused meanwhile. Scopes and schedules are locked first, as in ``claim``, so each function sees
-    the other's runs.
+    paused meanwhile. Other scheduled runs wait for the resume. Scopes and schedules are locked
+    first, as in ``claim``, so each function sees the other's runs.
 
     The node has no lock or slot for the run ids in ``only_if_active``. They are never claimed, but
     get their overlap decision if another run is in their way.
@@ -108,8 +108,11 @@ class _Batch:
         """Claim the run, skip it or leave it queued."""
         schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
         backfill_id = run.backfill_id or 0
-        if run.is_undecided and schedule.state == Schedule.State.PAUSED:
+        is_paused = schedule.state == Schedule.State.PAUSED
+        if is_paused and run.is_undecided:
             self._skip(run, Run.Reason.PAUSED, None)
+            return
+        if is_paused and run.waits_during_pause:
             return
         if run.waits_in_backfill and not backfill_may_start(
             self.backfills[backfill_id], existing, self.backfill_counts[backfill_id]

@@ -66,7 +66,7 @@ class ScopeIndex:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class OpenRuns:
-    """Counts of a scope's open runs, excluding queued backfill runs.
+    """Counts of a scope's open runs, excluding queued backfill runs and those held by a pause.
 
     ``executing`` (claimed or running) and ``backfilling`` are subsets of ``active``. ``blocked_by``
     is the id of the oldest active run, or else of the oldest waiting one.
@@ -177,6 +177,7 @@ def _count_open_runs(column: str, values: object) -> dict[Any, list[_RunCounts]]
     is_active = ~models.Q(state=Run.State.QUEUED) | models.Q(attempt__gt=0)
     rows = (
         Run.objects.open()
+        .not_held()
         .filter(**{f"{column}__in": values})
         .order_by()
         .annotate(exactly=ExactText("concurrency_key"))
@@ -215,7 +216,7 @@ def replace_runs(
     if not overlapped:
         return []
     index = ScopeIndex(overlapped)
-    affected = Run.objects.open().filter(_IS_REPLACEABLE | _IS_STOPPABLE).order_by()
+    affected = Run.objects.open().not_held().filter(_IS_REPLACEABLE | _IS_STOPPABLE).order_by()
     rows = affected.values_list("pk", "state", "schedule_id", "concurrency_key")
     blockers: dict[int, int | None] = {}
     stopping: list[int] = []

@@ -15,11 +15,13 @@ from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
+from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
+from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
 from distcron_app.queries.schedules import schedules_matching
@@ -136,7 +138,7 @@ class RunSchedules(BatchActionView):
     def form_kwargs(self) -> dict[str, Any]:
         run, kwargs = self.earlier_run, super().form_kwargs()
         if run:
-            kwargs["scheduled_time"] = run.scheduled_time
+            kwargs["scheduled_time"] = last_occurrence(run) if run.is_missed else run.scheduled_time
             # Another job's secrets would not be masked by the declarations of this one.
             kwargs["arguments"] = run.arguments if run.job == self.listed[0].job else None
         return kwargs
@@ -185,6 +187,7 @@ class ResumeSchedules(BatchActionView):
             "missed": missed,
             "pause_reasons": reasons,
             "warning": describe_dropped_one_offs(self.target.ids),
+            "held": describe_held(count_held(self.target.ids)),
         }
 
     def _url_with_reason(self, reason: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app.operations import actions
+from distcron_app.queries.backlog import count_held
 from distcron_app.queries.serializers import serialize_state
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import json_response
@@ -24,11 +25,12 @@ class ResumeSchedule(ActionEndpoint):
     ignores_query = True
 
     def post(self, request: HttpRequest, key: str) -> HttpResponse:
-        return _change_state(self, "resume", key)
+        held = count_held([find_schedule(key).pk])
+        return _change_state(self, "resume", key, held_runs=held)
 
 
-def _change_state(view: ActionEndpoint, verb: str, key: str) -> HttpResponse:
+def _change_state(view: ActionEndpoint, verb: str, key: str, **extra: int) -> HttpResponse:
     batch = [find_schedule(key)]
     # A replay is not validated again, because ``until`` may have passed.
     changed = not view.is_replay and bool(view.perform(view.action, batch, batch).changed)
-    return json_response(verb, schedules=[serialize_state(find_schedule(key), changed)])
+    return json_response(verb, schedules=[serialize_state(find_schedule(key), changed)], **extra)

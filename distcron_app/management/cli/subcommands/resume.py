@@ -16,6 +16,7 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
 from distcron_app.queries.json_schema import Schemas
 
@@ -53,7 +54,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESUME, required, missed=missed)
     if is_catch_up:
         _announce_catch_up(console, paused, missed)
-    if warning := describe_dropped_one_offs([schedule.pk for schedule in paused], missed):
+    ids = [schedule.pk for schedule in paused]
+    if held := count_held(ids):
+        console.info(describe_held(held))
+    if warning := describe_dropped_one_offs(ids, missed):
         console.info(f"{warning} {_advice(options)}", "yellow")
     change_state(console, options, actions.RESUME, missed=missed, **actor_kwargs(user))
     warn_of_standstill(console)

@@ -74,6 +74,7 @@ urlpatterns = [
     route("runs/matching/cancel/", "actions.runs.CancelMatchingRuns", name="cancel_matching"),
     route("runs/<distcron_id:run_id>/", "runs.RunPage", name="run"),
     route("runs/<distcron_id:run_id>/cancel/", "actions.runs.CancelRun", name="cancel_run"),
+    route("runs/<distcron_id:run_id>/force-stop/", "actions.runs.ForceStop", name="force_stop"),
     route("runs/<distcron_id:run_id>/again/", "actions.runs.RetryRun", name="run_again"),
     route("runs/<distcron_id:run_id>/log/", "run_log.RunLog", name="run_log"),
     route("runs/<distcron_id:run_id>/output.txt", "runs.RunOutputFile", name="run_output"),
@@ -128,6 +129,7 @@ urlpatterns = [
     route("api/runs/<distcron_id:run_id>", "api.runs.RunDetail", name="api_run"),
     route("api/runs/<distcron_id:run_id>/output", "api.runs.Output", name="api_output"),
     route("api/runs/<distcron_id:run_id>/cancel", "api.runs.CancelRun", name="api_cancel"),
+    route("api/runs/<distcron_id:run_id>/force-stop", "api.runs.ForceStop", name="api_force_stop"),
     route("api/runs/<distcron_id:run_id>/retry", "api.runs.RetryRun", name="api_retry"),
     route(
         "api/backfills/<distcron_id:backfill_id>",

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.contrib import admin, messages
 from django.db import models
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -21,6 +22,8 @@ from distcron_app.admin.read_only import (
     ReadOnlyMixin,
     non_empty_fields,
 )
+from distcron_app.conf.routes import in_site, page_url
+from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_duration
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.lazy import deferred
@@ -33,6 +36,7 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.queries import attempts as attempt_queries
     from distcron_app.queries import run_explanations, run_search
+    from distcron_app.queries.run_explanations import stopping
     from distcron_app.timetable.text import phrases
 
     _RunAdmin = admin.ModelAdmin[Run]
@@ -44,6 +48,7 @@ else:
     operations = deferred("distcron_app.operations")
     attempt_queries = deferred("distcron_app.queries.attempts")
     run_explanations = deferred("distcron_app.queries.run_explanations")
+    stopping = deferred("distcron_app.queries.run_explanations.stopping")
     run_search = deferred("distcron_app.queries.run_search")
     _RunAdmin = base.ModelAdmin
     _AttemptAdmin = base.ModelAdmin
@@ -137,6 +142,26 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Run]:
         return super().get_queryset(request).select_related("schedule", "node")
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **options: Any
+    ) -> HttpResponse:
+        run = context["original"]
+        if not run.is_final:
+            now = database_now()
+            explanation = run_explanations.explain_run(run, now)
+            context["distcron_explanation"] = f"{explanation.why} {explanation.advice}"
+            context["distcron_stop"] = self._stop_link(request, run, now)
+        return super().render_change_form(request, context, *args, **options)
+
+    def _stop_link(self, request: HttpRequest, run: Run, now: datetime) -> dict[str, str] | None:
+        """Return the button that leads to the dashboard's confirmation page."""
+        if not (request.user.has_perm(operations.CANCEL_RUN) and self.dashboard_link(request, run)):
+            return None
+        with in_site(self.admin_site.name):
+            if stopping.may_force_stop(run, now):
+                return {"url": page_url("force_stop", run.pk), "label": _("Force stop")}
+            return {"url": page_url("cancel_run", run.pk), "label": _("Cancel run")}
 
     def get_search_results(
         self, request: HttpRequest, queryset: models.QuerySet[Run], search_term: str

@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection
+from typing import Any
 
 from django.db import transaction
 
 from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.attempts.execution import EXECUTION, FORCED_STOP, Limits
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Run
+
+_STOP_COLUMNS = (
+    *("pk", "owner_token", "state", "details"),
+    *("cancel_requested_at", "cancel_cause", "over_limit_at"),
+)
+_LIMIT_COLUMNS = tuple(f"schedule__{name}" for name in Limits._fields)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,6 +36,10 @@ class StopRequests:
 
     gone: frozenset[int]
     asked: dict[int, str]
+    # Those of ``asked`` that have a forced stop.
+    forced: frozenset[int] = frozenset()
+    # The runs whose execution the node should report, with what it has reported so far.
+    watched: dict[int, Any] = dataclasses.field(default_factory=dict, compare=False)
 
 
 def request_cancel(run_ids: Collection[int], *, cause: str) -> CancelResult:
@@ -55,6 +67,12 @@ def request_cancel(run_ids: Collection[int], *, cause: str) -> CancelResult:
     return CancelResult(cancelled=tuple(cancelled), asked=tuple(asked))
 
 
+def request_forced_stop(run: Run) -> None:
+    """Ask the node to kill a cancelled job's process. The caller must have locked the run."""
+    run.details = (run.details or {}) | {FORCED_STOP: database_now().isoformat()}
+    run.save(update_fields=["details"])
+
+
 def stop_requests(runs: Collection[ClaimedRun]) -> StopRequests:
     """Return which of a node's runs have to stop, using at most one query.
 
@@ -63,17 +81,22 @@ def stop_requests(runs: Collection[ClaimedRun]) -> StopRequests:
     """
     if not runs:
         return StopRequests(gone=frozenset(), asked={})
-    tokens = {run.run_id: run.owner_token for run in runs}
+    claims = {run.run_id: run for run in runs}
     states = [*Run.ACTIVE_STATES, Run.State.LOST]
-    rows = Run.objects.filter(pk_in(tokens), state__in=states).order_by()
-    owned = {
-        pk: (at, cause)
-        for pk, token, at, cause in rows.values_list(
-            "pk", "owner_token", "cancel_requested_at", "cancel_cause"
-        )
-        if tokens[pk] == token
-    }
+    rows = Run.objects.filter(pk_in(claims), state__in=states).order_by()
+    gone, forced, asked, watched = set(claims), set(), {}, {}
+    for row in rows.values_list(*_STOP_COLUMNS, *_LIMIT_COLUMNS, named=True):
+        claim, details = claims[row.pk], row.details or {}
+        if row.owner_token != claim.owner_token:
+            continue
+        gone.remove(row.pk)
+        if row.cancel_requested_at is not None:
+            asked[row.pk] = row.cancel_cause
+            if FORCED_STOP in details:
+                forced.add(row.pk)
+        is_edited = row[len(_STOP_COLUMNS) :] != Limits.of(claim.schedule)
+        if row.state == Run.State.RUNNING and (is_edited or row.pk in asked or row.over_limit_at):
+            watched[row.pk] = details.get(EXECUTION)
     return StopRequests(
-        gone=frozenset(tokens.keys() - owned.keys()),
-        asked={pk: cause for pk, (at, cause) in owned.items() if at is not None},
+        gone=frozenset(gone), asked=asked, forced=frozenset(forced), watched=watched
     )

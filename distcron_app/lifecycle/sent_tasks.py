@@ -7,7 +7,6 @@ Drains and node recovery therefore do not affect it, while overlap policies stil
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
 
 from django.db import transaction
 
@@ -40,18 +39,6 @@ def _is_tracked(report: Finished) -> bool:
     sent = SentTask.from_result(report.result)
     is_open = report.state == Run.State.SUCCEEDED and not report.committed
     return is_open and sent is not None and sent.tracked
-
-
-def timeout_at(run: Run) -> datetime | None:
-    """Return when a run that waits for its task times out, or None if it has no timeout."""
-    if run.schedule is None:
-        return None
-    limits = (
-        (run.started_at, run.schedule.run_timeout_seconds),
-        (run.first_started_at, run.schedule.total_timeout_seconds),
-    )
-    ends = [start + timedelta(seconds=limit) for start, limit in limits if start and limit]
-    return min(ends, default=None)
 
 
 def finish_sent(report: Finished) -> FinishResult | None:

@@ -36,6 +36,7 @@ class AuditEntry(PrimaryModel):
         RESUME = "resume", _("resume")
         RELEASE_LOCK = "release_lock", _("release lock")
         CANCEL = "cancel", pgettext_lazy("verb", "cancel")
+        FORCE_STOP = "force_stop", _("force stop")
         RUN_AGAIN = "run_again", _("manual retry")
         SILENCE = "silence", pgettext_lazy("verb", "silence")
         END_SILENCE = "end_silence", _("end silence")

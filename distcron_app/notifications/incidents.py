@@ -14,13 +14,21 @@ from typing import Any
 
 from django.conf import settings
 from django.db import transaction
+from django.db.models import OuterRef
 from django.utils import translation
 
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.models import Incident, Notification, NotificationLook, ParallelIncident, Schedule
+from distcron_app.models import (
+    Incident,
+    Notification,
+    NotificationLook,
+    ParallelIncident,
+    Run,
+    Schedule,
+)
 from distcron_app.models.environments import is_own_alert, schedule_runs_here
 from distcron_app.models.incidents import BaseIncident
 from distcron_app.notifications import storing
@@ -40,6 +48,7 @@ Event = Notification.Event
 _MAX_INTERVAL_SECONDS = 10.0
 # Bounds the time and memory of one check; the others are raised by the next checks.
 _MAX_ALERTS = 2000
+_CAUSED_BY_A_RUN = (Cause.SKIPPED.name.lower(), Cause.TIMEOUT.name.lower())
 
 
 @dataclasses.dataclass(slots=True)
@@ -180,10 +189,12 @@ def _resolve(
     incidents: Mapping[int, BaseIncident], changes: _Changes, config: Config, now: datetime
 ) -> None:
     schedules = with_targets().only("state", "notify_on", "job").in_bulk(list(incidents))
-    flapping = _flapping(config, now)
+    flapping, hanging = _flapping(config, now), _still_hanging(incidents)
     for pk, incident in incidents.items():
         schedule = schedules.get(pk)
         state = schedule.state if schedule else "deleted"
+        if pk in hanging and state not in (Schedule.State.PAUSED, "deleted"):
+            continue
         if incident.alerted_at and pk in flapping and state == Schedule.State.ACTIVE:
             if incident.cleared_at is None:
                 incident.cleared_at = now
@@ -203,6 +214,26 @@ def _resolve(
             incident, schedule, Event.RECOVERED, names, details, now
         )
         changes.closed.append(incident)
+
+
+def _still_hanging(incidents: Mapping[int, BaseIncident]) -> set[int]:
+    """Return the schedules whose alert is about an attempt that has not ended.
+
+    An edit can hide such a stall without ending it. Only a later success shows that it is over.
+    """
+    alerted_at = {
+        pk: incident.alerted_at
+        for pk, incident in incidents.items()
+        if incident.alerted_at and incident.facts.get("reason") in _CAUSED_BY_A_RUN
+    }
+    successes = Run.objects.filter(schedule=OuterRef("schedule"), state=Run.State.SUCCEEDED)
+    running = Run.objects.filter(schedule__in=alerted_at, state=Run.State.RUNNING).order_by()
+    rows = running.values_list("schedule", "started_at", successes.last_finished("finished_at"))
+    return {
+        pk
+        for pk, started_at, succeeded_at in rows
+        if max(started_at, succeeded_at or started_at) <= alerted_at[pk]
+    }
 
 
 def _flapping(config: Config, now: datetime) -> set[int]:

@@ -24,6 +24,7 @@ from distcron_app.operations import (
     backfills,
     edits,
     failures,
+    forced_stops,
     jitter,
     locks,
     maintenance,
@@ -224,7 +225,10 @@ RUN_NOW = Action(
 )
 PAUSE = BulkAction(
     label=_("Pause"),
-    description=_("No scheduled runs start during the pause. Active runs continue."),
+    description=_(
+        "No scheduled runs start during the pause. Active runs continue. Runs that are waiting "
+        "for their turn stay queued until the resume."
+    ),
     operation=pauses.pause,
     permission=permissions.PAUSE_SCHEDULE,
     requires_reason=True,
@@ -334,6 +338,14 @@ CANCEL_RUN = BulkAction(
     changed=ngettext_lazy(
         "%s run was cancelled or asked to stop.", "%s runs were cancelled or asked to stop."
     ),
+)
+FORCE_STOP = Action(
+    label=_("Force stop"),
+    operation=forced_stops.force_stop,
+    permission=permissions.CANCEL_RUN,
+    view_permission=permissions.VIEW_RUNS,
+    requires_reason=True,
+    applies_to=lambda run: run.state == Run.State.RUNNING,
 )
 RETRY_RUN = BulkAction(
     label=_("Retry"),

@@ -40,7 +40,7 @@ class Cancellation:
     """The result of cancelling a run; ``asked_before`` means that nothing changed."""
 
     run_id: int
-    outcome: Literal["cancelled", "asked", "asked_before"]
+    outcome: Literal["cancelled", "asked", "asked_before", "forced"]
 
     def in_words(self) -> str:
         """Return a message for the user."""
@@ -48,6 +48,8 @@ class Cancellation:
             return _("Run %d is cancelled.") % self.run_id
         if self.outcome == "asked":
             return _("Run %d was asked to stop.") % self.run_id
+        if self.outcome == "forced":
+            return _("Run %d will be killed once its worker has no other runs.") % self.run_id
         return _("Run %d was already asked to stop.") % self.run_id
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, Exists, F, OuterRef, Q, Value
+from django.db.models import BigIntegerField, F, OuterRef, Q, Value
 from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -16,7 +16,7 @@ from distcron_app.conf import Config, get_config
 from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
-from distcron_app.lifecycle.sent_tasks import timeout_at
+from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import Incident, Run, Schedule
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.reasons import translate_reason
@@ -92,6 +92,8 @@ class Stall(NamedTuple):
     waiting_run_id: int | None = None
     # The queue in which the run waits for a Celery worker, if it does.
     celery_queue: str = ""
+    # The schedule's oldest run that a node is executing, if later runs cannot start.
+    running_run_id: int | None = None
 
     @property
     def problem(self) -> Incident.Problem:
@@ -110,6 +112,11 @@ class Stall(NamedTuple):
                 "that run. To limit the wait, give the schedule a timeout."
             )
             text = f"{text} {remedy % {'run': self.waiting_run_id}}"
+        if self.running_run_id is not None:
+            remedy = _(
+                "Run %s is still running. If it hangs, cancel it, and then force it to stop."
+            )
+            text = f"{text} {remedy % self.running_run_id}"
         if self.celery_queue:
             remedy = _(
                 "A run is waiting in the Celery queue %s. If another environment or project "
@@ -143,7 +150,7 @@ def find_stalls(members: Membership, config: Config) -> dict[int, Stall]:
             for pk, run_id in suspects[cause].items():
                 stalls.setdefault(pk, Stall(pk, cause, run_id or None))
     _add_node_alerts(stalls, members)
-    _add_waiting_runs(stalls)
+    _add_running_runs(stalls)
     _add_celery_queues(stalls)
     return stalls
 
@@ -165,12 +172,14 @@ def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
                 stalls[pk] = stalls[pk]._replace(node_alert=alerts[node_id])
 
 
-def _add_waiting_runs(stalls: dict[int, Stall]) -> None:
+def _add_running_runs(stalls: dict[int, Stall]) -> None:
     if held := {pk for pk, stall in stalls.items() if stall.cause == Cause.SKIPPED}:
-        waiting = Run.objects.awaiting_task().order_by("-pk")
-        for pk, run_id in waiting.values_list("schedule", "pk"):
-            if pk in held:
+        running = Run.objects.filter(state=Run.State.RUNNING).order_by("-pk")
+        for pk, run_id, node_id in running.values_list("schedule", "pk", "node"):
+            if pk in held and node_id is None:
                 stalls[pk] = stalls[pk]._replace(waiting_run_id=run_id)
+            elif pk in held:
+                stalls[pk] = stalls[pk]._replace(running_run_id=run_id)
 
 
 def _add_celery_queues(stalls: dict[int, Stall]) -> None:
@@ -206,6 +215,7 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
         Run.objects.here()
         .monitored()
         .begun_or_due()
+        .not_held()
         .filter(
             state__in=[Run.State.QUEUED, Run.State.CLAIMED],
             node=None,
@@ -241,8 +251,9 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
 
 def _unclaimed(runs: Any, late: datetime) -> Any:
     """Return queued runs that are overdue although no other run is in their way."""
-    # A run that waited for its predecessor gets the grace period from when that ended.
+    # A run that waited for its predecessor or in a pause gets the grace period from its end.
     overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()
+    overdue = overdue.exclude(schedule__state_at__gt=late)
     own = Run.objects.filter(schedule=OuterRef("schedule"))
     # One lookup for each state. For NOT EXISTS, MySQL may read the whole table.
     for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
@@ -272,15 +283,11 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     if not (suspects and limit):
         return {}
     runs = _history("pk")
-    # A run within its timeout takes as long as was allowed for.
-    has_timeout = Q(run_timeout_seconds__isnull=False) | Q(total_timeout_seconds__isnull=False)
-    is_running = Exists(Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.RUNNING))
-    # No node marks a run that waits for a task as over its limit.
-    waiting = Run.objects.awaiting_task().filter(schedule__in=suspects).select_related("schedule")
-    overdue = {run.schedule_id for run in waiting if (timeout_at(run) or since) < since}
-    active: Any = Schedule.objects.filter(pk__in=suspects, state=Schedule.State.ACTIVE)
+    active: Any = Schedule.objects.filter(
+        pk__in=set(suspects) - _within_timeout(suspects, since), state=Schedule.State.ACTIVE
+    )
     return dict(
-        active.exclude(has_timeout & Q(is_running) & ~Q(pk__in=overdue))
+        active.exclude(state_at__gt=since)
         .alias(
             by_count=runs.newest(skip=limit - 1),
             by_age=runs.filter(due_at__lt=since).newest(),
@@ -292,6 +299,19 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
         .order_by("pk")
         .values_list("pk", runs.newest())
     )
+
+
+def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:
+    """Return the schedules whose running attempts all take no longer than was allowed for."""
+    running = Run.objects.filter(schedule__in=ids, state=Run.State.RUNNING).order_by()
+    within, others = set(), set()
+    for run in running.select_related("schedule").defer("arguments", "checkpoint", "result"):
+        ends_at = timeout_at(run)
+        if ends_at is not None and ends_at >= since:
+            within.add(run.schedule_id or 0)
+        else:
+            others.add(run.schedule_id or 0)
+    return within - others
 
 
 def _delayed(ids: Collection[int], now: datetime) -> set[int]:

@@ -49,7 +49,12 @@ def group_by_version(alive: Iterable[Node]) -> list[VersionGroup]:
 
 
 def _release_order(group: VersionGroup) -> tuple[list[int], bool]:
-    return [int(part) for part in re.findall(r"\d+", group.version)], not group.is_first_release
+    return version_numbers(group.version), not group.is_first_release
+
+
+def version_numbers(version: str) -> list[int]:
+    """Return the parts of a version, for comparisons."""
+    return [int(part) for part in re.findall(r"\d+", version)]
 
 
 def is_mixed(groups: Sequence[VersionGroup]) -> bool:

@@ -15,8 +15,10 @@ from django.db import transaction
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL
 from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
@@ -39,6 +41,10 @@ class Executor(Protocol):
     def cancel(self, causes: Mapping[int, str], *, reason: str) -> None: ...
 
     def kill_runs(self, causes: Mapping[int, str], *, reason: str) -> None: ...
+
+    def force_stop(self, run_id: int, cause: str) -> None: ...
+
+    def placement(self, run_id: int) -> Placement | None: ...
 
 
 class NodeSession:
@@ -183,6 +189,9 @@ class NodeSession:
         self._request_stop(causes, Run.Reason.LEASE_LOST, event="lease_lost")
         # Otherwise the next renewal would reacquire a lock that a user has just released.
         self.leases.release_runs(stops.gone)
+        for run_id in stops.forced:
+            self._executor.force_stop(run_id, stops.asked[run_id])
+        self._report_executions(stops.watched)
         return stops.gone
 
     def resend_stops(self, run_ids: Iterable[int]) -> None:
@@ -191,6 +200,17 @@ class NodeSession:
             run = self.runs[run_id]
             if run.stop_reason:
                 self._executor.cancel({run_id: run.stop_cause}, reason=run.stop_reason)
+
+    def _report_executions(self, stored: Mapping[int, object]) -> None:
+        changed = {}
+        for run in self.runs.claims(stored):
+            if placement := self._executor.placement(run.run_id):
+                execution = describe_execution(Limits.of(run.schedule), placement)
+                if execution != stored[run.run_id]:
+                    changed[run.run_id] = execution
+        self.blocked.write(
+            list(changed), lambda ids: record_executions(changed, self.runs.tokens(ids)), key=int
+        )
 
     def _use_id(self, node_id: UUID) -> None:
         self.totals.begin(node_id)

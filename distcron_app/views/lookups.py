@@ -22,7 +22,7 @@ def schedule_or_404(schedule_id: int) -> Schedule:
 
 
 def run_or_404(run_id: int) -> Run:
-    run = Run.objects.select_related("schedule").filter(pk=run_id).first()
+    run = Run.objects.select_related("schedule", "node").filter(pk=run_id).first()
     if run is None:
         raise run_not_found(run_id)
     return run

@@ -21,6 +21,7 @@ from distcron_app.operations import actions
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
 from distcron_app.queries.maintenance import maintenance_behind
+from distcron_app.queries.run_explanations.stopping import may_force_stop
 from distcron_app.queries.runs import (
     blocking_schedule,
     lock_release_entry,
@@ -152,6 +153,7 @@ class RunPage(Page):
             "chain_start": read_chain_start(run),
             "children": triggered_runs(run),
             "run_zone": zone_name(run.schedule),
+            "may_force_stop": may_force_stop(run, now),
             "can_retry": self._can_retry(run),
             "can_run": self._can_run(run),
         }

@@ -73,3 +73,36 @@ def test_a_newer_occurrence_replaces_the_active_run(cluster: Cluster) -> None:
     assert old["cancel_cause"] == "a newer occurrence replaces it"
     assert (new["scheduled_at"] - old["scheduled_at"]).total_seconds() == 10
     assert new["started_at"] >= old["finished_at"]
+
+
+def test_forced_stop_waits_for_the_other_runs_of_its_worker(make_cluster, default_lease) -> None:
+    cluster = make_cluster(config={"PROCESSES": 1, "THREADS": 4})
+    node = cluster.start_node()
+    for key in ("hung", "bystander"):
+        gate = {"gate": str(cluster.gate(key))}
+        options = {"kill_grace_seconds": 1, "delivery": "at_least_once", "max_attempts": 3}
+        cluster.add(key, "hold", every=3600, arguments=gate, **options)
+    wait_for(lambda: len(cluster.marks()) == 2, PATIENCE_SECONDS, "both jobs")
+    (worker,) = node.workers()
+    hung, bystander = (str(cluster.wait_for_run(key)["id"]) for key in ("hung", "bystander"))
+
+    def wait_for_advice(text: str) -> None:
+        wait_for(lambda: text in ctl(cluster, "show", hung)["advice"], PATIENCE_SECONDS, text)
+
+    ctl(cluster, "cancel", hung, "--reason", "hung")
+    wait_for_advice("--force")
+    ctl(cluster, "cancel", hung, "--force", "--reason", "hung")
+    wait_for_advice(f"run #{bystander}")
+    cluster.add("later", "hold", every=3600, arguments={"gate": str(cluster.gate())})
+    cluster.wait_for_run("later", state="running")
+    cluster.gate("bystander").touch()
+
+    assert cluster.wait_for_run("hung", state="cancelled")["attempt"] == 1
+    assert worker not in node.workers()
+    cluster.gate().touch()
+    for key in ("bystander", "later"):
+        assert cluster.wait_for_run(key, state="succeeded")["attempt"] == 1
+    assert not node.events("worker_died")
+    cluster.gate("hung").touch()
+    ctl(cluster, "retry", hung)
+    cluster.wait_for_run("hung", state="succeeded")

@@ -16,6 +16,7 @@ from tests.system.celery_workers import QUEUE, workers
 from tests.system.cluster import PATIENCE_SECONDS, lock_key
 from tests.system.network import proxied
 from tests.system.next_release import NEXT_RELEASE
+from tests.system.schedulerctl import ctl
 
 POOLS = ["prefork", "threads", "gevent", "solo"]
 LEVELS = ["standard", "quorum", "critical", "files"]
@@ -143,6 +144,26 @@ def test_timeout_ends_a_job_that_ignores_it(cluster, start_worker, pool):
         assert not any(map(is_running, reported_pids(cluster, "parent")))
     cluster.gate().touch()
     assert cluster.wait_for_run("bystander", state="succeeded")["attempt"] == 1
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_forced_stop_kills_a_prefork_process_and_names_any_other(cluster, start_worker, pool):
+    start_worker("-P", pool, "-c", "1")
+    cluster.start_node()
+    add_until_gate(cluster, "hung", "hold", kill_grace_seconds=0)
+    run_id = cluster.wait_for_run("hung", state="running")["id"]
+    ctl(cluster, "cancel", str(run_id), "--reason", "hung")
+    pid = until(lambda: cluster.run(run_id)["details"], "the report")["execution"]["pid"]
+
+    if pool == "prefork":
+        ctl(cluster, "cancel", str(run_id), "--force", "--reason", "hung")
+        cluster.wait_for_run("hung", state="cancelled")
+        until(lambda: not is_running(pid), "the end of the process")
+    else:
+        assert f"kill process {pid} " in ctl(cluster, "show", str(run_id))["advice"]
+    cluster.gate().touch()
+    add(cluster, "next", "touch")
+    cluster.wait_for_run("next", state="succeeded")
 
 
 def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):

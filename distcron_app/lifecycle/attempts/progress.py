@@ -55,11 +55,15 @@ def store_live_output(outputs: Mapping[int, str], tokens: Tokens) -> None:
 
 def record_lease_lost(causes: Mapping[int, str], tokens: Tokens) -> None:
     """Record why each run lost its lease. This does not affect its outcome."""
+    add_details({pk: {"lease_lost": cause[:200]} for pk, cause in causes.items()}, tokens)
+
+
+def add_details(details: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
+    """Set keys in each run's details, and keep the others."""
     with transaction.atomic():
-        rows = [
-            Run(pk=pk, details={"lease_lost": causes[pk][:200]})
-            for pk in _lock_running(causes, tokens)
-        ]
+        rows = list(Run.objects.filter(pk__in=_lock_running(details, tokens)).only("details"))
+        for run in rows:
+            run.details = (run.details or {}) | details[run.pk]
         update_instances(rows, ["details"])
 
 

@@ -20,6 +20,7 @@ from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
 
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)
@@ -230,6 +231,15 @@ def _explain_skipped(run: Run) -> Explanation:
             why=_("Skipped: coalesced into a later run that was also due."),
             stretch=stretch,
         )
+    if run.is_missed:
+        return Explanation(
+            why=_("Missed: no node picked up the run within the default catch-up window."),
+            advice=_(
+                "Run the schedule manually if the work is still needed. To catch up after longer "
+                "outages, increase its catch-up window (catchup_window_seconds)."
+            ),
+            stretch=stretch,
+        )
     if run.reason == Run.Reason.MISFIRE:
         return Explanation(
             why=_("Missed: no node picked up the run within the misfire grace period."),
@@ -380,27 +390,18 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
     if run.over_limit_at is not None:
         why += " " + _("It exceeded its timeout and was asked to stop.")
     elif run.cancel_requested_at is None:
-        return Explanation(why=why)
+        return Explanation(why=why, advice=describe_edited_limits(run))
     if cancellation := describe_cancellation(run):
         why += f" {cancellation}"
-    return Explanation(why=why, advice=_describe_grace_period(run))
-
-
-def _describe_grace_period(run: Run) -> str:
-    """Describe what happens to a running job that was asked to stop."""
-    schedule = run.schedule
-    if schedule is not None and schedule.is_killable:
-        return _(
-            "The grace period is %d s. The process receives SIGTERM halfway through, and "
-            "is killed with its child processes at the end."
-        ) % (schedule.kill_grace_seconds)
-    return _(
-        "A job in a separate process is killed after its grace period. A "
-        "job in a thread stops only if it checks for cancellation."
-    )
+    return Explanation(why=why, advice=describe_stopping(run, now))
 
 
 def _explain_queued(run: Run, attempts: Sequence[Attempt]) -> Explanation:
+    if run.waits_during_pause and run.schedule and run.schedule.state == Schedule.State.PAUSED:
+        return Explanation(
+            why=_("Waiting for the schedule to be resumed."),
+            advice=_("Cancel the run if it should not start after the pause."),
+        )
     if run.reason == Run.Reason.RECOVERY and run.delivery == Schedule.Delivery.TRANSACTIONAL:
         return Explanation(
             why=_(

@@ -25,6 +25,7 @@ from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
 from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers.handle import StopRequest
@@ -117,6 +118,17 @@ class CeleryJobs:
             attempt.is_fenced = True
             attempt.interrupt_at = attempt.kill_at = self._clock.monotonic()
             self._escalate(attempt)
+
+    def force_stop(self, run_id: int, cause: str) -> None:
+        """Have a prefork process kill itself for a cancelled job. Other pools cannot."""
+        if self._is_prefork and (attempt := self._attempts.get(run_id)):
+            attempt.kill_at = self._clock.monotonic()
+
+    def placement(self, run_id: int) -> Placement | None:
+        """Return where a job is executing, or None if it is not."""
+        if run_id not in self._attempts:
+            return None
+        return Placement("celery_process" if self._is_prefork else "celery_shared", os.getpid())
 
     def take_timed_out(self) -> dict[int, str]:
         """Return the runs that have reached their timeout since the last call, with the cause."""

@@ -19,7 +19,7 @@ from distcron_app.jobs.tasks import celery_tasks, django_tasks
 from distcron_app.jobs.tasks.celery_app import project_app
 from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome
 from distcron_app.lifecycle import Failure, Finished
-from distcron_app.lifecycle.sent_tasks import timeout_at
+from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import Run
 
 logger = logging.getLogger("distcron.tasks")

@@ -24,8 +24,9 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.middleware import task_observers
 from distcron_app.lifecycle import Finished, FinishResult
+from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.lifecycle.repairs.rejected import store_reduced
-from distcron_app.lifecycle.sent_tasks import finish_sent, timeout_at
+from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
 from distcron_app.scheduler.session import NodeSession

@@ -17,6 +17,7 @@ from distcron_app.models import Run
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
+from distcron_app.queries.run_explanations.stopping import forced_stop_refusal, kill_grace_seconds
 from distcron_app.queries.selections import count_runs
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
@@ -48,8 +49,24 @@ class CancelRun(_RunActionView):
     template = "distcron_app/actions/cancel_run.html"
     is_destructive = True
 
+    def confirmation_context(self) -> dict[str, Any]:
+        return super().confirmation_context() | {"grace_seconds": kill_grace_seconds(self.target)}
+
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         return self.finish(actions.CANCEL_RUN.perform(self.target, **options).in_words())
+
+
+class ForceStop(_RunActionView):
+    action = actions.FORCE_STOP
+    template = "distcron_app/actions/force_stop.html"
+    is_destructive = True
+
+    def confirmation_context(self) -> dict[str, Any]:
+        refusal = forced_stop_refusal(self.target, self.membership.now)
+        return super().confirmation_context() | {"refusal": refusal, "is_possible": not refusal}
+
+    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
+        return self.finish(actions.FORCE_STOP.perform(self.target, **options).in_words())
 
 
 class RetryRun(_RunActionView):

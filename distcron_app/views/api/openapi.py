@@ -164,7 +164,9 @@ def _action_paths() -> _Paths:
             optional(form_schema(PauseForm, "reason"), until=shared.DATETIME),
         ),
         ("/schedules/{key}/resume", pauses.ResumeSchedule): post(
-            "resume_schedule", states, optional(form_schema(ResumeForm), missed=missed)
+            "resume_schedule",
+            record(states["properties"], held_runs=shared.INTEGER),
+            optional(form_schema(ResumeForm), missed=missed),
         ),
         ("/schedules/{key}/backfill", backfills.BackfillSchedule): post(
             "backfill_schedule",
@@ -177,6 +179,11 @@ def _action_paths() -> _Paths:
         ("/runs/{run_id}/cancel", runs.CancelRun): post(
             "cancel_run",
             record(run=shared.RUN, outcome=enum("cancelled", "asked", "asked_before")),
+            form_schema(ActionForm, "reason"),
+        ),
+        ("/runs/{run_id}/force-stop", runs.ForceStop): post(
+            "force_stop_run",
+            record(run=shared.RUN, outcome=enum("forced")),
             form_schema(ActionForm, "reason"),
         ),
         ("/failures/silence", failures.SilenceFailures): post(

@@ -78,6 +78,14 @@ class CancelRun(ActionEndpoint):
         return json_response("cancel", run=serialize_run(run_or_404(run_id)), outcome=outcome)
 
 
+class ForceStop(ActionEndpoint):
+    action = actions.FORCE_STOP
+
+    def post(self, request: HttpRequest, run_id: int) -> HttpResponse:
+        outcome = self.perform(self.action, run_or_404(run_id)).outcome
+        return json_response("cancel", run=serialize_run(run_or_404(run_id)), outcome=outcome)
+
+
 class RetryRun(ActionEndpoint):
     action = actions.RETRY_RUN
 

@@ -29,7 +29,7 @@ _ALLOWED_BY = {
     "run_schedule": (actions.RUN_NOW, actions.RETRY_RUN),
     "pause_schedule": (actions.PAUSE, actions.RESUME),
     "backfill_schedule": (actions.BACKFILL,),
-    "cancel_run": (actions.CANCEL_RUN, actions.CANCEL_BACKFILL),
+    "cancel_run": (actions.CANCEL_RUN, actions.FORCE_STOP, actions.CANCEL_BACKFILL),
     "silence_failure": (
         *(actions.SILENCE, actions.END_SILENCE),
         *(actions.SILENCE_JOB, actions.END_JOB_SILENCE),
@@ -47,11 +47,12 @@ _ALLOWED_BY = {
 }
 PERMISSIONS = {action: name for name, allowed in _ALLOWED_BY.items() for action in allowed}
 # A selection for these actions needs view_run. For the others, it needs view_schedule.
-ON_RUNS = {actions.RETRY_RUN, actions.CANCEL_RUN}
+ON_RUNS = {actions.RETRY_RUN, actions.CANCEL_RUN, actions.FORCE_STOP}
 # Actions that take a schedule or its runs, but only stop or quieten a job.
 WITHOUT_JOB_PERMISSION = {
     *(actions.PAUSE, actions.DELETE, actions.CANCEL_RUN, actions.CANCEL_BACKFILL),
     *(actions.SILENCE, actions.END_SILENCE, actions.SILENCE_JOB, actions.END_JOB_SILENCE),
+    actions.FORCE_STOP,
     # These concern no job.
     *(actions.DRAIN_NODE, actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
     *(actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
@@ -106,6 +107,11 @@ def failed(schedule):
 
 def queued(schedule):
     return make_past_run(schedule, "queued")
+
+
+def hung(schedule):
+    long_ago = datetime(2025, 1, 1, tzinfo=UTC)
+    return make_past_run(schedule, "running", node=make_node(), cancel_requested_at=long_ago)
 
 
 def backfilled(schedule):
@@ -261,6 +267,12 @@ CASES = [
         dashboard="runs/matching/cancel/?tag=both",
         api="POST bulk/cancel?tag=both",
         cli="cancel --all --tag both --yes",
+    ),
+    case(
+        "force stop", actions.FORCE_STOP, "force_stop", prepare=hung,
+        dashboard="runs/{o.pk}/force-stop/",
+        api="POST runs/{o.pk}/force-stop",
+        cli="cancel {o.pk} --force",
     ),
     case(
         "cancel backfill", actions.CANCEL_BACKFILL, "cancel_backfill", prepare=backfilled,

@@ -10,6 +10,7 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.session import NodeSession
@@ -30,6 +31,7 @@ class RunningJob:
         )
         self.run_ids = [self.run.pk]
         self.stop_reasons: list[str] = []
+        self.placed = Placement("thread", 4242)
         self._stream = io.StringIO()
         self.session = NodeSession(
             config=Config(), clock=Clock(), log=JsonConsole(self._stream), executor=self
@@ -40,6 +42,12 @@ class RunningJob:
         self.stop_reasons.append(reason)
 
     kill_runs = cancel
+
+    def force_stop(self, run_id: int, cause: str) -> None:
+        self.stop_reasons.append("forced")
+
+    def placement(self, run_id: int) -> Placement:
+        return self.placed
 
     def finish(self, state: Any, **fields: Any) -> None:
         self.session.outcomes.add([Outcome(self.run.pk, self.run.fencing_token, state, **fields)])

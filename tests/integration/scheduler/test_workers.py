@@ -353,6 +353,19 @@ def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     assert outcome.result == "ignored it"
 
 
+def test_a_forced_stop_kills_a_shared_worker_after_its_other_runs(make_pool, tmp_path):
+    pool = make_pool(processes=1, threads=3)
+    pool.submit([assignment(n, "tests.deaf", gate=str(tmp_path / str(n))) for n in (1, 2, 3)])
+    for run_id in (1, 2):
+        pool.force_stop(run_id, "by ops: hung")
+    pool.submit([assignment(4, "tests.own_pid")])
+    assert outcome_of(pool, 4).result != pool.placement(1).pid
+    assert pool.placement(1).waits_for == [3]
+    (tmp_path / "3").touch()
+    events = ended(collect(pool, lambda seen: len(ended(seen)) == 3))
+    assert [events[n].outcome.state for n in (1, 2, 3)] == ["cancelled", "cancelled", "succeeded"]
+
+
 def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     gate = tmp_path / "gate"
     pool.submit([assignment(number, "tests.deaf", gate=str(gate)) for number in (2, 3, 4)])

@@ -11,6 +11,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.run_display import show_run
 from distcron_app.management.cli.run_selection import (
@@ -25,12 +26,15 @@ from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, enum, record
 HELP = gettext_lazy("Cancel queued runs, or ask running ones to stop.")
 EXAMPLES = (
     '88140 --reason "wrong month"',
+    '88140 --force --reason "hung"',
     '--all --state queued --tag billing --reason "wrong month" --dry-run',
 )
 
 SCHEMAS: Schemas = {
     "cancel": [
-        record(dry_run=BOOLEAN, outcome=enum("cancelled", "asked", "asked_before"), run=RUN),
+        record(
+            dry_run=BOOLEAN, outcome=enum("cancelled", "asked", "asked_before", "forced"), run=RUN
+        ),
         RUN_BATCH,
     ]
 }
@@ -38,20 +42,28 @@ SCHEMAS: Schemas = {
 
 def add_arguments(parser: CommandParser) -> None:
     add_run_selection(parser, actions.CANCEL_RUN.states)
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help=_("Kill the worker of a cancelled run that has outlasted its grace period."),
+    )
     add_dry_run(parser)
     add_reason(parser, required=True)
     add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
+    action = actions.FORCE_STOP if options.get("force") else actions.CANCEL_RUN
     if selects_all(options):
+        if action is actions.FORCE_STOP:
+            raise Exit(USAGE, _("--force takes one run, and cannot be used with --all."))
         change_all(console, options, actions.CANCEL_RUN)
         return
-    user = authorize(options, actions.CANCEL_RUN)
+    user = authorize(options, action)
     run = find_run(options["run"])
     dry_run = options["dry_run"]
     with rollback_if_dry_run(console, dry_run):
-        result = actions.CANCEL_RUN.perform(
+        result = action.perform(
             run,
             reason=options["reason"],
             **actor_kwargs(user),
@@ -59,6 +71,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         previews = {
             "cancelled": _("Run %d would be cancelled."),
             "asked": _("Run %d would be asked to stop."),
+            "forced": _("Run %d would be forced to stop."),
         }
         is_change = dry_run and result.outcome in previews
         console.info(previews[result.outcome] % run.pk if is_change else result.in_words())

@@ -3,6 +3,6 @@
 ``generator`` chooses what users and jobs do, and ``options`` what their schedules are like.
 ``scenario`` applies each step to the product, through ``driver`` and ``node``, and to a model of
 the manual: ``times`` for scheduled times, ``model`` for runs and ``alerts`` for messages.
-``history``, ``contexts`` and ``predictions`` compare the two. Only ``driver`` and ``node`` import
-distcron.
+``history``, ``contexts`` and ``predictions`` compare the two, and ``watchdog`` checks that no work
+is lost without an alert. Only ``driver`` and ``node`` import distcron.
 """

@@ -26,6 +26,8 @@ class Outcome:
     # The recipients that must hear of it.
     owed: set[str] = field(default_factory=set)
     is_silenced: bool = False
+    # A silence began afterwards, and dropped any message that was not sent yet.
+    is_silenced_later: bool = False
     # It is a failure below the count of ``alert_after``.
     is_early: bool = False
     # When a node first looked for alerts afterwards.
@@ -80,6 +82,10 @@ class Alerts:
             if any(later) or (run.state in ("failed", "lost") and run not in streak):
                 self._lose_count(run.schedule)
 
+    def missed(self, run: Run) -> None:
+        """The default catch-up window has left a repeating schedule without a run."""
+        self._owe(Outcome(run, "failed", run.finished_at))
+
     def paused(self, last_failure: Run, now: datetime) -> None:
         self._owe(Outcome(last_failure, "paused", now))
 
@@ -116,6 +122,11 @@ class Alerts:
             if each.run is run and each.noticed_at is None:
                 each.owed.clear()
 
+    def pruned(self, run: Run) -> None:
+        """Failures are counted in the history, so deleting a success can join two streaks."""
+        if run.state == "succeeded":
+            self._lose_count(run.schedule)
+
     def edited(self, schedule: Schedule) -> None:
         for each in self._of(schedule):
             each.owed &= self._recipients(schedule)
@@ -126,6 +137,10 @@ class Alerts:
         for each in filter(silence.covers, self._outcomes):
             # It drops unsent emails. A webhook still gets what a node has already seen.
             each.owed &= {"hook"} if each.noticed_at else set()
+            each.is_silenced_later = True
+
+    def has_silenced(self, run: Run) -> bool:
+        return any(e.run is run and (e.is_silenced or e.is_silenced_later) for e in self._outcomes)
 
     def unreported_runs(self) -> list[Run]:
         return [each.run for each in self._outcomes if each.owed and not each.heard_at]
@@ -145,7 +160,8 @@ class Alerts:
         for each in self._outcomes:
             each.noticed_at = each.noticed_at or now
         for message in messages:
-            self._receive(message, now)
+            if not message.is_stall:
+                self._receive(message, now)
         for each in self._outcomes:
             for recipient in sorted(each.owed):
                 if now - each.noticed_at > (GATHER if recipient == "hook" else LONGEST_DELAY):

@@ -19,7 +19,7 @@ from distcron_app import GiveUp, JobContext, RetryLater, cron, every, job, model
 from distcron_app.conf import get_config
 from distcron_app.database.compiled import Compiled
 from distcron_app.errors import ScheduleBusy
-from distcron_app.notifications import outbox, scanner
+from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock
 from tests.integration.scenarios.generator import FOLLOWER_JOBS, ROOT_JOBS
@@ -56,6 +56,16 @@ _HEADLINES = {
     " recovered": "recovered",
     " was skipped or ran late": "late",
 }
+_STALL_HEADLINES = {
+    " is invalid and does not run": "invalid",
+    " is overdue": "overdue",
+    " is blocked": "blocked",
+    " is valid again": "recovered",
+    " is no longer overdue": "recovered",
+    " is no longer blocked": "recovered",
+    " was paused; its alert is closed": "recovered",
+    " was deleted; its alert is closed": "recovered",
+}
 # Compiled once, because they follow every poll.
 _NEXT_RUNS = Compiled(models.Schedule.objects.values_list("pk", "next_run_at"))
 _RUNS = Compiled(
@@ -68,9 +78,11 @@ _RUNS = Compiled(
 _bodies: list[Callable[[JobContext, str, dict[str, int]], Any]] = []
 
 
-def _send_alerts() -> None:
+def _send_alerts(checks_stalls: bool) -> None:
     """Do what a node does in background threads."""
     scanner.scan_until_now(get_config())
+    if checks_stalls:
+        incidents.check_incidents(get_config())
     outbox.deliver(get_config())
 
 
@@ -196,8 +208,10 @@ class Driver:
         names = ("spread_seconds", "spread_by", "spread_key")
         return models.Schedule(**{name: schedule[name] for name in names}).spread(at) - at
 
-    def send_alerts(self) -> list[Message]:
-        _send_alerts()
+    def send_alerts(self, *, checks_stalls: bool) -> list[Message]:
+        for node in self._nodes:
+            node.watch_jobs()
+        _send_alerts(checks_stalls)
         messages = [*_read_emails(), *_read_posts(self._webhook)]
         mail.outbox.clear()
         self._webhook.posts.clear()
@@ -331,8 +345,9 @@ def _read_emails() -> Iterator[Message]:
                 continue
             key, headline = re.match(r"(\w*)(.*)", text).groups()
             run_id = re.search(r"/runs/(\d+)/", text)
-            event = _HEADLINES.get(headline, headline)
-            yield Message(recipient, event, key, run_id and int(run_id[1]), text)
+            event = (_HEADLINES | _STALL_HEADLINES).get(headline, headline)
+            is_stall = headline in _STALL_HEADLINES
+            yield Message(recipient, event, key, run_id and int(run_id[1]), text, None, is_stall)
 
 
 def _read_posts(webhook: WebhookServer) -> Iterator[Message]:
@@ -340,4 +355,5 @@ def _read_posts(webhook: WebhookServer) -> Iterator[Message]:
         for facts in post["events"]:
             at = facts.get("scheduled_at") and datetime.fromisoformat(facts["scheduled_at"])
             text = " ".join(f"{name}={value}" for name, value in facts.items() if value)
-            yield Message("hook", facts["event"], facts["key"], facts.get("run"), text, at)
+            event, is_stall = facts["event"], "problem" in facts
+            yield Message("hook", event, facts["key"], facts.get("run"), text, at, is_stall)

@@ -13,6 +13,7 @@ from typing import Any
 
 from tests.integration.scenarios import options
 from tests.integration.scenarios.model import Model
+from tests.integration.scenarios.retries import TIMEOUTS
 from tests.integration.scenarios.times import (
     DAY,
     MINUTE,
@@ -24,7 +25,15 @@ from tests.integration.scenarios.times import (
     between,
     is_holiday,
 )
-from tests.integration.scenarios.values import Behaviour, Fleet, Run, Schedule, Step
+from tests.integration.scenarios.values import (
+    BLOCKED_AFTER_SKIPS,
+    FOREVER,
+    Behaviour,
+    Fleet,
+    Run,
+    Schedule,
+    Step,
+)
 
 # Users choose multiples of this.
 GRID = 10 * SECOND
@@ -34,6 +43,8 @@ FOLLOWER_JOBS = ("scenario.report", "scenario.archive")
 _PERIODS = (5 * MINUTE, 5 * MINUTE, 10 * MINUTE, 20 * MINUTE)
 _ERRORS = ("OSError", "OSError", "KeyError", "GiveUp", "RetryLater")
 _EDITED = ("overlap", "notify", "priority", "queue")
+# Shorter than a period, longer than three, and longer than most scenarios.
+_EDITED_TIMEOUTS = (100, 1400, 7200)
 _CONGESTION_SUBJECTS = ("limit", "limit", "keys", "concurrency", "retries")
 _ACTIONS = (
     *("run_now", "run_at", "backfill", "retry", "pause", "edit", "reschedule", "delete"),
@@ -78,6 +89,22 @@ class Generator:
         if self._is_outage:
             self._failure_rate, self._errors, self._crash_rate = 0.9, ["OSError"], 0
             self._overrun_rate, self._subjects, self._action_counts = 0, ["alerts"], (0, 0, 1)
+        is_plain = not (self._is_outage or self._is_congested)
+        # A hung job blocks its schedule only if the nodes stay up for several periods.
+        self._is_stuck = is_plain and self._chance(0.2)
+        # The default catch-up window drops a run only if the times are sparse or clustered.
+        self._is_sparse = is_plain and not self._is_stuck and self._chance(0.2)
+        self._hang_rate = 0.7 if self._is_stuck else rng.choice((0, 0, 0.1))
+        # Elsewhere, users also act while a message is on its way.
+        self.waits_for_alerts = self._is_stuck or self._is_sparse
+        if self.waits_for_alerts:
+            # The alert of a failure would cover for a missing one.
+            self.checks_alerts, self._failure_rate, self._crash_rate = True, 0.15, 0
+            self._action_counts = (0, 0, 0, 1)
+        if self._is_stuck:
+            self._is_shared, self._turns = False, max(_NODE_TURNS)
+        # Some users leave a hung job alone until its alert has arrived.
+        self._ignored_skips = BLOCKED_AFTER_SKIPS * (self._is_stuck and self._chance(0.4))
 
     def steps(self) -> Iterator[Step]:
         yield from self._set_up()
@@ -88,9 +115,14 @@ class Generator:
             if self._is_shared and self._chance(0.6):
                 yield from self._visit_staging()
             yield from self._follow_up()
+            yield from self._disturb_jobs()
+            if self._is_sparse and self._chance(0.35):
+                yield from self._long_break()
             yield self._work()
 
     def behaviour(self, run: Run) -> Behaviour:
+        if self._chance(self._hang_rate):
+            return Behaviour(error="", duration=FOREVER, saves_checkpoint=False, checks=False)
         error = self._random.choice(self._errors) if self._chance(self._failure_rate) else ""
         overruns = self._chance(self._overrun_rate)
         return Behaviour(
@@ -141,12 +173,13 @@ class Generator:
 
     def _when(self) -> When:
         rng = self._random
-        if self._is_congested and self._chance(0.7):
+        if (self._is_congested or self._is_stuck) and self._chance(0.7):
             return min(_PERIODS)
         first = self.start.replace(hour=1, minute=rng.choice((5, 55)), tzinfo=None)
         dates = Dates(rng.choice((1, 2)), rng.choice(("days", "weeks", "months")), first)
         cron = Cron(rng.choice(((5, 10, 55), (0, 15, 30, 45))))
-        return rng.choices((rng.choice(_PERIODS), self._soon(), cron, dates), (11, 5, 3, 1))[0]
+        weights = (0, 1, 4, 5) if self._is_sparse else (11, 5, 3, 1)
+        return rng.choices((rng.choice(_PERIODS), self._soon(), cron, dates), weights)[0]
 
     def _schedule(self, key: str, job: str, when: When) -> Schedule:
         schedule = Schedule(key, when, {"job": job, "arguments": self._arguments()})
@@ -155,6 +188,10 @@ class Generator:
         options.choose(schedule, self._random, self._subjects, self.start)
         if self._is_outage:
             schedule.options.pop("max_attempts", None)
+        if self._is_sparse and self._chance(0.7):
+            schedule.options.pop("catchup_window_seconds", None)
+        if self._is_stuck and self._chance(0.25):
+            schedule.options |= self._timeout_change(schedule)
         return schedule
 
     def _on_grid(self, at: datetime) -> datetime:
@@ -185,7 +222,7 @@ class Generator:
         at = min(at, now + 3 * DAY)
         if self._chance(self._late_rate):
             at += self._random.choice((7, 7, 20, 100, 680)) * SECOND
-        return Step("work", at, self._chance(0.7))
+        return Step("work", at, self._chance(0.7) or self.waits_for_alerts)
 
     def _follow_up(self) -> Iterator[Step]:
         """Take the steps that only make sense in a state that does not last."""
@@ -206,6 +243,27 @@ class Generator:
                 missed = [None, "from_now", "misfire", "latest"]
                 missed += ["all"] * (len(self._model.due_times(each)) < 5)
                 yield Step("resume", each, self._random.choice(missed))
+
+    def _disturb_jobs(self) -> Iterator[Step]:
+        """Do what a user tries when a job takes long."""
+        existing = self._existing()
+        runs = [e for e in self._model.runs if e.state == "running" and e.schedule in existing]
+        runs = [e for e in runs if self._model.count_held_up(e.schedule) >= self._ignored_skips]
+        if runs and self._chance(0.6 if self._is_stuck else 0.1):
+            run = self._random.choice(runs)
+            schedule = run.schedule
+            steps = [Step("edit", schedule, self._timeout_change(schedule))] * 4
+            steps += [Step("edit", schedule, self._random.choice(self._changes(schedule)))]
+            steps += [Step("cancel", run)] * (not run.is_asked_to_stop)
+            steps += [Step("pause", schedule)] * (not schedule.is_paused)
+            yield self._random.choice(steps)
+
+    def _timeout_change(self, schedule: Schedule) -> dict[str, Any]:
+        name = self._random.choice([each for each in TIMEOUTS if schedule[each]] or TIMEOUTS)
+        values = [each for each in (None, None, *_EDITED_TIMEOUTS) if each != schedule[name]]
+        # With jitter, chance would decide whether a retry fits into the total timeout.
+        change = {name: self._random.choice(values), "backoff_jitter": "none"}
+        return change if change[name] else change | {"retry_on_timeout": False}
 
     def _run_now(self) -> Iterator[Step]:
         for each in self._pick(self._existing()):
@@ -257,6 +315,7 @@ class Generator:
         return [
             {"arguments": self._arguments()},
             {"job": rng.choice(FOLLOWER_JOBS if schedule.when is None else ROOT_JOBS)},
+            self._timeout_change(schedule),
             *({name: rng.choice(options.OPTIONS[name].values)} for name in _EDITED),
         ]
 
@@ -306,7 +365,8 @@ class Generator:
         yield Step("stay_down_until", self._on_grid(self._model.now) + duration)
 
     def _long_break(self) -> Iterator[Step]:
-        duration = self._random.choice((13, 25, 25, 60)) * 60 * MINUTE
+        hours = (5, 25, 64, 64, 220) if self._is_sparse else (13, 25, 25, 60)
+        duration = self._random.choice(hours) * 60 * MINUTE
         yield Step("stay_down_until", self._on_grid(self._model.now) + duration)
 
 

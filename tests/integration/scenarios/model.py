@@ -15,8 +15,25 @@ from typing import Any
 from tests.integration.scenarios import retries
 from tests.integration.scenarios.alerts import Alerts
 from tests.integration.scenarios.options import OPTIONS
-from tests.integration.scenarios.times import DAY, MINUTE, SECOND, STARTS, TICK, between, is_holiday
-from tests.integration.scenarios.values import ENVIRONMENTS, PUNCTUAL, Fleet, Run, Schedule, expect
+from tests.integration.scenarios.times import (
+    DAY,
+    MINUTE,
+    SECOND,
+    STARTS,
+    TICK,
+    between,
+    default_window,
+    is_holiday,
+)
+from tests.integration.scenarios.values import (
+    BLOCKED_AFTER_SKIPS,
+    ENVIRONMENTS,
+    PUNCTUAL,
+    Fleet,
+    Run,
+    Schedule,
+    expect,
+)
 
 _SKIPS_WITH_LINKS = ("overlap", "misfire", "coalesced", "expired", "calendar")
 
@@ -33,8 +50,8 @@ class Model:
         self.fleet = Fleet()
         self.schedules: list[Schedule] = []
         self.runs: list[Run] = []
-        # The pairs of an origin and an event, or of a policy and a timing, that have occurred.
-        self.covered: set[tuple[str, str]] = set()
+        # The pairs of an origin and an event, or of a policy and a timing, and the hazards so far.
+        self.covered: set[tuple[str, str] | str] = set()
         self.environment = ENVIRONMENTS[0]
         self.alerts = {name: Alerts(name, self._cover, self.has_finished) for name in ENVIRONMENTS}
 
@@ -72,12 +89,16 @@ class Model:
     def cancel(self, run: Run) -> None:
         run.is_asked_to_stop, run.is_replaced = True, False
         self._cover("cancellation", [run])
+        if run.hangs:
+            self.covered.add("hung job cancelled")
 
     def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
         self._plan_again(schedule)
         schedule.paused_by_user_at = self.now
         schedule.is_paused, schedule.paused_until, schedule.disturbed_at = True, until, self.now
         self._cover("pause", self.open_runs(schedule))
+        if any(run.is_held_by_pause for run in self.open_runs(schedule)):
+            self.covered.add("run held by a pause")
 
     def resume(self, schedule: Schedule, missed: str | None) -> None:
         schedule.disturbed_at = self.now
@@ -88,6 +109,9 @@ class Model:
         current = {name: each.default for name, each in OPTIONS.items()} | schedule.options
         if current | options != current and not schedule.is_paused:
             self._plan_again(schedule)
+        self._cover_timeouts(schedule, options)
+        if "environments" in options:
+            schedule.turned_on_at = self.now
         schedule.options |= options
         schedule.disturbed_at = self.now
         for alerts in self.alerts.values():
@@ -119,6 +143,8 @@ class Model:
             if not run.is_open and run.finished_at < self.now - DAY:
                 run.may_be_pruned = True
                 self._cover("pruning", [run])
+                for alerts in self.alerts.values():
+                    alerts.pruned(run)
         for schedule in self.schedules:
             if schedule.is_one_off and schedule.when < self.now - DAY:
                 is_finished = not self.open_runs(schedule) and not self.due_times(schedule)
@@ -167,7 +193,7 @@ class Model:
                 self.pause(each, minutes and self.now + minutes * MINUTE)
                 each.paused_by_user_at = None
                 for alerts in self.alerts.values():
-                    alerts.paused(self._failures(each)[0], self.now)
+                    alerts.paused(self.failures(each)[0], self.now)
 
     def decide(self, schedule: Schedule) -> None:
         """Decide on the oldest due time, and on those that are skipped or caught up with it."""
@@ -179,7 +205,10 @@ class Model:
             run.planned_at = holidays[0] if holidays[0] > schedule.resumed_at else None
             self._skip(run, "calendar")
             return
+        count = len(self.runs)
         kept = self._apply_misfire(schedule, [at for at in times if not is_holiday(schedule, at)])
+        skips = self.runs[count:]
+        catches_up = schedule["misfire"] == "run_all" and self._is_missed(schedule, times[0])
         rate, turn = schedule["catchup_per_minute"], self.now
         if len(kept) > (left := self._runs_left(schedule)):
             # The rest stay due, in case one of these is skipped.
@@ -194,16 +223,19 @@ class Model:
                 run.waits_for, run.due_at = "jitter", self._with_jitter(schedule, at)
                 run.planned_at = max(run.due_at, self.now)
                 if run.due_at <= self.now:
-                    self.take(run)
+                    self.take(run, may_skip=not catches_up)
+                elif catches_up:
+                    run.waits_for = ""
+            for each in skips:
+                each.made_up_by = run
 
-    def take(self, run: Run) -> None:
+    def take(self, run: Run, *, may_skip: bool = True) -> None:
         """Apply any policy that a due run awaits, and start it if that allows."""
         if self.awaits_policy(run):
             if run.schedule.is_paused:
                 self._skip(run, "paused")
                 return
-            self._apply_overlap(run)
-            if run.waits_for or not run.is_open:
+            if not self._apply_overlap(run, may_skip=may_skip):
                 return
         run.state, run.attempt, run.waits_for = "running", run.attempt + 1, ""
         run.started_at, run.first_started_at = self.now, run.first_started_at or self.now
@@ -215,7 +247,7 @@ class Model:
 
     def finish(self, run: Run, error: str, result: Any) -> None:
         run.error, run.was_interrupted = error, False
-        next_time = self.next_time(run.schedule) if self._is_here(run.schedule) else None
+        next_time = self._time_after(run) if self._is_here(run.schedule) else None
         if self.now - run.started_at > MINUTE:
             self._cover("timeout" if error == "timeout" else "overrun", [run])
         if not error:
@@ -269,13 +301,19 @@ class Model:
             return False
         return not any(run.is_automatic for run in self.open_runs(schedule))
 
+    def count_held_up(self, schedule: Schedule) -> int:
+        """Count the runs that could not start, after the newest one that did."""
+        runs = (run for run in reversed(self.runs) if run.schedule is schedule and run.is_automatic)
+        unstarted = itertools.takewhile(lambda run: not run.attempt, runs)
+        return sum(run.is_held_up and not run.is_pruned for run in unstarted)
+
     def next_work_at(self) -> datetime | None:
         """Return when a node next has something to do, which may be in the past."""
         times = [self.next_time(each) for each in filter(self._is_on, self.schedules)]
         times += [each.paused_until for each in filter(self._is_here, self.schedules)]
         for run in self.open_runs():
             if run.state == "running":
-                times.append(run.ends_at or self.now)
+                times.append(None if run.hangs else run.ends_at or self.now)
             elif self._is_served(run) and not (self._is_blocked(run) or self._may_wait(run.scope)):
                 times.append(run.due_at)
         return min(filter(None, times), default=None)
@@ -313,6 +351,20 @@ class Model:
 
     def _cover(self, event: str, runs: Iterable[Run]) -> None:
         self.covered.update((run.origin, event) for run in runs)
+
+    def _cover_timeouts(self, schedule: Schedule, options: dict[str, Any]) -> None:
+        is_running = any(run.state == "running" for run in self.open_runs(schedule))
+        for name in options.keys() & retries.TIMEOUTS:
+            if is_running and (old := schedule[name]) != (new := options[name]):
+                change = "changed" if old and new else "added" if new else "removed"
+                self.covered.add(f"timeout {change}")
+
+    def _time_after(self, run: Run) -> datetime | None:
+        """Return a scheduled time that has passed since the run began, or else the next one."""
+        runs = (e for e in self.runs if e.schedule is run.schedule and not e.is_pruned)
+        times = (each.scheduled_at for each in runs if each.is_scheduled)
+        passed = next((at for at in times if at > run.first_started_at), None)
+        return passed or self.next_time(run.schedule)
 
     def _note_delay(self, schedule: Schedule, due_at: datetime) -> None:
         if self.now - due_at > PUNCTUAL:
@@ -369,6 +421,8 @@ class Model:
 
     def _resume(self, schedule: Schedule, missed: str) -> None:
         self._plan_again(schedule)
+        if schedule.is_paused_by_user:
+            schedule.turned_on_at = self.now
         schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, self.now
         for alerts in self.alerts.values():
             alerts.pause_ended(schedule)
@@ -383,7 +437,7 @@ class Model:
                 alerts.caught_up(self.runs[-1])
             self.backfill(schedule, times[-1 if missed == "latest" else 0], times[-1])
 
-    def _failures(self, schedule: Schedule) -> list[Run]:
+    def failures(self, schedule: Schedule) -> list[Run]:
         """Return its consecutive failed or lost runs since the last resume, latest first."""
         runs = [run for run in reversed(self.runs) if run.schedule is schedule and run.is_automatic]
         runs = [run for run in runs if run.state in ("succeeded", "failed", "lost")]
@@ -393,7 +447,7 @@ class Model:
 
     def _must_pause(self, schedule: Schedule) -> bool:
         limit = schedule["auto_pause_after"]
-        if not limit or schedule.is_paused or len(self._failures(schedule)) < limit:
+        if not limit or schedule.is_paused or len(self.failures(schedule)) < limit:
             return False
         return schedule.when is None or self.next_time(schedule) is not None
 
@@ -432,7 +486,7 @@ class Model:
             schedule.decided_until = times[0]
             return times[:1]
         window = schedule.duration("catchup_window_seconds")
-        window = window or (DAY if schedule.is_one_off else schedule.when)
+        window = window or default_window(schedule, times[0])
         kept = [at for at in times if self.now - at <= window or at not in missed]
         if policy == "skip":
             times, kept = missed, []
@@ -440,11 +494,29 @@ class Model:
             kept = kept[-schedule["catchup_max"] :]
         schedule.decided_until = times[-1]
         if len(kept) < len(times):
-            self._skip(self._add_scheduled(schedule, times[0]), "misfire")
+            run = self._add_scheduled(schedule, times[0])
+            run.last_time = times[-1 - len(kept)]
+            run.is_past_deadline = self._is_past_deadline(schedule, run.last_time)
+            self._skip(run, "misfire")
+            if not kept:
+                self._report_missed(run)
         if policy == "run_latest" and len(kept) > 1:
             self._skip(self._add_scheduled(schedule, kept[0]), "coalesced")
             return kept[-1:]
         return kept
+
+    def _report_missed(self, run: Run) -> None:
+        schedule = run.schedule
+        is_chosen = schedule["misfire"] == "skip" or schedule["catchup_window_seconds"]
+        was_paused = run.last_time <= schedule.resumed_at
+        if not (is_chosen or was_paused or run.is_past_deadline or schedule.is_one_off):
+            self.alerts[self.environment].missed(run)
+            if self.now - run.scheduled_at > 2 * DAY:
+                self.covered.add("run dropped by an outage of days")
+
+    def _is_past_deadline(self, schedule: Schedule, at: datetime) -> bool:
+        deadline = schedule.duration("start_deadline_seconds")
+        return bool(deadline) and self.now > self._with_jitter(schedule, at) + deadline
 
     def _with_jitter(self, schedule: Schedule, at: datetime) -> datetime:
         if not (limit := schedule.duration("spread_seconds")):
@@ -460,10 +532,11 @@ class Model:
         if not deadline or run.attempt or run.origin == "backfill" or not self._starts_here(run):
             return False
         if run.is_scheduled:
-            return self.now > self._with_jitter(run.schedule, run.scheduled_at) + deadline
+            return self._is_past_deadline(run.schedule, run.scheduled_at)
         return self.now > run.created_at + deadline
 
-    def _apply_overlap(self, run: Run) -> None:
+    def _apply_overlap(self, run: Run, *, may_skip: bool = True) -> bool:
+        """Return whether the run may start at once."""
         policy, limit = run.schedule.overlap, run.schedule.max_active
         others = [each for each in self._in_scope(run.scope) if each is not run]
         ahead = [
@@ -481,16 +554,21 @@ class Model:
             self._replace(run, waiting + ahead * is_busy)
             waiting = []
         if not (is_busy or (waiting and policy in ("queue_one", "queue_all"))):
-            return
+            return True
         self._cover("overlap", [run])
         room = {"queue_one": 1, "replace": 1, "queue_all": run.schedule["max_queued"]}
         # A backfill does not displace a scheduled run.
         behind_backfill = sum(each.origin != "backfill" for each in ahead) < limit
         if len(waiting) < max(room.get(policy, 0), behind_backfill):
             run.waits_for = "overlap"
-        else:
+        elif may_skip:
             self.alerts[run.environment].overlapped(run, ahead + waiting, self.now)
             self._skip(run, "overlap")
+        if any(e.hangs for e in ahead) and self.count_held_up(run.schedule) >= BLOCKED_AFTER_SKIPS:
+            self.covered.add("blocked by a hung job")
+            if any(e.hangs and retries.timeout_at(e) for e in self.open_runs(run.schedule)):
+                self.covered.add("blocked despite a new timeout")
+        return False
 
     def _replace(self, run: Run, older: list[Run]) -> None:
         for each in older:
@@ -503,7 +581,7 @@ class Model:
                 self._skip(each, "overlap")
 
     def _in_scope(self, scope: str) -> list[Run]:
-        return [run for run in self.open_runs() if run.scope == scope]
+        return [run for run in self.open_runs() if run.scope == scope and not run.is_held_by_pause]
 
     def _active(self, scope: str) -> list[Run]:
         return [run for run in self._in_scope(scope) if run.is_active]
@@ -542,11 +620,14 @@ class Model:
     def _is_blocked(self, run: Run) -> bool:
         if run.waits_for == "jitter":
             return False
+        if run.is_held_by_pause:
+            return True
         active = self._active(run.scope)
         if run.attempt:
             return sum(each.state == "running" for each in active) >= run.schedule.max_active
         if run.origin == "backfill":
             others = self._in_scope(run.scope) + self.open_runs(run.schedule)
+            others = [each for each in others if not each.is_held_by_pause]
             if active := [each for each in others if each.is_active]:
                 self._cover("overlap", [run])
             return bool(active) or any(e.waits_for == "overlap" and e.is_automatic for e in others)
@@ -564,7 +645,7 @@ class Model:
         if run.is_automatic and state in ("succeeded", "failed", "lost"):
             run.schedule.last_outcome = run
         for name in [run.environment] if run.environment else ENVIRONMENTS:
-            self.alerts[name].ended(run, self._failures(run.schedule))
+            self.alerts[name].ended(run, self.failures(run.schedule))
         if state == "skipped" and reason not in _SKIPS_WITH_LINKS:
             return
         if not run.is_asked_to_stop or (run.is_replaced and state == "succeeded"):

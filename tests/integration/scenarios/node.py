@@ -12,8 +12,10 @@ from distcron_app import JobContext, lifecycle
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.context import TIMEOUT
+from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
@@ -81,6 +83,15 @@ class Node:
     def sweep(self) -> None:
         # Without uptime, it sends no alerts in the background.
         self._sweeper.sweep(self._id, self._active.ids, database_up_seconds=0)
+
+    def watch_jobs(self) -> None:
+        """Record the limits that attempts started with, once an edit or a cancel needs them."""
+        active = self._active
+        stored = lifecycle.stop_requests(active.claims()).watched
+        for run in active.claims(stored):
+            execution = describe_execution(Limits.of(run.schedule), Placement("thread", pid=1))
+            if execution != stored[run.run_id]:
+                record_executions({run.run_id: execution}, active.tokens([run.run_id]))
 
     def poll(self, source: str) -> list[tuple[Assignment, JobContext]]:
         """Poll the "queue" or the "schedules" once, and start what was claimed."""

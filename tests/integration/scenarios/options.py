@@ -154,8 +154,8 @@ def choose(
                 chosen[name] = now + value if isinstance(value, timedelta) else value
     if schedule["backoff"] == "list":
         chosen["backoff_delays"] = [*schedule["backoff_delays"], 35]
-    if _is_local(schedule) or schedule["calendar"]:
-        # The default is the period, which the manual does not define for irregular times.
+    if _is_interval(schedule) and schedule["calendar"]:
+        # Next to a holiday the default can be a day, and such a catch-up is slow.
         chosen.setdefault("catchup_window_seconds", 1500)
     if schedule["retry_stops_at_next"] or schedule["total_timeout_seconds"]:
         # Otherwise chance would decide whether there is a retry.

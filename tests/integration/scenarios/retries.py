@@ -7,6 +7,8 @@ from datetime import datetime, timedelta
 
 from tests.integration.scenarios.values import RETRY_LATER, Run
 
+TIMEOUTS = ("run_timeout_seconds", "total_timeout_seconds")
+
 
 def timeout_at(run: Run) -> datetime | None:
     """Return when the attempt that has just begun times out."""

@@ -19,6 +19,7 @@ from tests.integration.scenarios.values import (
     expect,
     show,
 )
+from tests.integration.scenarios.watchdog import LOOK_INTERVAL, LOOKS, Watchdog
 
 if TYPE_CHECKING:
     from tests.integration.scenarios.driver import Driver
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 _MOMENT = timedelta(milliseconds=3)
 # A node may wait half a second for a run that has just started, or after losing a lock.
 _PATIENCE = timedelta(milliseconds=600)
-# These steps replace the nodes, which first finish their jobs.
+# These steps replace the nodes, which first finish their jobs, and are killed if one hangs.
 _RESTARTS = ("enter", "deploy", "stay_down_until")
 _FOLLOW = {"queue": history.follow_queue, "schedules": history.follow_schedules}
 
@@ -42,6 +43,7 @@ class Scenario:
         self._jobs: dict[Run, Behaviour] = {}
         self._history = history.History({}, {})
         self._predictions: list[Prediction] = []
+        self._watchdog = Watchdog(self.model)
 
     def play(self) -> None:
         """Raise Mismatch at the first difference between the product and the model."""
@@ -51,11 +53,20 @@ class Scenario:
             self._send_alerts()
         for step in self.generator.steps():
             self._perform(step)
+            if step.name == "work" and self.generator.waits_for_alerts:
+                self._wait_for_alerts()
+        self._wait_for_alerts()
         for name, alerts in self.model.alerts.items():
             self._perform(Step("enter", name))
-            while self._checks_alerts and alerts.has_work():
+            while self._checks_alerts and (alerts.has_work() or self._watchdog.awaits_email()):
                 self._send_alerts()
                 self._move_to(self.model.now + LONGEST_DELAY)
+
+    def _wait_for_alerts(self) -> None:
+        """Keep the nodes working for a few minutes if an alert is missing."""
+        for _ in range(LOOKS - 1):
+            if self._watchdog.needs_look():
+                self._work(self.model.now + LOOK_INTERVAL, sends_alerts=True)
 
     def _note(self, text: str) -> None:
         self.log.append(f"{show(self.model.now)}  {text}")
@@ -77,7 +88,7 @@ class Scenario:
             self._work(*step.arguments)
             return
         while step.name in _RESTARTS and self._jobs:
-            self._finish(next(iter(self._jobs)))
+            self._finish(min(self._jobs, key=lambda run: run.hangs))
         if step.name in _RESTARTS:
             self._predictions.clear()
         self._move_to(self.model.now)
@@ -128,7 +139,7 @@ class Scenario:
             if each.holds_at(self.model.now):
                 each.check(self.model.runs, self.model.now)
         if sends_alerts:
-            self._send_alerts()
+            self._send_alerts(has_worked=True)
 
     def _predict(self) -> None:
         settled = list(filter(self.model.is_settled, self.model.schedules)) if self._driver else []
@@ -172,7 +183,8 @@ class Scenario:
             if run.state == "running" and run not in self._jobs:
                 job = self._jobs[run] = self.generator.behaviour(run)
                 run.ends_at = min(filter(None, (self.model.now + job.duration, run.times_out_at)))
-                self._note(f"  attempt {run.attempt} of {run} (#{run.id}) takes {job.duration}")
+                plan = "hangs" if run.hangs else f"takes {run.ends_at - self.model.now}"
+                self._note(f"  attempt {run.attempt} of {run} (#{run.id}) {plan}")
 
     def _has_ended(self, run: Run) -> bool:
         return run.ends_at <= self.model.now or (run.is_asked_to_stop and self._jobs[run].checks)
@@ -182,7 +194,7 @@ class Scenario:
         job = self._jobs.pop(run)
         if step := self.generator.disturbance(run):
             self._perform(step)
-        if job.error == "crash":
+        if job.error == "crash" or run.hangs:
             self._jobs.clear()
             self._perform(Step("crash"))
             return False
@@ -199,12 +211,17 @@ class Scenario:
         self._compare()
         return True
 
-    def _send_alerts(self) -> None:
+    def _send_alerts(self, *, has_worked: bool = False) -> None:
+        """Like a real node, look for stalls only after catching up."""
         if not self._checks_alerts:
             return
         self._move_to(self.model.now)
         self._note("  a node sends alerts")
-        messages = self._driver.send_alerts()
+        messages = self._driver.send_alerts(checks_stalls=has_worked)
         for each in messages:
             self._note(f"  {each.recipient} hears '{each.event}' of {each.key} (#{each.run_id})")
+        self._watchdog.receive(messages)
+        if has_worked:
+            self._watchdog.look()
+        self._watchdog.check()
         self.model.alerts[self.model.environment].delivered(messages, self.model.now)

@@ -11,7 +11,7 @@ import pytest
 from tests.integration.scenarios.driver import editable_fields, given_fields, new_project
 from tests.integration.scenarios.options import EXEMPT, OPTIONS
 from tests.integration.scenarios.scenario import Scenario
-from tests.integration.scenarios.values import EVENTS, ORIGINS, TIMINGS
+from tests.integration.scenarios.values import EVENTS, HAZARDS, ORIGINS, TIMINGS
 from tests.receivers import webhook_server
 
 PAIRS = set(itertools.product(ORIGINS, EVENTS))
@@ -19,7 +19,7 @@ OVERLAPS = set(itertools.product(OPTIONS["overlap"].values, TIMINGS))
 COUNT = int(os.environ.get("DISTCRON_SCENARIOS", "300"))
 FIRST = int(os.environ.get("DISTCRON_SCENARIOS_FROM", "0"))
 REPLAY = os.environ.get("DISTCRON_SCENARIO_SEED")
-QUICK_COUNT = 6
+QUICK_COUNT = 8
 # The long run is split, so that pytest-xdist can share it out.
 BATCH = 50
 REHEARSED = range(300)
@@ -41,15 +41,22 @@ def rehearse(seed):
 
 @functools.cache
 def quick_seeds():
-    """Return a few seeds: half for the most pairs with alerts, and half for the most overlaps."""
+    """Return a few seeds: for the most pairs with alerts, the most overlaps, and the hazards."""
     seeds = []
     with_alerts = [seed for seed in REHEARSED if rehearse(seed).generator.checks_alerts]
-    for candidates, wanted in ((with_alerts, PAIRS), (REHEARSED, OVERLAPS)):
-        for _ in range(QUICK_COUNT // 2):
-            missing = wanted.difference(*(rehearse(seed).model.covered for seed in seeds))
-            gains = {seed: len(missing & rehearse(seed).model.covered) for seed in candidates}
+    groups = ((with_alerts, PAIRS, 2), (REHEARSED, OVERLAPS, 3), (with_alerts, set(HAZARDS), 3))
+    for candidates, wanted, count in groups:
+        for _ in range(count):
+            missing = wanted.difference(*map(covered, seeds))
+            gains = {seed: len(missing & covered(seed)) for seed in candidates}
             seeds.append(max(gains, key=gains.get))
     return seeds
+
+
+def covered(seed):
+    """A hazard counts only in a scenario that waits for its alert."""
+    scenario = rehearse(seed)
+    return scenario.model.covered.difference(() if scenario.generator.waits_for_alerts else HAZARDS)
 
 
 def play(seeds, webhook):
@@ -92,6 +99,11 @@ def test_the_generator_combines_origins_with_events_and_policies_with_jitter():
         if not missing:
             break
     assert not missing
+
+
+def test_the_seeds_of_ci_have_every_hazard():
+    assert len(set(quick_seeds())) == QUICK_COUNT
+    assert not set(HAZARDS).difference(*map(covered, quick_seeds()))
 
 
 def test_each_schedule_option_varies_or_is_exempt():

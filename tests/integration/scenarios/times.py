@@ -66,6 +66,20 @@ def between(schedule: Schedule, after: datetime, until: datetime) -> list[dateti
     """Return the scheduled times in (after, until], including those that a holiday skips."""
     after = max(after, (schedule["starts_at"] or after) - TICK)
     until = min(until, schedule["ends_at"] or until)
+    return _moved(schedule, after, until)
+
+
+def default_window(schedule: Schedule, oldest: datetime) -> timedelta:
+    """Return the catch-up window. The period is that of the two times after the oldest due one."""
+    for length in (60 * MINUTE, 4 * DAY):
+        times = _moved(schedule, oldest, oldest + length)
+        times = [at for at in times if not is_holiday(schedule, at)]
+        if len(times) > 1:
+            return min(max(times[1] - times[0], 5 * MINUTE), DAY)
+    return DAY
+
+
+def _moved(schedule: Schedule, after: datetime, until: datetime) -> list[datetime]:
     times = _unmoved(schedule, after, until)
     if shift := {"next": DAY, "previous": -DAY}.get(schedule["calendar_action"]):
         others = _unmoved(schedule, after - shift, until - shift)

@@ -26,6 +26,15 @@ EVENTS = (
 )
 # When a node applies the overlap policy to a scheduled run, while a job overruns.
 TIMINGS = ("no jitter", "after jitter", "later than jitter")
+# The ways in which a schedule could stop without a failed run.
+HAZARDS = (
+    *("run dropped by an outage of days", "blocked by a hung job", "hung job cancelled"),
+    *("timeout added", "timeout changed", "timeout removed", "run held by a pause"),
+    "blocked despite a new timeout",
+)
+BLOCKED_AFTER_SKIPS = 3
+# The duration of a job that hangs.
+FOREVER = timedelta(days=3650)
 
 
 class Mismatch(AssertionError):
@@ -62,6 +71,8 @@ class Schedule:
     # Of its automatic runs in any environment, the last to succeed, fail or be lost.
     last_outcome: Run | None = None
     resumed_at: datetime = times.EPOCH
+    # When a user's pause, or a limit to other environments, last ended.
+    turned_on_at: datetime = times.EPOCH
     # When something last happened that no prediction could know.
     disturbed_at: datetime = times.EPOCH
     deleted_at: datetime | None = None
@@ -96,6 +107,10 @@ class Schedule:
         return self.deleted_at is not None
 
     @property
+    def is_paused_by_user(self) -> bool:
+        return self.is_paused and self.paused_by_user_at is not None
+
+    @property
     def is_one_off(self) -> bool:
         return isinstance(self.when, datetime)
 
@@ -125,6 +140,11 @@ class Run:
     result: Any = None
     # When a scheduled time that was not missed would start if no other run were in its way.
     planned_at: datetime | None = None
+    # Of times that were skipped together: the last, whether its start deadline had passed, and the
+    # later run that was created with them.
+    last_time: datetime | None = None
+    is_past_deadline: bool = False
+    made_up_by: Run | None = None
     # Retry jitter chooses a time from this one to ``due_at``.
     earliest_retry_at: datetime | None = None
     # Why a run that has not begun is queued: "jitter", "overlap" or "" for a free node.
@@ -168,6 +188,28 @@ class Run:
     @property
     def is_active(self) -> bool:
         return self.is_open and self.attempt > 0
+
+    @property
+    def is_broken(self) -> bool:
+        return self.state in ("failed", "lost")
+
+    @property
+    def is_held_by_pause(self) -> bool:
+        is_waiting = self.state == "queued" and not self.attempt and self.waits_for != "jitter"
+        is_paused = self.schedule.is_paused and not self.schedule.is_deleted
+        return is_waiting and is_paused and self.is_scheduled
+
+    @property
+    def is_held_up(self) -> bool:
+        return (self.waits_for if self.is_open else self.reason) in ("overlap", "expired")
+
+    @property
+    def hangs(self) -> bool:
+        return self.state == "running" and self.ends_at == self.started_at + FOREVER
+
+    @property
+    def became_due_at(self) -> datetime:
+        return self.created_at if self.origin == "chain" else self.last_time or self.scheduled_at
 
     @property
     def is_automatic(self) -> bool:
@@ -215,6 +257,8 @@ class Message:
     run_id: int | None
     text: str
     scheduled_at: datetime | None = None
+    # It raises or resolves the alert of a stalled schedule.
+    is_stall: bool = False
 
     def is_about(self, run: Run) -> bool:
         return self.run_id == run.id and self.scheduled_at in (None, run.scheduled_at)

@@ -78,7 +78,9 @@ def unresolved_misses(run_model: Any) -> Any:
     )
     is_current = Q(schedule__state_at=None) | Q(schedule__state_at__lt=F("finished_at"))
     later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")))
-    missed = run_model.objects.missed().monitored().filter(counts, is_current)
+    # Read apart: in a join, PostgreSQL may go through all misfires once for each schedule.
+    ids = list(run_model.objects.missed().order_by().values_list("pk", flat=True))
+    missed = run_model.objects.filter(pk__in=ids).monitored().filter(counts, is_current)
     return missed.alias(later=later).filter(later__isnull=True)
 
 

@@ -247,12 +247,9 @@ def first_due(served: ScheduleFilter) -> QuerySet[Any, Any]:
 
 @compiled
 def first_queued(within_seconds: float, environment: Environment) -> QuerySet[Any, Any]:
-    return (
-        Run.objects.queued_due(within_seconds)
-        .here(environment)
-        .order_by("due_at")
-        .values_list("pk")
-    )
+    # In an order that no index has. With many held runs, a search by due time would read the
+    # whole history.
+    return Run.objects.queued_due(within_seconds).here(environment).values_list("pk")
 
 
 @compiled

@@ -69,7 +69,7 @@ def request_cancel(run_ids: Collection[int], *, cause: str) -> CancelResult:
 
 def request_forced_stop(run: Run) -> None:
     """Ask the node to kill a cancelled job's process. The caller must have locked the run."""
-    run.details = (run.details or {}) | {FORCED_STOP: database_now().isoformat()}
+    run.details = (run.details or {}) | {FORCED_STOP: True}
     run.save(update_fields=["details"])
 
 

@@ -232,7 +232,7 @@ def _still_hanging(incidents: Mapping[int, BaseIncident]) -> set[int]:
     return {
         pk
         for pk, started_at, succeeded_at in rows
-        if max(started_at, succeeded_at or started_at) <= alerted_at[pk]
+        if started_at and max(started_at, succeeded_at or started_at) <= alerted_at[pk]
     }
 
 

@@ -44,11 +44,11 @@ class Load:
         self._wait_for(lambda: database_now() >= end, self._seconds + GRACE_SECONDS)
         late = Schedule.objects.filter(key__in=keys, next_run_at__lt=end)
         self._wait_for(lambda: not late.exists(), GRACE_SECONDS)
-        Schedule.objects.filter(key__in=keys).update(state=Schedule.State.PAUSED)
         runs = Run.objects.filter(
             schedule__in=schedules, scheduled_at__gte=start, scheduled_at__lt=end
         ).order_by()
         self._wait_for(lambda: not runs.open().exists(), GRACE_SECONDS)
+        Schedule.objects.filter(key__in=keys).update(state=Schedule.State.PAUSED)
         seconds = range(round(self._seconds))
         due = {signature(key, start + timedelta(seconds=each)) for key in keys for each in seconds}
         self._print_table(runs)

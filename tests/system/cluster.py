@@ -492,8 +492,9 @@ class Cluster:
         )
 
     def _stop_load(self, lag_seconds: float) -> tuple[Planned, ...]:
+        # Not a pause, which would hold the waiting runs.
         rows = self.database.rows(
-            "UPDATE distcron_schedule SET state = 'paused', version = version + 1 "
+            "UPDATE distcron_schedule SET state = 'exhausted', version = version + 1 "
             "WHERE state = 'active' RETURNING id, next_run_at"
         )
         stood_at = {row["id"]: row["next_run_at"] for row in rows}

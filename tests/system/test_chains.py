@@ -52,7 +52,7 @@ def test_each_parent_run_triggers_its_follower_once_despite_node_crashes(
     cluster.wait_for_run("parent-0", count=len(cluster.runs("parent-0")) + 2, state="succeeded")
     # Only the parents: a follower that is paused would skip what its parent's end has queued.
     cluster.database.rows(
-        "UPDATE distcron_schedule SET state = 'paused', version = version + 1 "
+        "UPDATE distcron_schedule SET state = 'exhausted', version = version + 1 "
         "WHERE key LIKE 'parent-%%' RETURNING id"
     )
     open_runs = "SELECT count(*) FROM distcron_run WHERE state IN ('queued', 'claimed', 'running')"

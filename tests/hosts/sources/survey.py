@@ -23,7 +23,7 @@ from django.test import Client
 from django.urls import URLResolver, get_resolver, reverse
 from shop.html import Document
 
-from distcron_app import models, operations
+from distcron_app import __version__, models, operations
 from distcron_app.clock import utc_now
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
@@ -192,6 +192,10 @@ class Survey:
             "node_id": self.node.pk,
             "second": int(schedule.next_run_at.timestamp()) if schedule.next_run_at else 0,
         }
+        if "force_stop" in short:
+            values["run_id"] = 88141
+            models.Node.objects.update(version=__version__)
+            models.Run.objects.filter(pk=88141).update(cancel_requested_at=NOW - timedelta(hours=1))
         if "object_id" in parameters:
             model = apps.get_model("distcron", short.split("_")[1])
             values["object_id"] = model.objects.order_by("pk")[0].pk

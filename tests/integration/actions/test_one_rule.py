@@ -43,7 +43,7 @@ SOURCES = {
 }
 ROWS = {
     Schedule: ("key", "state", "state_reason", "timezone", "spread_seconds", "next_run_at"),
-    Run: ("schedule_name", "state", "reason", "trigger", "arguments", "nominal_at"),
+    Run: ("schedule_name", "state", "reason", "trigger", "arguments", "nominal_at", "details"),
     models.Backfill: ("schedule_name", "state", "planned"),
     models.FailureSilence: ("schedule__key", "fingerprint", "until"),
     models.JobSilence: ("job", "fingerprint", "until"),

@@ -636,8 +636,8 @@ class Machine(RuleBasedStateMachine):
 
     def drain(self) -> None:
         """Without further faults, every open run finishes."""
-        for pk in self.schedules:
-            operations.pause([Schedule.objects.get(pk=pk)], reason="the end", **WHO)
+        # Not a pause, which would hold the waiting runs.
+        Schedule.objects.filter(pk__in=self.schedules).update(state="exhausted", next_run_at=None)
         for process in self.processes:
             self.expire_lease(process)
         self.processes = [Process(self.backend, self.clock)]

@@ -67,7 +67,8 @@ def skip(schedule, count, reason="overlap", age=HOUR):
 
 def running(schedule, **values):
     due_at = database_now() - DAY
-    return make_run(schedule=schedule, state="running", attempt=1, due_at=due_at, **values)
+    values = {"due_at": due_at, "started_at": due_at + HOUR} | values
+    return make_run(schedule=schedule, state="running", attempt=1, **values)
 
 
 def overdue(schedule):

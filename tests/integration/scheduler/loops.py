@@ -52,6 +52,8 @@ class Pool:
     def cancel(self, causes: dict[int, str], *, reason: str) -> None:
         self.cancelled |= {run: cause for run, cause in causes.items() if run in self.runs}
 
+    def placement(self, run_id: int) -> None: ...
+
     def wake(self) -> None: ...
 
 

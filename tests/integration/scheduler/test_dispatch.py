@@ -755,7 +755,7 @@ class TestLevels:
     ) -> None:
         schedule = self.at("quorum", interval_seconds=3600)
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
-        make_run(schedule=schedule, state="queued")
+        make_run(schedule=schedule, state="queued", trigger="manual")
         strict.is_unavailable = True
         assert member.dispatcher.claim_queued(member.row.pk, 10).runs == ()
         strict.is_unavailable = False

@@ -62,7 +62,8 @@ def test_the_reference_has_every_error_code():
 @pytest.mark.tier("ci")
 def test_every_operation_succeeds_with_its_example(client, token):
     """Generated requests rarely reach the successful responses."""
-    make_node("web-1")
+    stuck = {"node": make_node("web-1"), "cancel_requested_at": datetime(2025, 1, 1, tzinfo=UTC)}
+    hung = make_past_run(make_schedule("hung"), "running", **stuck)
     ids = {"key": "invoice-close", "run_id": make_past_run(make_schedule("close"), "failed").pk}
     make_schedule("invoice-close")
     document = client.get("/cron/api/openapi.json").json()
@@ -72,8 +73,9 @@ def test_every_operation_succeeds_with_its_example(client, token):
         body = {"reason": "example"} if method == "delete" else None
         if "requestBody" in operation:
             body = operation["requestBody"]["content"]["application/json"]["example"]
+        url = path.format(**{"run_id": hung.pk} if path.endswith("force-stop") else ids)
         response = getattr(client, method)(
-            f"/cron/api{path.format(**ids)}", body, content_type="application/json", headers=headers
+            f"/cron/api{url}", body, content_type="application/json", headers=headers
         )
         assert response.status_code < 300, response.text
         content = operation["responses"][str(response.status_code)]["content"]

@@ -43,6 +43,7 @@ PAGES = [
     ("runs", None, "view_run"),
     ("run", "run", "view_run"),
     ("cancel_run", "run", "cancel_run"),
+    ("force_stop", "run", "cancel_run"),
     ("run_again", "run", "run_schedule"),
     ("failures", None, "view_run"),
     ("queue", None, "view_dashboard"),

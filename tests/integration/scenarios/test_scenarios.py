@@ -19,7 +19,7 @@ OVERLAPS = set(itertools.product(OPTIONS["overlap"].values, TIMINGS))
 COUNT = int(os.environ.get("DISTCRON_SCENARIOS", "300"))
 FIRST = int(os.environ.get("DISTCRON_SCENARIOS_FROM", "0"))
 REPLAY = os.environ.get("DISTCRON_SCENARIO_SEED")
-QUICK_COUNT = 8
+QUICK_COUNT = 6
 # The long run is split, so that pytest-xdist can share it out.
 BATCH = 50
 REHEARSED = range(300)
@@ -41,27 +41,20 @@ def rehearse(seed):
 
 @functools.cache
 def quick_seeds():
-    """Return a few seeds: for the most pairs with alerts, the most overlaps, and the hazards."""
+    """Return a few seeds: half for the most pairs with alerts, and half for the most overlaps."""
     seeds = []
     with_alerts = [seed for seed in REHEARSED if rehearse(seed).generator.checks_alerts]
-    groups = ((with_alerts, PAIRS, 2), (REHEARSED, OVERLAPS, 3), (with_alerts, set(HAZARDS), 3))
-    for candidates, wanted, count in groups:
-        for _ in range(count):
-            missing = wanted.difference(*map(covered, seeds))
-            gains = {seed: len(missing & covered(seed)) for seed in candidates}
+    for candidates, wanted in ((with_alerts, PAIRS), (REHEARSED, OVERLAPS)):
+        for _ in range(QUICK_COUNT // 2):
+            missing = wanted.difference(*(rehearse(seed).model.covered for seed in seeds))
+            gains = {seed: len(missing & rehearse(seed).model.covered) for seed in candidates}
             seeds.append(max(gains, key=gains.get))
     return seeds
 
 
-def covered(seed):
-    """A hazard counts only in a scenario that waits for its alert."""
-    scenario = rehearse(seed)
-    return scenario.model.covered.difference(() if scenario.generator.waits_for_alerts else HAZARDS)
-
-
 def play(seeds, webhook):
-    """Play every seed, then fail with the steps of each one that went wrong."""
-    reports = []
+    """Play every seed and return what they covered, or fail with the steps of each bad one."""
+    reports, covered = [], set()
     for seed in seeds:
         with new_project(webhook) as driver:
             scenario = Scenario(seed, driver)
@@ -70,8 +63,10 @@ def play(seeds, webhook):
             except Exception as error:
                 error.add_note("\n".join([f"DISTCRON_SCENARIO_SEED={seed}", *scenario.log]))
                 reports.append(error)
+            covered |= scenario.model.covered
     if reports:
         raise reports[0] if len(reports) == 1 else ExceptionGroup("Scenarios failed", reports)
+    return covered
 
 
 @pytest.mark.every_database
@@ -83,6 +78,20 @@ def test_one_scenario(db, webhook):
 @pytest.mark.parametrize("rank", [] if REPLAY else range(1, QUICK_COUNT))
 def test_a_few_more_scenarios(db, webhook, rank):
     play([quick_seeds()[rank]], webhook)
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("hazards", [] if REPLAY else [HAZARDS])
+def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
+    """A play can differ from its rehearsal, so continue until each hazard has really occurred."""
+    missing = set(hazards)
+    seeds = [seed for seed in REHEARSED if rehearse(seed).generator.waits_for_alerts]
+    seeds.sort(key=lambda seed: len(rehearse(seed).log))
+    while missing:
+        best = max(seeds, key=lambda seed: len(missing & rehearse(seed).model.covered))
+        assert missing & rehearse(best).model.covered, f"No seed covers {missing}."
+        seeds.remove(best)
+        missing -= play([best], webhook)
 
 
 @pytest.mark.tier("scale")
@@ -99,11 +108,6 @@ def test_the_generator_combines_origins_with_events_and_policies_with_jitter():
         if not missing:
             break
     assert not missing
-
-
-def test_the_seeds_of_ci_have_every_hazard():
-    assert len(set(quick_seeds())) == QUICK_COUNT
-    assert not set(HAZARDS).difference(*map(covered, quick_seeds()))
 
 
 def test_each_schedule_option_varies_or_is_exempt():

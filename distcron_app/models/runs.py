@@ -118,7 +118,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
 
     def held(self) -> RunQuerySet:
         """Return the runs that wait for their schedule to be resumed."""
-        return self.filter(is_held(), state=Run.State.QUEUED)
+        return self.filter(IndexCondition(models.F("state"), Run.OPEN_STATES), is_held())
 
     def not_held(self) -> RunQuerySet:
         """Exclude the runs that a pause holds. They neither start nor delay another run."""

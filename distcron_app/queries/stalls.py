@@ -33,6 +33,8 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 # Celery queues are shared with other tasks, so a run may wait there for more grace periods.
 _CELERY_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
+# The last run of a finished schedule can still be open.
+_WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
 
 
 class Cause(enum.IntEnum):
@@ -200,8 +202,7 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     ahead = now + CLOCK_TOLERANCE
     here = Schedule.objects.here()
     active = here.filter(state=Schedule.State.ACTIVE)
-    # The last run of a finished schedule can still be open.
-    runs = Run.objects.filter(schedule__state__in=[Schedule.State.ACTIVE, Schedule.State.EXHAUSTED])
+    runs = Run.objects.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
     in_celery = runs.filter(state=Run.State.CLAIMED, node=None, due_at__lt=celery_late)
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
@@ -284,7 +285,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
         return {}
     runs = _history("pk")
     active: Any = Schedule.objects.filter(
-        pk__in=set(suspects) - _within_timeout(suspects, since), state=Schedule.State.ACTIVE
+        pk__in=set(suspects) - _within_timeout(suspects, since), state__in=_WATCHED_STATES
     )
     return dict(
         active.exclude(state_at__gt=since)

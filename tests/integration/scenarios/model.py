@@ -626,7 +626,10 @@ class Model:
         if run.attempt:
             return sum(each.state == "running" for each in active) >= run.schedule.max_active
         if run.origin == "backfill":
-            others = self._in_scope(run.scope) + self.open_runs(run.schedule)
+            others = self._in_scope(run.scope)
+            # Under another key, only an attempt that began before this poll counts.
+            running = (each for each in self.open_runs(run.schedule) if each.state == "running")
+            others += [each for each in running if each.started_at < self.now]
             others = [each for each in others if not each.is_held_by_pause]
             if active := [each for each in others if each.is_active]:
                 self._cover("overlap", [run])

@@ -58,6 +58,12 @@ def test_edit_keeps_the_alert_until_the_run_ends(edit):
     assert check() == ["blocked", "recovered"]
 
 
+def test_schedule_that_finishes_during_the_hang_is_blocked():
+    job = hung()
+    update(job.run.schedule, state="exhausted")
+    assert is_blocked(job)
+
+
 def test_success_beside_the_hung_run_resolves_the_alert():
     job = hung()
     check()

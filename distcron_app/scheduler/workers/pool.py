@@ -38,16 +38,12 @@ from distcron_app.scheduler.workers.events import (
     decode_event,
 )
 from distcron_app.scheduler.workers.forking import unsafe_to_fork
-from distcron_app.scheduler.workers.forkserver import (
-    ForkServerClient,
-    WorkerKind,
-    fork_server,
-    spawn_server,
-)
+from distcron_app.scheduler.workers.forkserver import ForkServerClient, fork_server, spawn_server
 from distcron_app.scheduler.workers.handle import SHARED_KINDS, StopRequest, WorkerHandle
 from distcron_app.scheduler.workers.loop_handle import LoopHandle
 from distcron_app.scheduler.workers.process_queue import ProcessQueue
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
+from distcron_app.scheduler.workers.server import WorkerKind
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
 from distcron_app.scheduler.workers.timeouts import FLUSH_SECONDS, TimeoutEnforcer
 from distcron_app.scheduler.workers.worker import WorkerOptions

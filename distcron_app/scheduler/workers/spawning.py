@@ -13,8 +13,9 @@ from django.conf import settings
 
 from distcron_app.lazy import preload
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.forkserver import SPAWN_VARIABLE, WorkerKind, python_command
+from distcron_app.scheduler.workers.forkserver import python_command
 from distcron_app.scheduler.workers.loop_worker import LoopWorker
+from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.worker import SharedWorker, WorkerOptions
 
 

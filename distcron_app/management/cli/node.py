@@ -1,0 +1,249 @@
+"""Assemble and run the node of ``runscheduler``: its console, workers and loop."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import io
+import os
+import platform
+from collections.abc import Callable
+from typing import Any, TextIO, cast
+
+import django
+from django.conf import settings
+from django.core.management.base import CommandError, OutputWrapper
+from django.db import (
+    DEFAULT_DB_ALIAS,
+    DatabaseError,
+    InterfaceError,
+    connection,
+)
+from django.utils.translation import gettext as _
+
+import distcron_app
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.database.deadline import response_deadline
+from distcron_app.database.failures import describe_failure
+from distcron_app.database.limits import limit_connections
+from distcron_app.errors import LockUnavailable
+from distcron_app.lazy import preload
+from distcron_app.locks import (
+    close_backends,
+    get_backend,
+    get_level,
+    level_problem,
+    pooling_problem,
+)
+from distcron_app.management.cli import reloader
+from distcron_app.management.cli.banner import print_banner
+from distcron_app.management.cli.console import supports_utf8, wants_colour
+from distcron_app.management.cli.width import encodable
+from distcron_app.models import Schedule
+from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
+from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
+from distcron_app.scheduler.logging.log_files import follow_rotations
+from distcron_app.scheduler.logging.log_relay import LogRelay
+from distcron_app.scheduler.loop import Scheduler
+from distcron_app.scheduler.once import OneShotScheduler
+from distcron_app.scheduler.transactional import run_in_transaction
+from distcron_app.scheduler.workers import PoolBroken, ProcessPool
+from distcron_app.scheduler.workers.spawning import worker_command
+from distcron_app.scheduler.workers.startup import start_workers
+
+
+def run(
+    config: Config,
+    console: TextConsole | JsonConsole,
+    relay: LogRelay | None,
+    options: dict[str, Any],
+    *,
+    from_command_line: bool,
+    owns_process: bool,
+) -> int:
+    """Start the workers, run the node until it stops, and return its exit code."""
+    if isinstance(console, JsonConsole):
+        console.node_name = config.label
+    else:
+        console.write_line(
+            f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
+            f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
+        )
+    pool = ProcessPool(
+        processes=config.processes,
+        threads=config.threads,
+        output_limit_bytes=config.output_limit_bytes,
+        transact=run_in_transaction,
+        max_runs=config.worker_max_runs,
+        max_memory_mb=config.worker_max_memory_mb,
+        relays_log=relay is not None,
+    )
+    preload()
+    follow_rotations()
+    # Before the node opens connections or starts threads, which would prevent forking.
+    close_backends()
+    start_log = relay.start if relay else lambda: None
+    _start_workers(pool, config, console, start_log, from_command_line=from_command_line)
+    start_log()
+    flush = relay.flush if relay else lambda: None
+    watchdog = Watchdog(console, pool.wake, flush=flush, until_exit=owns_process)
+    with watchdog, response_deadline():
+        try:
+            code = _run_loop(config, console, pool, watchdog, options)
+        finally:
+            pool.kill()
+        close_backends()
+    return code
+
+
+def is_quiet(options: dict[str, Any]) -> bool:
+    """Return whether to log only problems. A continuous node logs its events at every verbosity."""
+    return bool(options.get("once")) and options.get("verbosity") == 0
+
+
+def create_console(
+    stdout: OutputWrapper, options: dict[str, Any], node_name: str, writer: Stream | None = None
+) -> TextConsole | JsonConsole:
+    stream = cast(TextIO, stdout)
+    debug = options["verbosity"] >= 2
+    quiet = is_quiet(options)
+    if options["log"] == "json":
+        return JsonConsole(writer or stream, node_name=node_name, debug=debug, quiet=quiet)
+    colour = wants_colour(stdout, force=options["force_color"], never=options["no_color"])
+    is_ascii = stream.isatty() and not supports_utf8()
+    encoding = "ascii" if is_ascii else getattr(stream, "encoding", None) or "utf-8"
+    return TextConsole(
+        writer or stream,
+        time_zone=settings.TIME_ZONE,
+        colour=colour,
+        debug=debug,
+        quiet=quiet,
+        transliterate=lambda text: encodable(text, encoding),
+    )
+
+
+def _run_loop(
+    config: Config,
+    console: TextConsole | JsonConsole,
+    pool: ProcessPool,
+    watchdog: Watchdog,
+    options: dict[str, Any],
+) -> int:
+    create: Callable[..., Scheduler] = Scheduler
+    if options.get("once"):
+        limit = options.get("time_limit")
+        create = functools.partial(OneShotScheduler, time_limit_seconds=limit)
+    try:
+        limit_connections()
+        if reloader.is_child():
+            reloader.prepare_node()
+        banner = JsonConsole(io.StringIO()) if is_quiet(options) else console
+        print_banner(banner, config, get_backend(config))
+        if options.get("once") and not config.trigger_interval_seconds:
+            console("no_trigger_interval")
+        _check_lock_database(console, config)
+        _tune_gc()
+        _use_persistent_connections()
+        return create(
+            config=config,
+            pool=pool,
+            find_level=lambda name: get_level(name, config=config),
+            log=console,
+            clock=Clock(),
+        ).run(watchdog)
+    except (DatabaseError, InterfaceError) as error:
+        # Only at startup, as on a read-only standby: the loop handles its own errors.
+        message = _("The node cannot start. %s") % describe_failure(error)
+        raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
+
+
+def _tune_gc() -> None:
+    """Exclude the loaded project from garbage collections, and make them less frequent.
+
+    A batch creates tens of thousands of objects that reference counting frees, and each full
+    collection would take as long as the batch.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(200_000, 20, 20)
+
+
+def _use_persistent_connections() -> None:
+    """Keep the loop from reconnecting in every iteration, just when runs are due.
+
+    A connection pool does not allow this setting, and does not need it.
+    """
+    if not connection.settings_dict["OPTIONS"].get("pool"):
+        connection.settings_dict["CONN_MAX_AGE"] = None
+
+
+def _start_workers(
+    pool: ProcessPool,
+    config: Config,
+    console: TextConsole | JsonConsole,
+    start_log: Callable[[], None],
+    *,
+    from_command_line: bool,
+) -> None:
+    """Start the workers and report anything that makes forking unsafe."""
+    command = worker_command(from_command_line=from_command_line)
+    try:
+        method, hazards = start_workers(pool, config.worker_start_method, command, start_log)
+    except PoolBroken as error:
+        raise CommandError(str(error)) from error
+    if isinstance(console, JsonConsole):
+        if method == "spawn":
+            console("workers_spawned", reasons=hazards)
+        elif hazards:
+            console("threads_before_fork", threads=hazards)
+    elif method == "spawn":
+        reasons = ", ".join(hazards) or "WORKER_START_METHOD"
+        console.write_line("  " + _("worker start method: spawn (%s)") % reasons)
+    elif hazards:
+        text = _("Workers are forked, so these may not work in jobs: %s.")
+        console.write_line("  ! " + text % ", ".join(hazards))
+
+
+def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> None:
+    """Check that database locks work. A problem is fatal if an active schedule needs them.
+
+    The level "critical" always exists, so nothing is checked until it is used or configured.
+    """
+    levels = [
+        name
+        for name, parts in config.levels.items()
+        if "database" in parts and not level_problem(name, config)
+    ]
+    active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE)
+    used = sorted(set(active.filter(lock_level__in=levels).values_list("lock_level", flat=True)))
+    if not levels or not (used or _configures_database_locks(config)):
+        return
+    problem = _lock_database_problem(config.lock_database)
+    if not problem:
+        return
+    text = _("Lock level %(levels)s: %(problem)s") % {
+        "levels": ", ".join(map(repr, used or levels)),
+        "problem": problem,
+    }
+    if used:
+        raise CommandError(text, returncode=EXIT_DEPENDENCY_DOWN)
+    if isinstance(console, JsonConsole):
+        console("lock_database_refused", cause=problem, levels=levels)
+    else:
+        console.write_line(f"  ! {text}")
+
+
+def _configures_database_locks(config: Config) -> bool:
+    has_custom_level = any("database" in parts for _name, parts in config.lock_levels)
+    return has_custom_level or config.lock_database != DEFAULT_DB_ALIAS
+
+
+def _lock_database_problem(alias: str) -> str:
+    try:
+        return pooling_problem(alias)
+    except LockUnavailable as error:
+        return _("cannot acquire a lock on database %(alias)r: %(cause)s.") % {
+            "alias": alias,
+            "cause": error.cause,
+        }

@@ -78,6 +78,7 @@ class Config:
     # How long a worker keeps an unused database connection for later runs; 0 disables reuse.
     connection_idle_seconds: float = 10.0
     # auto: fork the workers if that is safe, otherwise spawn a new interpreter for each.
+    # fresh: a new interpreter for each attempt, and no idle workers.
     worker_start_method: str = "auto"
     # How long SIGTERM waits for running jobs.
     drain_seconds: float = 25.0

@@ -25,7 +25,7 @@ from distcron_app.errors import ConfigurationError
 
 _CHOICES = {
     "LOCK_BACKEND": ("auto", "redis", "file", "memory", "none"),
-    "WORKER_START_METHOD": ("auto", "fork", "spawn"),
+    "WORKER_START_METHOD": ("auto", "fork", "spawn", "fresh"),
     "ENVIRONMENT_COLOR": ("grey", "red", "amber", "green", "blue"),
 }
 

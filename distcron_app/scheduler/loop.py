@@ -72,7 +72,7 @@ class Scheduler:
         self._supervisor = RunSupervisor(
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
         )
-        loop_jobs = loop_job_names()
+        loop_jobs = () if self._supervisor.is_fresh else loop_job_names()
         self._claimers = [self._create_claimer(Lane(loop_jobs), find_level)]
         if loop_jobs:
             self._claimers.append(self._create_claimer(Lane(loop_jobs, is_loop=True), find_level))
@@ -142,6 +142,7 @@ class Scheduler:
             clock=session.clock,
             find_level=find_level,
             leases=session.leases,
+            may_start=not supervisor.is_fresh,
             lane=lane,
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
@@ -340,7 +341,11 @@ class Scheduler:
         queued, tick = claimer.claim()
         self._record_tick(queued, tick)
         self._supervisor.start_ready()
-        return 0.0 if self._woken.is_set() else claimer.wait_seconds(tick)
+        timeout = claimer.wait_seconds(tick)
+        if overflow := claimer.queue_overflow():
+            self._record_tick(Claimed(), overflow)
+            timeout = min(timeout, overflow.wait_seconds)
+        return 0.0 if self._woken.is_set() else timeout
 
     def _record_tick(self, queued: Claimed, tick: Tick) -> None:
         skipped = queued.skipped + tick.claimed.skipped

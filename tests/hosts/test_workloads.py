@@ -1,4 +1,4 @@
-"""Code that works from a shell works as a job on a default node, again and again."""
+"""Code that works from a shell works as a job on a default or fresh node, again and again."""
 
 import json
 import os
@@ -22,7 +22,7 @@ LIBRARIES = Environment(
     (
         *("django-haystack", "whoosh-reloaded", "django-dbbackup", "django-post-office"),
         *("django-import-export", "easy-thumbnails", "pandas", "openpyxl", "matplotlib"),
-        *("reportlab", "requests", "httpx", "aiohttp", "tqdm", "psutil"),
+        *("reportlab", "requests", "httpx", "aiohttp", "tqdm", "psutil", "scrapy", "loguru"),
     ),
     ("postgres",),
 )
@@ -30,6 +30,8 @@ FUNCTIONS = [
     *("threaded_fetch", "async_fetch", "shared_loop_fetch", "thumbnails", "pandas_export"),
     *("chart", "pdf_report", "progress_bar", "process_pool", "archive"),
 ]
+# Only a fresh node runs these as a shell does.
+STATEFUL = ["crawl", "loguru_lines", "pid_file", "pyplot_chart", "rotating_log", "import_date"]
 # The arguments of the Python interpreter.
 COMMANDS = {
     "search_index": ["manage.py", "update_index", "--workers=2"],
@@ -61,6 +63,18 @@ if "MAILERS" in globals():  # from Django 6.1
 else:
     POST_OFFICE = {"BACKENDS": {"default": mailer}}
     EMAIL_FILE_PATH = "out/mail_queue"
+"""
+ROTATING_LOG = """
+rotating = {"filename": "out/rotating_log/log", "maxBytes": 50, "backupCount": 9}
+LOGGING = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {
+        "console": {"class": "logging.StreamHandler"},
+        "file": {"class": "logging.handlers.RotatingFileHandler", **rotating},
+    },
+    "loggers": {"ledger": {"handlers": ["console", "file"], "level": "INFO"}},
+}
 """
 SOURCES = Path(__file__).parent / "sources"
 FILES = {
@@ -134,7 +148,11 @@ def supplier():
 
 @pytest.fixture(scope="module")
 def host(make_module_host, supplier, tmp_path_factory):
-    host = make_module_host(
+    return create_project(make_module_host, supplier, tmp_path_factory)
+
+
+def create_project(make_host, supplier, tmp_path_factory):
+    host = make_host(
         LIBRARIES,
         database="postgresql",
         settings=f"{SETTINGS}SUPPLIER = {supplier!r}",
@@ -149,11 +167,14 @@ def host(make_module_host, supplier, tmp_path_factory):
         "INSERT INTO shop_product (name, price) "
         "SELECT 'product ' || n, n FROM generate_series(1, 10) AS n"
     )
-    keys = [*FUNCTIONS, *COMMANDS]
+    add_workloads(host, [*FUNCTIONS, *COMMANDS])
+    return host
+
+
+def add_workloads(host, keys):
     host.create_schedules(**{key: {"kind": "manual", **job_fields(host, key)} for key in keys})
     for key in keys:
         (host.path / "out" / key).mkdir(parents=True, exist_ok=True)
-    return host
 
 
 @pytest.fixture(scope="module")
@@ -163,11 +184,13 @@ def node(host):
 
 @pytest.fixture(scope="module")
 def from_shell(host):
-    """The result, output and effect of each workload without distcron."""
+    return run_all_in_shell(host, [*FUNCTIONS, *COMMANDS])
+
+
+def run_all_in_shell(host, keys):
+    """Return the result, output and effect of each workload without distcron."""
     host.shell("from shop.rounds import queue_mail; queue_mail()")
-    return {
-        key: (*run_in_shell(host, key), take_effect(host, key)) for key in [*FUNCTIONS, *COMMANDS]
-    }
+    return {key: (*run_in_shell(host, key), take_effect(host, key)) for key in keys}
 
 
 def job_fields(host, key):
@@ -266,3 +289,17 @@ def test_last_run_is_like_the_first_and_usage_levels_off(host, node, from_shell)
         assert max(values[half:]) <= max(values[:half]) + 6, (name, values)
     # A leak that the garbage collector limits would level off too, but higher.
     assert max(each["connections"] for each in usage) <= 20
+
+
+def test_a_fresh_node_is_like_a_shell_even_with_state(make_host, supplier, tmp_path_factory):
+    host = create_project(make_host, supplier, tmp_path_factory)
+    host.write("shop/state.py", (SOURCES / "workload_state.py").read_text())
+    host.append("shop/jobs.py", "from shop.state import *")
+    add_workloads(host, STATEFUL)
+    host.add_settings(ROTATING_LOG)
+    expected = run_all_in_shell(host, [*FUNCTIONS, *COMMANDS, *STATEFUL])
+    node = host.start_node("--fresh")
+    for keys in (list(expected), STATEFUL, STATEFUL):
+        (usage,) = play(host, node, [keys])
+        assert_like_shell(host, {key: expected[key] for key in keys})
+        assert usage["processes"] == 2  # the node and its fork server

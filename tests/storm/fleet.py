@@ -1,4 +1,4 @@
-"""Three nodes and a Celery worker under a minimal process manager, with private servers."""
+"""Three default nodes, a fresh one and a Celery worker under a minimal process manager."""
 
 import contextlib
 import os
@@ -115,6 +115,9 @@ class Fleet:
         )
         node = ("manage.py", "runscheduler", "--log=json")
         self.nodes = [Member(self, stack, f"node{number}", *node) for number in range(3)]
+        # Each of its slots can keep a core busy with loading.
+        fresh = ("--fresh", "--processes=1", "--threads=2")
+        self.nodes.append(Member(self, stack, "fresh", *node, *fresh))
         worker = "-m celery -A mysite.settings:app worker -c 2 -l INFO --without-mingle"
         self.celery = Member(self, stack, "celery", *worker.split())
         self.members = [*self.nodes, self.celery]

@@ -96,7 +96,7 @@ def inject_faults(fleet):
 
 def wait_for_recovery(fleet, keys):
     """Wait until each schedule has run again, or alerted if it can never succeed."""
-    # Two nodes keep their release and are not restarted: they must recover unaided.
+    # The other nodes keep their release and are not restarted: they must recover unaided.
     for member in (fleet.nodes[0], fleet.celery):
         if member.release == "old":
             member.release = "new"
@@ -193,6 +193,7 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
             "kinds_of_fault": len({each.kind for each in history}),
             "occurrences": len(planned),
             "attempts": len(read_effects(host, "begin")),
+            "fresh_attempts": sum("fresh" in e["member"] for e in read_effects(host, "begin")),
             "rejected_outcomes": sum("storm" in run["error"] for run in host.runs()),
             "overlaps": len(read_effects(host, "overlap")),
             **{name: len(found) for name, found in violations.items()},
@@ -200,5 +201,6 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
         }
     print(json.dumps(figures))
     assert not any(violations.values()), str({k: found[:20] for k, found in violations.items()})
+    assert figures["fresh_attempts"], "The fresh node executed nothing."
     assert figures["rows"]["lost node_died"], "No fault hit a running job."
     assert figures["rejected_outcomes"], "No outcome was rejected."

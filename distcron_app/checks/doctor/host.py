@@ -92,11 +92,13 @@ def evaluate_start_method(
         "workers are spawned (%(cause)s): each new one loads the project, which takes about "
         "%(time)s of CPU time and %(megabytes)d MB."
     ) % {
-        "cause": "WORKER_START_METHOD" if method == "spawn" else ", ".join(hazards),
+        "cause": ", ".join(hazards) if method == "auto" else "WORKER_START_METHOD",
         "time": format_duration(load_seconds),
         "megabytes": megabytes,
     }
-    if method == "spawn":
+    if method == "fresh":
+        remedy = _("Each run has a new worker")
+    elif method == "spawn":
         remedy = _("To fork them if that is safe, set WORKER_START_METHOD to 'auto'")
     elif platform.system() != "Linux":
         remedy = _("To fork them, run nodes on Linux")

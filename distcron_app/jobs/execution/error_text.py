@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from types import TracebackType
 
 from django.utils.translation import gettext as _
@@ -28,6 +28,13 @@ _RUNNER_MODULES = re.compile(
 # Fingerprints are stored, and name our modules without the packages that only group them.
 _GROUP = re.compile(r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\.")
 _LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
+# What asyncio raises if a connection or lock is used after the loop that created it has ended.
+_STALE_LOOP = re.compile(
+    r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
+    re.MULTILINE,
+)
+# Twisted, and so Scrapy, starts only once in a process.
+_USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
 
 logger = logging.getLogger("distcron.runner")
 
@@ -36,6 +43,17 @@ def with_hint(error: str, hint: str) -> str:
     """Append a sentence to an error line, which is shortened if both do not fit."""
     room = max(ERROR_LENGTH // 2, ERROR_LENGTH - len(hint) - len(". "))
     return f"{error[:room].removesuffix('.')}. {hint}"[:ERROR_LENGTH]
+
+
+def reuse_hints(trace: str, *, is_reused: bool) -> Iterator[str]:
+    """Yield advice if a traceback suggests that an earlier run has left state in the process."""
+    if has_stale_loop := _STALE_LOOP.search(trace):
+        yield _(
+            "An async client has outlived its event loop. Create it inside the job, or use "
+            "an async job with shared_loop=True."
+        )
+    if is_reused and (has_stale_loop or _USED_REACTOR.search(trace)):
+        yield _("For a new process in each run, use runscheduler --fresh or isolation='own'.")
 
 
 def exception_names(error: BaseException) -> tuple[str, ...]:

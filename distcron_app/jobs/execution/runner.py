@@ -13,7 +13,6 @@ import dataclasses
 import functools
 import inspect
 import os
-import re
 import subprocess
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -55,6 +54,7 @@ from distcron_app.jobs.execution.error_text import (
     error_line,
     exception_names,
     fingerprint,
+    reuse_hints,
     traceback_text,
     with_hint,
 )
@@ -69,11 +69,6 @@ from distcron_app.jobs.secrets.masking import MASK, masker
 OutcomeFields = dict[str, Any]
 _TIMED_OUT = RunTimedOut.__name__
 _NOT_MAIN_THREAD = "only works in main thread"
-# What asyncio raises if a connection or lock is used after the loop that created it has ended.
-_STALE_LOOP = re.compile(
-    r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
-    re.MULTILINE,
-)
 
 _UNLIMITED = contextlib.nullcontext()
 # Cached because many runs share a scheduled time.
@@ -457,12 +452,10 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
             hint = _("Nodes run this schedule in a separate process from now on.")
             fields["error"] = with_hint(fields["error"], hint)
             fields["needs_main_thread"] = True
-        elif fields.get("reason") == "error" and _STALE_LOOP.search(fields["traceback"]):
-            hint = _(
-                "An async client has outlived its event loop. Create it inside the job, or use "
-                "an async job with shared_loop=True."
-            )
-            fields["error"] = with_hint(fields["error"], hint)
+        elif fields.get("reason") == "error":
+            hints = reuse_hints(fields["traceback"], is_reused=not assignment.own_process)
+            if hint := " ".join(hints):
+                fields["error"] = with_hint(fields["error"], hint)
         return fields
     return {"state": "succeeded", "result": storable_result(result, assignment.masker())}
 

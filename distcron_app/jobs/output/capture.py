@@ -3,7 +3,8 @@
 ``install()`` replaces ``sys.stdout`` and ``sys.stderr`` with routers that write to the active
 run's buffer, or to the original stream outside a run. Log records are copied to the buffer on
 their way to the project's handlers. A process that runs one job at a time also calls
-``capture_descriptors()`` for the output of child processes and C libraries.
+``capture_descriptors()`` for the output of child processes and C libraries. One that exists for a
+single run first calls ``dedicate_process()``.
 
 A buffer keeps the first and the last part of the output. Its memory is bounded by
 twice its limit, whatever the job writes.
@@ -21,12 +22,13 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, TextIO
 
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
-from distcron_app.jobs.output.descriptors import DescriptorCapture
+from distcron_app.jobs.output import log_streams
+from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
 from distcron_app.private_apis import MethodPatch
 
 # Characters encoded at a time, so that one huge write needs no huge copy.
@@ -44,12 +46,16 @@ TRUNCATION_MARKER = re.compile(
 _active: inheritance.AttemptVar[OutputBuffer] = inheritance.AttemptVar("distcron_output")
 # Set while log handlers run: their console output would repeat the record in the buffer.
 _in_log_handler = contextvars.ContextVar("distcron_in_log_handler", default=False)
+_NOTHING = contextlib.nullcontext()
 _install_lock = threading.Lock()
 # The state of ``installed()``.
 _open_blocks = 0
 _undo = contextlib.ExitStack()
 _descriptors: DescriptorCapture | None = None
 _is_forked = False
+# The state of ``dedicate_process()``.
+_is_dedicated = False
+_process_buffer: OutputBuffer | None = None
 
 
 def clean_text(text: str) -> str:
@@ -62,6 +68,7 @@ class OutputBuffer:
 
     def __init__(self, limit_bytes: int, mask: Callable[[str], str] = str) -> None:
         self.mask = mask
+        self.limit_bytes = limit_bytes
         self._head_limit = limit_bytes // 2
         self._tail_limit = limit_bytes - self._head_limit
         self._head = bytearray()
@@ -130,21 +137,28 @@ class captured(contextlib.AbstractContextManager[OutputBuffer]):
         self._buffer = OutputBuffer(limit_bytes, mask)
 
     def __enter__(self) -> OutputBuffer:
+        global _process_buffer
+        if _is_dedicated and _process_buffer is None:
+            _process_buffer = self._buffer
         self._token = _active.set(self._buffer)
         if _descriptors is not None:
             self._outer_target = _descriptors.target
             if self._outer_target is not None:
                 _descriptors.drain()  # pending output belongs to the enclosing block
-            _descriptors.target = self._buffer.write
+            # A buffer that keeps nothing would lose what the job's threads are still writing.
+            if self._buffer.limit_bytes or self._outer_target is None:
+                _descriptors.target = self._buffer.write
         return self._buffer
 
     def __exit__(self, *_: object) -> None:
         if _descriptors is not None:
             _flush_replaced_streams()
             _descriptors.drain()
-            _descriptors.target = self._outer_target
         _active.reset(self._token)
-        self._buffer.is_closed = True
+        if self._buffer is not _process_buffer:
+            self._buffer.is_closed = True
+            if _descriptors is not None:
+                _descriptors.target = self._outer_target
 
 
 def write(text: str) -> None:
@@ -192,10 +206,29 @@ def installed() -> Iterator[None]:
                 _undo.close()
 
 
+def dedicate_process() -> TextIO:
+    """Let the next run have the output of all threads and streams, until the process exits.
+
+    Call it before ``install()``. Return the stream of the node's log.
+    """
+    global _is_dedicated
+    _is_dedicated = True
+    log_streams.separate()
+    return sys.stderr
+
+
 def capture_descriptors() -> None:
     """Also capture descriptors 1 and 2. Only for a process that runs one job at a time."""
     global _descriptors
+    if not _is_dedicated:
+        detach_standard_streams()
     _descriptors = DescriptorCapture()
+
+
+def drain() -> None:
+    """Collect what has been written to the captured descriptors."""
+    if _descriptors is not None:
+        _descriptors.drain()
 
 
 def discard_later_output() -> None:
@@ -256,7 +289,7 @@ def _from_line_start(text: str) -> str:
 
 
 def _active_buffer() -> OutputBuffer | None:
-    buffer = _active.get()
+    buffer = _active.get() or _process_buffer
     # A thread that outlived its run still carries the run's context.
     return None if buffer is None or buffer.is_closed or _in_log_handler.get() else buffer
 
@@ -355,11 +388,16 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 
     def capture_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
         buffer = _active_buffer()
-        if buffer is not None and buffer.takes_records:
-            _capture_record(buffer, record)
+        storing: contextlib.AbstractContextManager[None] = _NOTHING
+        if buffer is not None and buffer.takes_records and (line := _mask_record(buffer, record)):
+            if buffer is _process_buffer and _descriptors is not None and not _is_forked:
+                storing = _stored_once(buffer, _descriptors, line, record.message)
+            else:
+                _append(buffer, line)
         token = _in_log_handler.set(True)
         try:
-            call_handlers(logger, record)
+            with storing:
+                call_handlers(logger, record)
         finally:
             _in_log_handler.reset(token)
 
@@ -369,20 +407,35 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 _PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *inheritance.PATCHES)
 
 
-def _capture_record(buffer: OutputBuffer, record: logging.LogRecord) -> None:
-    """Copy the record to the buffer, and mask its secrets for the project's handlers."""
+@contextlib.contextmanager
+def _stored_once(
+    buffer: OutputBuffer, descriptors: DescriptorCapture, line: str, message: str
+) -> Iterator[None]:
+    """Store a record's line after the block, unless a handler has printed it, as through loguru."""
+    printed = io.StringIO()
+    try:
+        with descriptors.copied_to(printed):
+            yield
+    finally:
+        # The same line from a process that the job has forked is another record.
+        if not message or message not in printed.getvalue().replace(line, ""):
+            buffer.write(line)
+
+
+def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
+    """Mask the record's secrets for the project's handlers, and return its line for the buffer."""
     exc_text = record.exc_text
     try:
-        text = _FORMATTER.format(record)
+        text = _FORMATTER.format(record) + "\n"
     except RunStopped:
         raise  # from a signal that arrived just now
     except Exception:  # noqa: BLE001 - the project's handlers report the malformed record
-        return
-    _append(buffer, text + "\n")
+        return ""
     if buffer.mask(text) == text:
         record.exc_text = exc_text  # the project's formatter may render tracebacks differently
-        return
+        return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
     if not isinstance(record.msg, dict):  # structlog's formatter needs its dictionary
         record.msg, record.args = record.message, ()
+    return text

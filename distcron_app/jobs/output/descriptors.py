@@ -10,7 +10,7 @@ import select
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 # The reader needs the GIL, so a C function that holds it can write this much before it blocks.
 PIPE_BYTES = 1024 * 1024
@@ -38,11 +38,11 @@ class DescriptorCapture:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         # Kept, because discarding a running Popen gives a ResourceWarning.
         self._sink: subprocess.Popen[bytes] | None = None
+        self._copies: list[io.StringIO] = []
         self._stderr = os.dup(2)
         self._pipe, write_end = os.pipe()
         os.set_blocking(self._pipe, False)
         enlarge_pipe(self._pipe)
-        _detach_standard_streams()
         os.dup2(write_end, 1)
         os.dup2(write_end, 2)
         os.close(write_end)
@@ -58,10 +58,24 @@ class DescriptorCapture:
                 if not data:
                     return False
                 if target := self.target:
-                    target(self._decoder.decode(data))
+                    text = self._decoder.decode(data)
+                    target(text)
+                    for copy in tuple(self._copies):
+                        copy.write(text[: max(0, PIPE_BYTES - copy.tell())])
                 else:
                     os.write(self._stderr, data)
         return True
+
+    @contextlib.contextmanager
+    def copied_to(self, copy: io.StringIO) -> Iterator[None]:
+        """Also write the output of the block to ``copy``, up to the size of the pipe."""
+        self.drain()
+        self._copies.append(copy)
+        try:
+            yield
+        finally:
+            self.drain()
+            self._copies.remove(copy)
 
     def start_sink(self) -> None:
         """Start a detached reader, without which a writer would die of SIGPIPE after this process.
@@ -83,7 +97,7 @@ class DescriptorCapture:
             select.select([self._pipe], [], [])
 
 
-def _detach_standard_streams() -> None:
+def detach_standard_streams() -> None:
     """Move the original stream objects to copies of their descriptors.
 
     The project's log handlers hold these objects, and their output belongs in the node's log.

@@ -65,6 +65,7 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
             locks=locks,
             schedules=counts,
             queues=list(config.queues),
+            **({"fresh": True} if config.worker_start_method == "fresh" else {}),
             **({"celery": celery} if celery else {}),
         )
         for warning in warnings:
@@ -81,8 +82,7 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
         + _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid")
         % {state.value: count for state, count in counts.items()}
         + " · "
-        + _("processes: %(processes)d, threads per process: %(threads)d")
-        % {"processes": config.processes, "threads": config.threads}
+        + _describe_workers(config)
         + f" · {settings.TIME_ZONE}"
     )
     if config.queues:
@@ -139,6 +139,13 @@ def _print_schedules(console: TextConsole) -> None:
             "distance": format_relative(at, now),
         }
         console.write_line("  " + _("next: %(key)s, %(time)s (%(distance)s)") % values)
+
+
+def _describe_workers(config: Config) -> str:
+    if config.worker_start_method == "fresh":
+        return _("a new process for each run, up to %d at once") % config.slots
+    counts = {"processes": config.processes, "threads": config.threads}
+    return _("processes: %(processes)d, threads per process: %(threads)d") % counts
 
 
 def _describe_locks(backend: LockBackend) -> str:

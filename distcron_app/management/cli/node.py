@@ -49,6 +49,7 @@ from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
+from distcron_app.scheduler.workers.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.scheduler.workers.startup import start_workers
 
@@ -70,7 +71,8 @@ def run(
             f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
             f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
         )
-    pool = ProcessPool(
+    pool_class = FreshPool if config.worker_start_method == "fresh" else ProcessPool
+    pool = pool_class(
         processes=config.processes,
         threads=config.threads,
         output_limit_bytes=config.output_limit_bytes,
@@ -192,6 +194,8 @@ def _start_workers(
         method, hazards = start_workers(pool, config.worker_start_method, command, start_log)
     except PoolBroken as error:
         raise CommandError(str(error)) from error
+    if isinstance(pool, FreshPool):
+        return  # the banner says so
     if isinstance(console, JsonConsole):
         if method == "spawn":
             console("workers_spawned", reasons=hazards)

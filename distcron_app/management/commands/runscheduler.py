@@ -35,6 +35,7 @@ EXIT_USAGE = 2
 
 EXAMPLES = """
   python manage.py runscheduler
+  python manage.py runscheduler --fresh
   python manage.py runscheduler --processes 4 --threads 8 --log json
   python manage.py runscheduler --queues default,reports
   python manage.py runscheduler --reload
@@ -69,6 +70,11 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.description = _(
             "Start a scheduler node, which claims due runs and executes their jobs."
+        )
+        parser.add_argument(
+            "--fresh",
+            action="store_true",
+            help=_("start a new process for each run, and keep no idle workers"),
         )
         parser.add_argument("--processes", type=_count, help=_("number of worker processes"))
         parser.add_argument(
@@ -236,6 +242,7 @@ def _config(options: dict[str, Any]) -> Config:
         "node_name": options["name"],
         "drain_seconds": options["drain_seconds"],
         "queues": options["queues"],
+        "worker_start_method": "fresh" if options.get("fresh") else None,
     }
     if options.get("reload") and options["drain_seconds"] is None:
         overrides["drain_seconds"] = reloader.DRAIN_SECONDS

@@ -18,6 +18,8 @@ IDLE_LANE_SHARE = 0.02
 SATURATED_POLL_SECONDS = 0.25
 # The share of its time that a node with short jobs may spend polling an empty queue.
 QUEUE_SHARE = 0.05
+# How long a fresh node that is loading the project leaves a due schedule to other nodes.
+OVERFLOW_SECONDS = 0.5
 
 
 class Claimer:
@@ -88,6 +90,22 @@ class Claimer:
             pause = self._idle_poll_seconds / IDLE_LANE_SHARE
             self._idle_until = now + min(pause, self.wait_seconds(tick))
         return queued, tick
+
+    def queue_overflow(self) -> Tick | None:
+        """While workers load, queue the due runs that no node takes, so that none misfires."""
+        if not self._slots.is_loading:
+            return None
+        session = self._session
+        tick = self.dispatcher.tick(
+            session.node_id,
+            min(session.config.batch_size, self._slots.prefetch.max_claim_size),
+            active_here=session.runs.ids,
+            late_by=OVERFLOW_SECONDS,
+        )
+        if tick.claimed.runs:
+            self._supervisor.accept(tick.claimed.runs, self._slots)
+            self._supervisor.requeue_waiting(self._slots)
+        return tick
 
     def wait_seconds(self, tick: Tick) -> float:
         """Return the time until the poll that follows ``tick``."""

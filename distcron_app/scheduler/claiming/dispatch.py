@@ -61,7 +61,7 @@ class Tick:
 class Dispatcher:
     """Claims due schedules and queued runs for one node.
 
-    Without ``may_start``, no run starts together with its claim, because Celery will execute it.
+    Without ``may_start``, no run starts together with its claim, so others can still execute it.
     The dispatchers of a node's lanes share one ``gate``. ``ended_runs`` returns the ids of this
     node's runs whose job has ended and whose outcome is about to be written.
 
@@ -124,6 +124,7 @@ class Dispatcher:
         reserved: int = 0,
         shard: Shard = SINGLE_SHARD,
         active_here: Collection[int] = (),
+        late_by: float = 0.0,
     ) -> Tick:
         """Claim up to ``capacity`` runs of due schedules, highest priority first.
 
@@ -131,6 +132,7 @@ class Dispatcher:
         capacity handles only the schedules that it is running, because no other node decides
         their overlaps. Each node starts with its own shard, so lock races are
         rare. After a DatabaseError, call ``reconcile_claims`` to learn what was committed.
+        With ``late_by``, only schedules that have been due for that many seconds are claimed.
         """
         if capacity + reserved <= 0 and self.is_due:
             # The rest of a burst waits for a slot.
@@ -144,6 +146,8 @@ class Dispatcher:
             )
         self._database_time = rows[0].now
         due, wait = self._due_and_wait(rows)
+        if late_by:
+            due = [row for row in due if row.late_seconds >= late_by]
         selected = self._select_due(due, capacity, reserved, shard)
         self._filled_capacity = len(selected) >= capacity
         if preloaded:

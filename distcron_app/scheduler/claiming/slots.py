@@ -10,6 +10,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers import ProcessPool
+from distcron_app.scheduler.workers.fresh_pool import FreshPool
 
 # Runs are claimed for at most this much time ahead, at the recent execution rate.
 CLAIM_AHEAD_SECONDS = 0.5
@@ -122,6 +123,11 @@ class Slots:
         is_stuck = self.prefetch.quiet_seconds > REQUEUE_SECONDS
         return bool(is_stuck and self._waiting and not self.can_start)
 
+    @property
+    def is_loading(self) -> bool:
+        """Return True if due runs may have to wait because workers are loading the project."""
+        return False
+
     def _is_urgent(self, run: ClaimedRun) -> bool:
         """Return True for a run that may use the reserved slots."""
         return run.schedule.priority >= self._config.reserved_priority
@@ -170,6 +176,21 @@ class LoopSlots(Slots):
     @property
     def _room(self) -> int:
         return max(0, self._config.slots - self.in_flight)
+
+
+class FreshSlots(Slots):
+    """The slots of a fresh node. It claims only runs that can begin to load the project now."""
+
+    _pool: FreshPool
+
+    @property
+    def is_loading(self) -> bool:
+        return self._pool.is_loading
+
+    def capacity(self) -> tuple[int, int]:
+        free, reserved = super().capacity()
+        room = max(0, self._room - len(self._waiting))
+        return min(free, room), min(reserved, max(0, room - free))
 
 
 def _order(run: ClaimedRun) -> int:

@@ -10,7 +10,7 @@ import json
 import logging
 import sys
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TextIO
 
 from django.conf import settings
 from django.utils.log import DEFAULT_LOGGING
@@ -24,15 +24,16 @@ _FIELDS = {"severity", "logger", "message", "traceback"}
 class RecordHandler(logging.Handler):
     """Takes the place of ``logging.lastResort``."""
 
-    def __init__(self) -> None:
+    def __init__(self, stream: TextIO | None = None) -> None:
         super().__init__(logging.WARNING)
+        self._stream = stream
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.name == _FAILURE_LOGGER and hasattr(record, "run_id"):
             return  # the node logs an event about it
         try:
             # Not sys.stderr, which a job may have redirected.
-            if stream := sys.__stderr__:
+            if stream := self._stream or sys.__stderr__:
                 stream.write(f"{MARK}{json.dumps(_fields(record))}\n")
                 stream.flush()
         except Exception:  # noqa: BLE001 - a malformed record, as in any handler

@@ -13,7 +13,7 @@ from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcom
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.repairs.rejected import fail_owned
 from distcron_app.models import Run
-from distcron_app.scheduler.claiming.slots import LoopSlots, PrefetchEstimator, Slots
+from distcron_app.scheduler.claiming.slots import FreshSlots, LoopSlots, PrefetchEstimator, Slots
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.runs.attempts import (
     build_assignment,
@@ -35,6 +35,7 @@ from distcron_app.scheduler.workers import (
     Stuck,
     WorkerEvent,
 )
+from distcron_app.scheduler.workers.fresh_pool import FreshPool
 
 
 class RunSupervisor:
@@ -55,7 +56,8 @@ class RunSupervisor:
         self._health = health
         self._on_crash = on_crash
         self.prefetch = PrefetchEstimator(session.clock, session.config)
-        self.slots = Slots(session.config, pool, self.prefetch)
+        self.is_fresh = isinstance(pool, FreshPool)
+        self.slots = (FreshSlots if self.is_fresh else Slots)(session.config, pool, self.prefetch)
         self.loop_slots = LoopSlots(session.config, pool, session.clock)
         self.all_slots = (self.slots, self.loop_slots)
         # The slots of the last start, which ``reconcile_starts`` may have to complete.
@@ -162,7 +164,8 @@ class RunSupervisor:
             for run in reversed(runs):
                 slots.put_back(self._runs.mark_returned(run.run_id))
         elif runs:
-            self._session.record_starts(runs)
+            if not self.is_fresh:  # there, a job starts when its worker has loaded the project
+                self._session.record_starts(runs)
             slots.occupy(runs)
             if slots is self.loop_slots:
                 self._pool.submit_to_loops(
@@ -195,6 +198,7 @@ class RunSupervisor:
             self._handle_crash(event)
         elif isinstance(event, Delayed):
             self._runs.mark_delayed(event.run_ids, event.until)
+            self._session.record_starts(self._runs.claims(event.run_ids))
         elif isinstance(event, OverLimit):
             self._session.record_timeout(event.run_id, event.cause)
         elif isinstance(event, Stuck):

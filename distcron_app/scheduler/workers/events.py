@@ -63,7 +63,7 @@ class Died:
 
     run_ids: tuple[int, ...]
     cause: str
-    # False if the node killed the worker, so that these runs are not suspects.
+    # False if these runs are not suspects: the node killed the worker, or no job had begun.
     is_crash: bool = True
 
 

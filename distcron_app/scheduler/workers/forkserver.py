@@ -8,7 +8,7 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from distcron_app.jobs.output import capture
@@ -60,21 +60,30 @@ def fork_server(main: WorkerMain) -> tuple[int, socket.socket]:
     return pid, ours
 
 
-def spawn_server(command: Sequence[str], options: Any) -> tuple[int, socket.socket]:
-    """Start a fork server whose workers execute ``command``; return its pid and control socket."""
+def spawn_server(
+    command: Sequence[str],
+    options: Any,
+    *,
+    keeps_errors: bool = False,
+    environment: Mapping[str, str] = os.environ,
+) -> tuple[int, socket.socket]:
+    """Start a fork server whose workers execute ``command``; return its pid and control socket.
+
+    With ``keeps_errors``, it reports the end of a worker's standard error with its exit.
+    """
     ours, theirs = _control_sockets()
     with theirs:
         theirs.set_inheritable(True)
-        request = json.dumps([theirs.fileno(), command, options])
+        request = json.dumps([theirs.fileno(), command, options, keeps_errors])
         arguments = [*python_command(Server.__module__, "serve_spawned", _EMPTY_PACKAGES), request]
-        return os.posix_spawn(arguments[0], arguments, os.environ), ours
+        return os.posix_spawn(arguments[0], arguments, environment), ours
 
 
 def python_command(module: str, function: str, prelude: str = "") -> list[str]:
     """Return a command line that calls a function with this process's import path."""
     path = [str(entry) for entry in sys.path]
-    code = f"import sys; sys.path[:] = {path!r}\n{prelude}from {module} import {function}; {function}()"
-    return [sys.executable, "-c", code]
+    code = f"from {module} import {function}; {function}()"
+    return [sys.executable, "-c", f"import sys; sys.path[:] = {path!r}\n{prelude}{code}"]
 
 
 def join_threads() -> None:

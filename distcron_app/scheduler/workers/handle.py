@@ -86,6 +86,8 @@ class WorkerHandle:
         self.outcome: Outcome | None = None
         # What the fork server killed after the worker's exit.
         self.killed_programs: list[str] = []
+        # The end of its standard error, if the fork server keeps that.
+        self.stderr = ""
 
     def mark_spawned(self, pid: int) -> None:
         self.pid = pid
@@ -186,7 +188,7 @@ class WorkerHandle:
             how = self._describe_exit(exit_code)
             if self.killed_programs:
                 how += f"; its processes were killed ({', '.join(self.killed_programs)})"
-            return [Died(tuple(sorted(self.running)), how)]
+            return [Died(tuple(sorted(self.running)), how, is_crash=self.is_ready)]
         if self._killed_at is not None and exit_code == -signal.SIGKILL:
             seconds = self._killed_at - self.stop.requested_at
             how = f"killed by signal 9 (SIGKILL) after {seconds:.0f} s"

@@ -623,16 +623,14 @@ class ProcessPool:
                 oldest_request = next(worker for worker in self._workers if not worker.pid)
                 oldest_request.mark_spawned(message["spawned"])
             else:
-                events += self._handle_exit(
-                    message["ended"], message["exit_code"], message["killed"]
-                )
+                worker = next(each for each in self._workers if each.pid == message["ended"])
+                worker.killed_programs, worker.stderr = message["killed"], message["stderr"]
+                events += self._handle_exit(worker, message["exit_code"])
         return events
 
-    def _handle_exit(self, pid: int, exit_code: int, killed: list[str]) -> list[WorkerEvent]:
-        worker = next(worker for worker in self._workers if worker.pid == pid)
+    def _handle_exit(self, worker: WorkerHandle, exit_code: int) -> list[WorkerEvent]:
         # Messages that it sent before it died are still in the socket, and still count.
         events = self._read_worker(worker)
-        worker.killed_programs = killed
         if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
             self._assign_to_failed(worker)
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):

@@ -26,6 +26,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from distcron_app.scheduler.workers import processes, worker_signals
+from distcron_app.scheduler.workers.error_pipes import ErrorPipes
 from distcron_app.scheduler.workers.sparing import SparedProcesses
 
 # shared: jobs in threads. dedicated: one job at a time. own: one job, then it exits.
@@ -37,14 +38,14 @@ SPAWN_VARIABLE = "DISTCRON_SPAWNED_WORKER"
 
 
 def serve_spawned() -> None:
-    descriptor, command, options = json.loads(sys.argv[1])
+    descriptor, command, options, keeps_errors = json.loads(sys.argv[1])
 
     def execute(kind: WorkerKind, link: socket.socket) -> None:
         link.set_inheritable(True)
         os.environ[SPAWN_VARIABLE] = json.dumps([kind, link.fileno(), options])
         os.execv(command[0], command)  # noqa: S606
 
-    run_and_exit(Server(socket.socket(fileno=descriptor), execute).serve)
+    run_and_exit(Server(socket.socket(fileno=descriptor), execute, keeps_errors=keeps_errors).serve)
 
 
 def run_and_exit(body: Callable[[], None]) -> None:
@@ -64,11 +65,15 @@ def run_and_exit(body: Callable[[], None]) -> None:
 class Server:
     """Serves one node until its end of the control socket is gone."""
 
-    def __init__(self, control: socket.socket, main: WorkerMain) -> None:
+    def __init__(
+        self, control: socket.socket, main: WorkerMain, *, keeps_errors: bool = False
+    ) -> None:
         self._control = control
         self._main = main
         self._workers: set[int] = set()
         self._spared = SparedProcesses()
+        self._errors = ErrorPipes()
+        self._fork_process = self._errors.fork if keeps_errors else os.fork
         self._buffer = b""
         # The sockets that came with spawn requests, in the same order.
         self._descriptors: list[int] = []
@@ -88,7 +93,8 @@ class Server:
         signal.signal(signal.SIGCHLD, worker_signals.do_nothing)
         sources = [self._control.fileno(), self._wake_read, self._spared.fileno()]
         while True:
-            readable, _, _ = select.select(sources, [], [])
+            readable, _, _ = select.select([*sources, *self._errors.workers], [], [])
+            self._errors.relay(readable)
             if self._wake_read in readable:
                 with contextlib.suppress(BlockingIOError):
                     os.read(self._wake_read, 4096)
@@ -123,7 +129,7 @@ class Server:
 
     def _fork(self, kind: WorkerKind, descriptor: int) -> int:
         parent = os.getpid()
-        pid = os.fork()
+        pid = self._fork_process()
         if pid == 0:
             run_and_exit(lambda: self._run_worker(kind, descriptor, parent))
         os.close(descriptor)
@@ -148,7 +154,8 @@ class Server:
                 if pid in self._workers:
                     exit_code = os.waitstatus_to_exitcode(status)
                     killed = self._kill_leftovers({pid: exit_code})
-                    self._send({"ended": pid, "exit_code": exit_code, "killed": sorted(killed)})
+                    report = {"ended": pid, "exit_code": exit_code, "killed": sorted(killed)}
+                    self._send(report | {"stderr": self._errors.take_tail(pid)})
 
     def _kill_leftovers(self, exited: Mapping[int, int]) -> set[str]:
         """Kill the processes of exited workers, and orphans that belong to no live worker.

@@ -14,6 +14,7 @@ from django.conf import settings
 from distcron_app.lazy import preload
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
 from distcron_app.scheduler.workers.forkserver import python_command
+from distcron_app.scheduler.workers.fresh_worker import FreshWorker
 from distcron_app.scheduler.workers.loop_worker import LoopWorker
 from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.worker import SharedWorker, WorkerOptions
@@ -42,13 +43,15 @@ def run_if_worker() -> None:
     request = os.environ.pop(SPAWN_VARIABLE, "")
     if not request:
         return
-    kind, descriptor, options = json.loads(request)
+    kind, descriptor, values = json.loads(request)
+    options = WorkerOptions.from_json(values)
     os.set_inheritable(descriptor, False)
     if urlconf := getattr(settings, "ROOT_URLCONF", None):
         # The system checks of a command import it, and with it views and signal receivers.
         importlib.import_module(urlconf)
-    preload()
-    run_worker(kind, socket.socket(fileno=descriptor), WorkerOptions.from_json(options))
+    if not options.is_fresh:
+        preload()
+    run_worker(kind, socket.socket(fileno=descriptor), options)
     raise SystemExit
 
 
@@ -58,6 +61,8 @@ def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) ->
         SharedWorker(link, options).run()
     elif kind == "loop":
         LoopWorker(link, options).run()
+    elif options.is_fresh:
+        FreshWorker(link, options).run()
     else:
         DedicatedWorker(link, options, is_reusable=kind == "dedicated").run()
 

@@ -22,6 +22,8 @@ class Started(NamedTuple):
 def find_hazards(method: str) -> list[str]:
     """Close Django's connections, and return the reasons against forking that remain."""
     close_connections()
+    if method == "fresh":
+        return []
     # A project may have chosen "spawn" because even a trial fork does harm.
     return evident_hazards() if method == "spawn" else fork_hazards()
 
@@ -36,7 +38,7 @@ def start_workers(
 
     "auto" forks if that is safe and otherwise spawns. If the project cannot be loaded twice,
     because it binds a port on import for example, it forks after all. Raise PoolBroken if
-    "spawn" was requested and fails. ``before_spawn`` may start threads.
+    "spawn" or "fresh" was requested and fails. ``before_spawn`` may start threads.
     """
     hazards = find_hazards(method)
     if method == "auto" and not hazards:
@@ -53,7 +55,7 @@ def start_workers(
             pool.start_spawned(command)
             return Started("spawn", hazards)
         except PoolBroken:
-            if method == "spawn":
+            if method != "auto":
                 raise
     pool.start()
     return Started("fork", hazards)

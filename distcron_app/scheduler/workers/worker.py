@@ -11,10 +11,9 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TextIO
 
 from django.db import connections
-from django.utils.module_loading import import_string
 from django.utils.text import capfirst
 
 from distcron_app.clock import Clock
@@ -27,6 +26,7 @@ from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact, execute
 from distcron_app.jobs.output import capture
+from distcron_app.lazy import deferred
 from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import forking, worker_signals
@@ -53,11 +53,13 @@ class WorkerOptions(NamedTuple):
     # The node reads the workers' standard streams; see ``log_relay``.
     relays_log: bool = False
     reports_leaks: bool = True
+    is_fresh: bool = False
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
         path = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
-        return [_PROTOCOL, self.threads, self.output_limit_bytes, path, self.relays_log]
+        flags = self.relays_log, self.is_fresh
+        return [_PROTOCOL, self.threads, self.output_limit_bytes, path, *flags]
 
     @classmethod
     def from_json(cls, values: list[Any]) -> WorkerOptions:
@@ -66,8 +68,10 @@ class WorkerOptions(NamedTuple):
             raise SystemExit("distcron was upgraded while this node was running. Restart the node.")
         threads, output_limit_bytes, path = values[1:4]
         is_current = values[0] == _PROTOCOL
-        transact = path and import_string(path)
-        return cls(threads, output_limit_bytes, transact, is_current and values[4], is_current)
+        transact = path and deferred(":".join(path.rsplit(".", 1)))
+        # Nodes up to 0.4.0 do not send the last value, and their workers ignore it.
+        relays_log, is_fresh = is_current and values[4], any(values[5:6])
+        return cls(threads, output_limit_bytes, transact, relays_log, is_current, is_fresh)
 
 
 class Worker(abc.ABC):
@@ -77,6 +81,7 @@ class Worker(abc.ABC):
         self._link = link
         link.setblocking(True)  # whatever socket.setdefaulttimeout() says
         self._options = options
+        self._log_stream: TextIO | None = None
         self._clock = Clock()
         self._connection_idle_seconds = get_config().connection_idle_seconds
         self._work: queue.SimpleQueue[Assignment | None] = queue.SimpleQueue()
@@ -97,7 +102,7 @@ class Worker(abc.ABC):
         save_startup_context()
         capture.install()
         if self._options.relays_log:
-            logging.lastResort = RecordHandler()
+            logging.lastResort = RecordHandler(self._log_stream)
         worker_signals.reset_after_fork(self._after_job_fork)
         with worker_signals.blocked():
             idle_sessions = reuse_connections(self._clock, self._connection_idle_seconds)

@@ -38,6 +38,7 @@ def test_closed_loop_gets_a_hint_and_keeps_its_fingerprint(run):
     outcome = run()
     assert outcome.error.startswith("RuntimeError: Event loop is closed. ")
     assert "shared_loop=True" in outcome.error
+    assert "--fresh" in outcome.error
     assert outcome.fingerprint == f"RuntimeError in {__name__}.run.<locals>.use_client"
 
 

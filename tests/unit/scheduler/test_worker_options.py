@@ -20,3 +20,9 @@ def test_a_worker_serves_a_node_of_the_previous_protocol_without_new_events():
 def test_a_worker_refuses_an_unknown_protocol():
     with pytest.raises(SystemExit, match="Restart the node"):
         WorkerOptions.from_json(["0", 4, 1000, None])
+
+
+def test_a_worker_is_fresh_only_if_its_node_says_so():
+    values = CURRENT._replace(is_fresh=True).to_json()
+    assert WorkerOptions.from_json(values).is_fresh
+    assert WorkerOptions.from_json(values[:5]) == CURRENT  # as 0.4.0 sends them

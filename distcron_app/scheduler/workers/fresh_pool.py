@@ -1,0 +1,101 @@
+"""The pool of a fresh node, which spawns one single-use worker for each attempt."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import JobError
+from distcron_app.jobs.execution.error_text import ERROR_LENGTH, exception_names
+from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.output.descriptors import UNBUFFERED
+from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
+from distcron_app.scheduler.workers.forkserver import spawn_server
+from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
+from distcron_app.scheduler.workers.pool import ProcessPool
+
+# The first line after the frames of a traceback. Exit handlers may write more after it.
+_EXCEPTION_LINE = re.compile(r'^  File ".*\n(?: .*\n)*(\S.*)', re.MULTILINE)
+
+
+class FreshPool(ProcessPool):
+    """A run has its worker from the start, so it never gets one that loaded before it was due.
+
+    The worker learns of the run only when it is ready. Until then, the run can be taken back.
+    """
+
+    def start_spawned(self, command: Sequence[str]) -> None:
+        options = self._options._replace(is_fresh=True).to_json()
+        environment = UNBUFFERED | os.environ
+        server = spawn_server(command, options, keeps_errors=True, environment=environment)
+        self._connect(*server, is_spawning=True)
+
+    @property
+    def is_loading(self) -> bool:
+        return self._workers.starting_count() > 0
+
+    def room(self, ahead: int) -> int:
+        """Return how many runs have a slot, and can begin to load the project now."""
+        loading = self._workers.starting_count() + len(self._waiting)
+        return min(super().room(0), max(0, self._max_starting - loading))
+
+    def submit(self, assignments: Iterable[Assignment]) -> None:
+        super().submit(each._replace(own_process=True) for each in assignments)
+
+    def cancel(
+        self, causes: Mapping[int, str], *, reason: str, within: float | None = None
+    ) -> None:
+        with self._mutex:
+            super().cancel(causes, reason=reason, within=within)
+            for run_id, cause in causes.items():
+                worker = self._worker_by_run.get(run_id)
+                if worker is not None and not (worker.is_ready or worker.is_retired):
+                    stop = StopRequest(reason, cause)
+                    worker.retire_with(stop.outcome(worker.running[run_id], "it had not started"))
+                    self._timeouts.kill_after(run_id, 0)
+
+    def _ensure_shared_workers(self) -> list[WorkerHandle]:
+        return []
+
+    def _start_waiting(self) -> None:
+        for assignment in self._waiting.first(self._workers.idle_slots()):
+            if self._may_start():
+                self._assign(self._spawn("own"), self._waiting.pop(assignment.run_id))
+
+    def _handle_message(self, worker: WorkerHandle, message: list[Any]) -> WorkerEvent | None:
+        match message:
+            case ["ready"] if not worker.is_retired:
+                worker.connection.send("run", [each.to_wire() for each in worker.running.values()])
+            case ["final_output", text]:
+                worker.outcome = worker.outcome and worker.outcome._replace(output=text)
+                return None
+        return super()._handle_message(worker, message)
+
+    def _handle_exit(self, worker: WorkerHandle, exit_code: int) -> list[WorkerEvent]:
+        (assignment,) = worker.running.values()
+        events = super()._handle_exit(worker, exit_code)
+        if not worker.is_ready and exit_code >= 0 and isinstance(events[-1], Died):
+            return [Ended(_load_failure(assignment, worker.stderr, exit_code))]
+        return events
+
+
+def _load_failure(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
+    """Return an ordinary failure, so that the retry policy can bridge a deploy."""
+    text = clean_text(assignment.masker()(stderr))
+    causes = _EXCEPTION_LINE.findall(text) or text.strip().splitlines()
+    cause = causes[-1] if causes else _("exit code %s") % exit_code
+    return Outcome(
+        run_id=assignment.run_id,
+        fencing_token=assignment.fencing_token,
+        state="failed",
+        reason="error",
+        error=f"{_('A worker process could not load the project.')} {cause}"[:ERROR_LENGTH],
+        fingerprint="JobError in django.setup",
+        traceback=text,
+        exceptions=exception_names(JobError()),
+    )

@@ -1,0 +1,31 @@
+"""The single-use worker of a fresh node. All output of the process belongs to its run."""
+
+from __future__ import annotations
+
+import socket
+
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
+from distcron_app.jobs.output import capture
+from distcron_app.lazy import resolve
+from distcron_app.scheduler.workers import forking
+from distcron_app.scheduler.workers.dedicated import DedicatedWorker
+from distcron_app.scheduler.workers.forkserver import join_threads
+from distcron_app.scheduler.workers.worker import WorkerOptions
+
+
+class FreshWorker(DedicatedWorker):
+    def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
+        super().__init__(link, options, is_reusable=False)
+        self._log_stream = capture.dedicate_process()
+
+    def _run_one(self, assignment: Assignment) -> bool:
+        context = self._contexts[assignment.run_id]
+        if assignment.delivery == TRANSACTIONAL:
+            resolve(self._options.transact)  # before the timeout begins
+        super()._run_one(assignment)
+        # The node holds back the outcome until this process has exited.
+        join_threads()
+        forking.run_exit_handlers()
+        capture.drain()
+        self._events.send(["final_output", context.output()])
+        return False

@@ -182,6 +182,19 @@ def test_fifty_runs_wait_for_loading_beyond_the_misfire_grace_period(host):
     assert min(run["started_at"] for run in runs).timestamp() > missed_at
 
 
+def test_an_overloaded_node_queues_one_run_per_schedule(host):
+    host.start_node("--fresh")
+    host.write("hold", "")
+    make_due(host, LOADING_LIMIT)
+    wait_for_loading(host, LOADING_LIMIT)
+    host.create_schedules(often={"job": "shop.release", "kind": "interval", "interval_seconds": 1})
+    due_at = host.wait_for(lambda: host.runs("often"))[0]["scheduled_at"].timestamp()
+    host.wait_for(lambda: time.time() > due_at + 5)
+    assert [run["state"] for run in host.runs("often")] == ["queued"]
+    (host.path / "hold").unlink()
+    host.wait_for(lambda: sum(run["state"] == "succeeded" for run in host.runs("often")) > 1)
+
+
 def test_a_stop_signal_to_all_processes_costs_no_run_that_waits_or_loads(host):
     node = host.start_node("--fresh", "--drain-seconds=120")
     host.write("hold", "")

@@ -7,6 +7,7 @@ import math
 from distcron_app.clock import Clock
 from distcron_app.lifecycle import Claimed
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.claiming.overflow import select_overflow
 from distcron_app.scheduler.claiming.slots import Slots
 from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
@@ -18,8 +19,6 @@ IDLE_LANE_SHARE = 0.02
 SATURATED_POLL_SECONDS = 0.25
 # The share of its time that a node with short jobs may spend polling an empty queue.
 QUEUE_SHARE = 0.05
-# How long a fresh node that is loading the project leaves a due schedule to other nodes.
-OVERFLOW_SECONDS = 0.5
 
 
 class Claimer:
@@ -100,7 +99,7 @@ class Claimer:
             session.node_id,
             min(session.config.batch_size, self._slots.prefetch.max_claim_size),
             active_here=session.runs.ids,
-            late_by=OVERFLOW_SECONDS,
+            select=select_overflow,
         )
         if tick.claimed.runs:
             self._supervisor.accept(tick.claimed.runs, self._slots)

@@ -124,7 +124,7 @@ class Dispatcher:
         reserved: int = 0,
         shard: Shard = SINGLE_SHARD,
         active_here: Collection[int] = (),
-        late_by: float = 0.0,
+        select: Callable[[list[DueSchedule]], list[DueSchedule]] | None = None,
     ) -> Tick:
         """Claim up to ``capacity`` runs of due schedules, highest priority first.
 
@@ -132,7 +132,7 @@ class Dispatcher:
         capacity handles only the schedules that it is running, because no other node decides
         their overlaps. Each node starts with its own shard, so lock races are
         rare. After a DatabaseError, call ``reconcile_claims`` to learn what was committed.
-        With ``late_by``, only schedules that have been due for that many seconds are claimed.
+        ``select`` narrows down the due schedules.
         """
         if capacity + reserved <= 0 and self.is_due:
             # The rest of a burst waits for a slot.
@@ -146,8 +146,8 @@ class Dispatcher:
             )
         self._database_time = rows[0].now
         due, wait = self._due_and_wait(rows)
-        if late_by:
-            due = [row for row in due if row.late_seconds >= late_by]
+        if select:
+            due = select(due)
         selected = self._select_due(due, capacity, reserved, shard)
         self._filled_capacity = len(selected) >= capacity
         if preloaded:

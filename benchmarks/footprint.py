@@ -4,6 +4,7 @@
 
 Prints one JSON line. The systems take turns to start a web process of ``benchmarks.host`` and to
 migrate an empty database. Then each runs its scheduler, with two worker processes and nothing due.
+The last part compares them with a fresh node; see ``small_site``.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
+from benchmarks import small_site
 from benchmarks.figures import Target, machine, ratio_target, ratios, summary, target
 from benchmarks.nodes import memory_mb
 from benchmarks.peers.running import Peer
@@ -47,6 +49,9 @@ SYSTEMS = {
     ),
     "django-q2": System("django_q", [[*_MANAGE, "qcluster"]]),
 }
+FRESH = System("distcron_app", [[*_MANAGE, "runscheduler", "--fresh"]])
+# Whether each project is large, and the most memory of a fresh node, in web processes.
+_PROJECTS = {"Small project": (False, 2.2), "100 MB project that cannot fork": (True, 1.5)}
 
 
 def main() -> None:
@@ -77,10 +82,38 @@ def main() -> None:
                 with projects[name].running(*system.programs):
                     time.sleep(options.settle)
                     record(name, idle(projects[name], server, options.seconds))
+        site, site_targets = measure_small_site(server, cache, options.rounds, options.settle)
     table = compare(rounds)
     show("", {label: table[key] for key, label in FOOTPRINT_ROWS.items()})
-    results = {"footprint": table, "medians": _medians(rounds)}
-    report("footprint", options, environment, results, targets(rounds))
+    show("Idle memory (× a web process)", site["idle_ratio"])
+    results = {"footprint": table, "small_site": site, "medians": _medians(rounds)}
+    report("footprint", options, environment, results, targets(rounds) + site_targets)
+
+
+def measure_small_site(
+    server: PostgresServer, cache: RedisServer, rounds: int, settle: float
+) -> tuple[dict[str, dict[str, dict[str, float]]], list[Target]]:
+    """Return the idle memory by project and system, and the targets of a fresh node."""
+    tables: dict[str, dict[str, dict[str, float]]] = defaultdict(lambda: defaultdict(dict))
+    goals = []
+    systems = {name: each for name, each in SYSTEMS.items() if each.programs}
+    for name, system in {"distcron --fresh": FRESH, **systems}.items():
+        migrate(host_project(system, server, cache), server)
+        for label, (is_large, limit) in _PROJECTS.items():
+            progress(f"{name}, {label}")
+            project = host_project(system, server, cache, is_large=is_large)
+            used, web = small_site.idle_memory(
+                project, system.programs, settle, runs_job=system.app == FRESH.app
+            )
+            for key, value in {"idle_mb": used, "web_mb": web, "idle_ratio": used / web}.items():
+                tables[key][label][name] = round(value, 2)
+            if system is FRESH:
+                what = f"idle fresh node: {label}"
+                goals.append(ratio_target("a web process", what, [used], [web], limit, unit="MB"))
+    project = host_project(FRESH, server, cache)
+    migrate(project, server)
+    delays = small_site.start_delays(project, FRESH.programs[0], rounds)
+    return tables, [*goals, ratio_target("a shell", "fresh start delay", *delays, 1.5, unit="s")]
 
 
 def start_web_process(project: Peer) -> dict[str, float]:
@@ -136,11 +169,14 @@ def targets(rounds: Rounds) -> list[Target]:
     ]
 
 
-def host_project(system: System, server: PostgresServer, cache: RedisServer) -> Peer:
+def host_project(
+    system: System, server: PostgresServer, cache: RedisServer, *, is_large: bool = False
+) -> Peer:
     """Return the project of ``benchmarks.host`` with this scheduler installed."""
     return Peer(
         DJANGO_SETTINGS_MODULE="benchmarks.host.settings",
         DISTCRON_BENCH_APP=system.app,
+        DISTCRON_BENCH_LARGE="1" if is_large else "",
         DATABASE_URL=server.url,
         REDIS_URL=cache.url,
         PYTHONDONTWRITEBYTECODE="",

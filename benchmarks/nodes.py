@@ -271,13 +271,13 @@ def _fetch_value(cursor: Any, query: str) -> Any:
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU seconds of a process and its descendants, including reaped ones."""
-    return sum(map(_cpu_seconds, _process_tree(pid)))
+    return sum(map(_cpu_seconds, process_tree(pid)))
 
 
 def memory_mb(pid: int) -> dict[str, float]:
     """Return the memory of a process and its descendants. PSS counts a shared page once."""
     totals = {"pss_mb": 0.0, "rss_mb": 0.0}
-    for process in _process_tree(pid):
+    for process in process_tree(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             text = Path(f"/proc/{process}/smaps_rollup").read_text()
             for name, kib in re.findall(r"^([PR]ss):\s*(\d+)", text, re.MULTILINE):
@@ -285,7 +285,7 @@ def memory_mb(pid: int) -> dict[str, float]:
     return totals
 
 
-def _process_tree(pid: int) -> list[int]:
+def process_tree(pid: int) -> list[int]:
     tree = [pid]
     for parent in tree:  # breadth first: the list grows
         # A process, such as an autovacuum worker, can exit at any time.

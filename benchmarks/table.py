@@ -234,7 +234,13 @@ def _databases(result: Result) -> str:
 def _footprint(result: Result) -> str:
     table = result["footprint"]
     rows = [(label, *table[key].values()) for key, label in FOOTPRINT_ROWS.items()]
-    return _table(["Measurement", *table["idle_mb"]], rows)
+    text = _table(["Measurement", *table["idle_mb"]], rows)
+    if site := result.get("small_site"):
+        ratios = site["idle_ratio"]
+        header = ["Idle memory (× a web process)", *next(iter(ratios.values()))]
+        rows = [(project, *row.values()) for project, row in ratios.items()]
+        text = text.rstrip() + _table(header, rows)
+    return text
 
 
 def _many_schedules(result: Result) -> str:

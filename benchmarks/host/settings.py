@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 
 from project.service_urls import database_settings
@@ -45,7 +46,12 @@ TEMPLATES = [
     }
 ]
 
-DISTCRON = {"REDIS_URL": os.environ["REDIS_URL"]}
+DISTCRON = {"REDIS_URL": os.environ["REDIS_URL"], "MANAGEMENT_COMMANDS": ["stamp"]}
 CELERY_BROKER_URL = os.environ["REDIS_URL"]
 CELERY_BEAT_SCHEDULER = "django_celery_beat.schedulers:DatabaseScheduler"
 Q_CLUSTER = {"workers": 2, "timeout": 30, "redis": os.environ["REDIS_URL"]}
+
+if os.environ.get("DISTCRON_BENCH_LARGE"):
+    # Stands in for libraries that bring a web process to 100 MB, and that prevent forking.
+    _BALLAST = [f"{number:01000}" for number in range(52_000)]
+    threading.Thread(target=threading.Event().wait, name="agent", daemon=True).start()

@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app import job
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution.error_text import ERROR_LENGTH
+from distcron_app.jobs.execution.error_text import ERROR_LENGTH, reuse_hints
 from distcron_app.jobs.execution.runner import execute
 from tests.integration.scheduler.pools import assignment
 
@@ -46,3 +46,9 @@ def test_hint_survives_a_long_error_that_wraps_the_cause(run):
     outcome = run(wrapped_in="x" * 1000)
     assert "shared_loop=True" in outcome.error
     assert len(outcome.error) <= ERROR_LENGTH
+
+
+def test_a_used_reactor_gets_a_hint_only_in_a_reused_process():
+    trace = "Traceback (most recent call last):\ntwisted.internet.error.ReactorNotRestartable\n"
+    assert "--fresh" in "".join(reuse_hints(trace, is_reused=True))
+    assert not list(reuse_hints(trace, is_reused=False))

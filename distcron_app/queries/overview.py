@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Deployment, FailureKey, Incident, Run, RunQuerySet, Schedule
 from distcron_app.models.failing import unresolved_misses
 from distcron_app.queries.failures import PERIOD_DAYS
@@ -42,7 +43,7 @@ _COLUMNS = (
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
     *("node__name", "node__state", "node__heartbeat_at", "node__expires_at"),
 )
-_MISSED_COLUMNS = ("schedule_name", "scheduled_at", "schedule__timezone")
+_MISSED_COLUMNS = ("schedule_name", "scheduled_at", "details", "schedule__timezone")
 # A run is slow if it takes this many times its schedule's median.
 _SLOW_FACTOR = 3
 
@@ -120,8 +121,8 @@ class Overview:
     unreached: int = 0
     # Release changes in the last hour.
     deployments: Sequence[Deployment] = ()
-    # Runs that an outage dropped, of schedules that have not run since.
-    missed: Sequence[Run] = ()
+    # Runs that an outage dropped, each with its last time, of schedules that have not run since.
+    missed: Sequence[tuple[Run, datetime]] = ()
     has_more_missed: bool = False
 
     @property
@@ -201,7 +202,7 @@ def overview(
         unserved=unserved_queues(members.served),
         unreached=health.checks["undelivered"],
         deployments=deployments_since(members, now - timedelta(minutes=_MINUTES)),
-        missed=missed[:_MAX_ROWS],
+        missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
     )
 

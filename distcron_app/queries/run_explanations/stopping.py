@@ -31,6 +31,8 @@ def may_force_stop(run: Run, now: datetime) -> bool:
 
 def forced_stop_refusal(run: Run, now: datetime) -> str:
     """Return why the run cannot be forced to stop, or ""."""
+    if run.is_final:
+        return _("The run has already ended.")
     if run.state != Run.State.RUNNING or run.node is None:
         return _("No node is executing its job, so there is nothing to force.")
     if run.cancel_requested_at is None:

@@ -200,6 +200,8 @@ class WorkerHandle:
 
     def _describe_exit(self, exit_code: int) -> str:
         process = "worker process" if self.kind in SHARED_KINDS else "the job's own process"
+        if not self.is_ready and self.is_hung:
+            return f"{process} failed to start: loading the project took too long"
         if not self.is_ready:
             return f"{process} failed to start (exit code {exit_code}); see the node's log"
         if exit_code >= 0:

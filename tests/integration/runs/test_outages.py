@@ -11,6 +11,7 @@ from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run
 from tests.integration.notifications.scans import scan_now
 from tests.integration.runs.public_jobs import DAY, HOUR, MINUTE, NINE, recording
+from tests.integration.schedulerctl import ctl
 
 MONTHLY = cron("0 9 8 * *", timezone="UTC")
 HOURLY = cron("0 * * * *", timezone="UTC")
@@ -65,6 +66,8 @@ def test_overview_offers_to_run_the_latest_missed_time(clock, admin_user, client
     url = f"{reverse('distcron:run_now', args=[missed.schedule_id])}?like={missed.pk}"
     page = client.get(reverse("distcron:overview"))
     assert url in page.text
+    assert page.context["overview"].missed == [(missed, NINE + 31 * DAY)]
+    assert "2 scheduled times, until Thu 08 Feb" in ctl("show", str(missed.pk)).out
     assert not page.context["overview"].health.failing
 
     form = client.get(url).context["form"]

@@ -228,6 +228,9 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     yield _("warning"), explanation.warning
     yield _("triggered by"), run_explanations.describe_trigger(run)
     yield _("scheduled time"), format_time(run.scheduled_time)
+    if span := explanation.stretch:
+        values = {"count": span.count, "last": format_time(span.last)}
+        yield _("covers"), _("%(count)d scheduled times, until %(last)s") % values
     yield _("due"), format_time(run.due_at)
     yield _("started"), format_time(run.started_at)
     yield _("ended"), format_time(run.finished_at)

@@ -60,7 +60,7 @@ def test_edit_keeps_the_alert_until_the_run_ends(edit):
 
 def test_schedule_that_finishes_during_the_hang_is_blocked():
     job = hung()
-    update(job.run.schedule, state="exhausted")
+    update(job.run.schedule, state="exhausted", state_at=None)
     assert is_blocked(job)
 
 

@@ -26,7 +26,6 @@ from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, enum, record
 HELP = gettext_lazy("Cancel queued runs, or ask running ones to stop.")
 EXAMPLES = (
     '88140 --reason "wrong month"',
-    '88140 --force --reason "hung"',
     '--all --state queued --tag billing --reason "wrong month" --dry-run',
 )
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime
-from itertools import cycle, product
+from itertools import product
 
 import pytest
 from django.apps import apps
@@ -110,12 +110,13 @@ def test_recorded_rows_cover_every_released_model(release):
 
 
 def upgrade_cases():
-    """CI upgrades each release on PostgreSQL. Elsewhere, the oldest passes every migration."""
+    """CI upgrades the oldest release, which passes every migration, and on PostgreSQL the last."""
     releases = sorted(RELEASES, key=lambda each: each.last_migration)
     if connection.vendor != "postgresql":
         return [(each, "plain") for each in sample(1, releases)]
     layouts = ["plain", "partitioned"]
-    return size(list(zip(releases, cycle(layouts))), full=list(product(releases, layouts)))
+    ends = [(releases[0], "partitioned"), (releases[-1], "plain")]
+    return size(ends, full=list(product(releases, layouts)))
 
 
 @pytest.mark.tier("ci")

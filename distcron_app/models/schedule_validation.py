@@ -87,12 +87,13 @@ def invalid_reason(schedule: Schedule) -> str:
 def check_run_arguments(schedule: Schedule, arguments: Mapping[str, Any] | None) -> None:
     """Raise UnknownJob or InvalidArguments if a run of the schedule could not start.
 
-    ``arguments`` replace the schedule's. A command line that differs is checked as on save.
+    ``arguments`` replace the schedule's. If a command line differs, its syntax is checked.
     """
     job = registry.get(schedule.job)
     checked = job.check(schedule.arguments if arguments is None else job.dump(arguments))
-    is_new_line = job.name == MANAGEMENT_COMMAND and arguments not in (None, schedule.arguments)
-    if is_new_line and (problem := command_error(checked["command"], checked.get("args") or [])):
+    if job.name != MANAGEMENT_COMMAND or arguments in (None, schedule.arguments):
+        return
+    if problem := command_error(checked["command"], checked.get("args") or [], syntax_only=True):
         raise InvalidArguments(job.name, {"args": problem})
 
 

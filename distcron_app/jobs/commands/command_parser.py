@@ -11,9 +11,12 @@ import argparse
 import logging
 import re
 from collections.abc import Sequence
+from datetime import date, datetime
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
-from django.core.management import CommandError, get_commands
+from django.core.management import CommandError, CommandParser, get_commands
 from django.core.management.base import DjangoHelpFormatter
 from django.utils.text import Truncator
 from django.utils.translation import gettext as _
@@ -28,6 +31,8 @@ logger = logging.getLogger("distcron.jobs")
 _COMMON_OPTIONS = {"--help", *DjangoHelpFormatter.show_last}
 _MAX_MESSAGE_LENGTH = 300
 _MAX_FLAGS = 20
+# Argument types whose result is the same on every host.
+_PURE_TYPES = (None, str, int, float, Decimal, UUID, date.fromisoformat, datetime.fromisoformat)
 _OPTION_NAME = re.compile(r"--[\w-]*[= ]?|-[A-Za-z][= ]?|")
 
 
@@ -47,16 +52,21 @@ def describe_command(name: str) -> tuple[str, str]:
     return Truncator(parser.description or "").chars(_MAX_MESSAGE_LENGTH), usage
 
 
-def command_error(name: str, args: Sequence[str]) -> str:
-    """Return why the command's parser rejects ``args``, with secrets masked, or ""."""
+def command_error(name: str, args: Sequence[str], *, syntax_only: bool = False) -> str:
+    """Return why the command's parser rejects ``args``, with secrets masked, or "".
+
+    ``syntax_only`` leaves the command's own types and actions to the node, which has its files.
+    """
     parser = _load_parser(name)
     if parser is None or reads_command_line(name):
         return ""
     if not has_private(parser, "_actions", "_print_message", "_read_args_from_files"):
         return ""
     _disable_io(parser)
-    error = _parse(parser, args)
-    if not error:
+    checker = _copy_syntax(parser, CommandParser(add_help=False)) if syntax_only else parser
+    error = _parse(checker, args)
+    # The command's own parser may accept more than the copy, such as --help alone.
+    if not error or (syntax_only and not _parse(parser, args)):
         return ""
     arguments = {"command": name, "args": list(args)}
     error = mask(_without_stray_values(error, args), arguments)
@@ -65,7 +75,7 @@ def command_error(name: str, args: Sequence[str]) -> str:
     problem = Truncator(error).chars(_MAX_MESSAGE_LENGTH)
     message = f"manage.py {name}: {problem}"
     words = [word for arg in args for word in (arg.split() if arg.startswith("-") else [arg])]
-    if words != list(args) and not _parse(parser, words):
+    if words != list(args) and not _parse(checker, words):
         hint = _("Give an option and its value as separate items, or join them with “=”.")
         return f"{message}. {hint}"
     return message
@@ -124,6 +134,30 @@ def _disable_io(parser: Any) -> None:
         if action.nargs == argparse.PARSER:
             for subparser in action.choices.values():
                 _disable_io(subparser)
+
+
+class _Ignore(argparse.Action):
+    def __call__(self, *args: Any, **kwargs: Any) -> None:
+        pass
+
+
+def _copy_syntax(parser: Any, copy: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    """Give ``copy`` the parser's arguments, without any of the project's code."""
+    copy.prefix_chars, copy.allow_abbrev = parser.prefix_chars, parser.allow_abbrev
+    for action in parser._actions:
+        if action.nargs == argparse.PARSER:
+            commands = copy.add_subparsers(dest=action.dest, required=action.required)
+            for name, subparser in action.choices.items():
+                _copy_syntax(subparser, commands.add_parser(name, add_help=False))
+            continue
+        names = action.option_strings or [action.dest]
+        added = copy.add_argument(*names, action=_Ignore)
+        added.nargs, added.required, added.metavar = action.nargs, action.required, action.metavar
+        if action.type in _PURE_TYPES:
+            # The choices may list a folder that is empty on this host.
+            added.choices = action.choices or None
+            added.type, added.default = action.type, action.default
+    return copy
 
 
 def _parse(parser: argparse.ArgumentParser, args: Sequence[str]) -> str:

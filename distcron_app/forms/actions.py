@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.errors import InvalidBackfill
 from distcron_app.forms import commands
-from distcron_app.forms.arguments import build_panel, merge_inputs
+from distcron_app.forms.arguments import build_panel, merge_inputs, refuse_conflicts
 from distcron_app.forms.fields import ArgumentsField, UntilField, ZonedDateTimeField, choice_errors
 from distcron_app.forms.widgets import ArgumentsInput, ZoneInput
 from distcron_app.lifecycle import audit
@@ -101,7 +101,10 @@ class RunNowForm(ActionForm):
             del fields["arguments"], fields["nominal_at"]
             return
         fields["arguments"].set_schedule(self.schedules[0], self._arguments)
-        note = _("Passed to the job as its scheduled time. It does not delay the run.")
+        note = _(
+            "Passed to the job as its scheduled time. It does not delay the run. "
+            "Runs with the same scheduled time have the same idempotency key."
+        )
         fields["nominal_at"].set_zone(self.zone, note)
         if self._scheduled_time:
             local = self._scheduled_time.astimezone(self.zone)
@@ -110,6 +113,10 @@ class RunNowForm(ActionForm):
                 local = local.replace(tzinfo=None)
             fields["nominal_at"].initial = local.isoformat(timespec="seconds")
         self._add_argument_inputs(fields["arguments"])
+
+    def clean_arguments(self) -> Any:
+        refuse_conflicts(self.data)
+        return self.cleaned_data["arguments"]
 
     def clean_nominal_at(self) -> datetime | None:
         """Restore the fraction of a second, which the input does not show."""

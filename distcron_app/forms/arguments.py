@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from datetime import date, tzinfo
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.http import QueryDict
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -22,6 +23,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import UnknownJob
 from distcron_app.forms import commands
+from distcron_app.forms.merging import Conflict, merge_edits
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import (
     SIZE_LIMIT_BYTES,
@@ -40,6 +42,7 @@ from distcron_app.parsing.instants import read_instant
 
 _BUILT_FOR, _DISPLAYED, _KEPT = "arguments_of", "arguments_shown", "arguments_kept"
 _CHECKED = "arguments_checked"  # sent after a save attempt, to report missing values
+_CONFLICT = "arguments_conflict"  # set by merge_inputs(), and never rendered
 _INPUT_PREFIX = "argument."  # followed by the parameter name
 _COMMAND_LINE = f"{_INPUT_PREFIX}args"
 _YES = "true"
@@ -102,21 +105,19 @@ def format_json(arguments: object) -> str:
 def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
     """Write the values of the argument inputs into ``data["arguments"]``.
 
-    Nothing is written if the JSON itself was edited or the form had no inputs. If another job was
+    If the JSON was edited too, both edits apply; see ``refuse_conflicts()``. If another job was
     selected, it gets the arguments that it accepts, and the rest are kept in a hidden input.
     """
-    arguments = _parse_object(data.get("arguments") or "{}")
-    if (
-        _BUILT_FOR not in data
-        or arguments is None
-        or not same_value(arguments, _parse_object(data.get(_DISPLAYED, "")))
-    ):
+    edited = _parse_object(data.get("arguments") or "{}")
+    shown = _parse_object(data.get(_DISPLAYED, ""))
+    if _BUILT_FOR not in data or edited is None or shown is None:
+        return
+    if not same_value(edited, shown):
+        if data[_BUILT_FOR] == data.get("job"):
+            _merge_with_json(data, shown, edited, zone)
         return
     before, selected = _find_job(data[_BUILT_FOR]), _find_job(data.get("job"))
-    if commands.command_name(data.get(_BUILT_FOR, "")):
-        _read_command_line(arguments, data)
-    elif before is not None:
-        arguments = _read_inputs(before.parameters, arguments, data, zone)
+    arguments = _read_panel(edited, data, zone)
     if selected is not None and selected is not before:
         known = set() if before is None else {each.name for each in before.parameters}
         kept = _parse_object(data.get(_KEPT, "")) or {}
@@ -130,14 +131,21 @@ def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
     data["arguments"] = format_json(arguments)
 
 
+def refuse_conflicts(data: Mapping[str, Any]) -> None:
+    """After ``merge_inputs()``, raise ValidationError if an input contradicts the edited JSON."""
+    if name := data.get(_CONFLICT):
+        message = _("“%s” has one value in its field and another in the JSON. Make them agree.")
+        raise ValidationError(message % name, code="conflict")
+
+
 def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> ArgumentsPanel:
     """Return the inputs for the selected job, filled from the JSON in ``data``.
 
-    While the JSON is invalid, they keep their previous values. Missing arguments are reported only
-    after a save attempt.
+    While the JSON is invalid or contradicts them, they keep what was typed. Missing arguments are
+    reported only after a save attempt.
     """
     text = data.get("arguments") or "{}"
-    entered = _parse_object(text)
+    entered = None if _CONFLICT in data else _parse_object(text)
     if entered is None:
         text = data.get(_DISPLAYED) or "{}"
     arguments = _parse_object(text) or {}
@@ -153,6 +161,8 @@ def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> Argumen
         # The project's own catalogue may translate the summary.
         summary = _(job.summary) if job and job.summary else ""
         inputs = [*_inputs(job.parameters, arguments, is_checked)] if job else []
+    if entered is None and data.get(_BUILT_FOR) == choice:
+        inputs = [replace(each, text=_posted_text(each, data), problem="") for each in inputs]
     if choice == CELERY_TASK:
         inputs[0] = _task_input(inputs[0])
     return ArgumentsPanel(
@@ -164,6 +174,38 @@ def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> Argumen
         or not entered.keys() <= names
         or bool(job and job.accepts_extra),
     )
+
+
+def _merge_with_json(
+    data: QueryDict, shown: dict[str, Any], edited: dict[str, Any], zone: tzinfo
+) -> None:
+    panel = build_panel({"job": data[_BUILT_FOR], "arguments": data[_DISPLAYED]})
+    rendered = {each.name: each.text for each in panel.inputs}
+    posted = {each.name: _posted_text(each, data) for each in panel.inputs}
+    untouched = _read_panel(shown, panel.hidden | rendered, zone)
+    typed = _read_panel(shown, panel.hidden | posted, zone)
+    try:
+        merged = merge_edits(shown, untouched, typed, edited)
+    except Conflict as conflict:
+        data[_CONFLICT] = str(conflict)
+        return
+    if merged is not edited:
+        data["arguments"] = format_json(merged)
+
+
+def _posted_text(shown: ArgumentInput, data: Mapping[str, Any]) -> str:
+    # A browser omits only unchecked boxes.
+    return str(data.get(shown.name, "false" if shown.control == "check" else shown.text))
+
+
+def _read_panel(shown: dict[str, Any], data: Mapping[str, Any], zone: tzinfo) -> dict[str, Any]:
+    """Return a copy of the arguments with the changes of their inputs."""
+    arguments = dict(shown)
+    if commands.command_name(data[_BUILT_FOR]):
+        _read_command_line(arguments, data)
+    elif job := _find_job(data[_BUILT_FOR]):
+        _read_inputs(job.parameters, arguments, data, zone)
+    return arguments
 
 
 def _task_input(text_input: ArgumentInput) -> ArgumentInput:
@@ -189,7 +231,7 @@ def _command_line_input(args: Any, usage: str) -> ArgumentInput:
     )
 
 
-def _read_command_line(arguments: dict[str, Any], data: QueryDict) -> None:
+def _read_command_line(arguments: dict[str, Any], data: Mapping[str, Any]) -> None:
     """Update ``args`` if its input changed. An incomplete line is kept, to fail validation."""
     line = data.get(_COMMAND_LINE, "").replace("\r\n", "\n")
     if line.splitlines() == join_args(arguments.get("args")).splitlines():
@@ -220,7 +262,7 @@ def _parse_object(text: str) -> dict[str, Any] | None:
 def _read_inputs(
     parameters: Iterable[Parameter],
     arguments: dict[str, Any],
-    data: QueryDict,
+    data: Mapping[str, Any],
     zone: tzinfo,
     prefix: str = _INPUT_PREFIX,
 ) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.exact_json import same_value
-from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json
+from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json, refuse_conflicts
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
@@ -97,6 +97,7 @@ class BaseScheduleForm(_ModelForm):
         return super().is_valid() and not self.is_preview
 
     def clean_arguments(self) -> Any:
+        refuse_conflicts(self.data)
         try:
             entered = parse_json(self.cleaned_data["arguments"] or "{}")
         except json.JSONDecodeError as error:

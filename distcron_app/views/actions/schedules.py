@@ -24,6 +24,7 @@ from distcron_app.queries import run_explanations
 from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
+from distcron_app.queries.reruns import is_time_taken
 from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
@@ -138,13 +139,15 @@ class RunSchedules(BatchActionView):
     def form_kwargs(self) -> dict[str, Any]:
         run, kwargs = self.earlier_run, super().form_kwargs()
         if run:
-            kwargs["scheduled_time"] = last_occurrence(run) if run.is_missed else run.scheduled_time
+            kwargs["scheduled_time"] = None if self.is_new_work else _time_of(run)
             # Another job's secrets would not be masked by the declarations of this one.
             kwargs["arguments"] = run.arguments if run.job == self.listed[0].job else None
         return kwargs
 
     def confirmation_context(self) -> dict[str, Any]:
-        return super().confirmation_context() | {"earlier_run": self.earlier_run}
+        run = self.earlier_run
+        omitted_time = _time_of(run) if run and self.is_new_work else None
+        return super().confirmation_context() | {"earlier_run": run, "omitted_time": omitted_time}
 
     def back_url(self) -> str:
         return self.earlier_run.get_absolute_url() if self.earlier_run else super().back_url()
@@ -168,6 +171,18 @@ class RunSchedules(BatchActionView):
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
             return Run.objects.filter(pk=run_id, schedule=self.schedule.pk).first()
         return None
+
+    @functools.cached_property
+    def is_new_work(self) -> bool:
+        """Return whether the earlier run's time is left out, to get a new idempotency key."""
+        run = self.earlier_run
+        if run is None or "same_time" in self.request.GET:
+            return False
+        return is_time_taken(run, _time_of(run))
+
+
+def _time_of(run: Run) -> datetime:
+    return (last_occurrence(run) if run.is_missed else None) or run.scheduled_time
 
 
 class PauseSchedules(BatchActionView):

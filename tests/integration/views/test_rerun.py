@@ -25,10 +25,14 @@ def open_form(client, at=NIGHT):
     url = f"{reverse('distcron:run_now', args=[schedule.pk])}?like={run.pk}"
     response = client.get(url)
     assert "hunter2" not in response.text
+    return url, values_of(response)
+
+
+def values_of(response):
     form = response.context["form"]
     panel = form.fields["arguments"].widget.panel()
     values = {field.name: field.value() or "" for field in form}
-    return url, values | panel.hidden | {each.name: each.text for each in panel.inputs}
+    return values | panel.hidden | {each.name: each.text for each in panel.inputs}
 
 
 @pytest.mark.parametrize("at", [NIGHT, *REPEATED])
@@ -53,6 +57,42 @@ def test_an_invalid_value_is_kept_and_json_alone_is_accepted(admin_client):
     admin_client.post(url, {"arguments": arguments, "idempotency_key": "12345678"})
     run = Run.objects.get(state="queued")
     assert (run.nominal_at, run.arguments) == (None, {"api_key": "hunter2", "batch": 3})
+
+
+@pytest.mark.parametrize(
+    ("state", "other", "query", "keeps_time"),
+    [
+        ("succeeded", None, "", False),
+        ("succeeded", None, "&same_time=1", True),
+        ("skipped", None, "", True),
+        ("failed", "failed", "", True),
+        ("failed", "succeeded", "", False),
+    ],
+)
+def test_new_work_does_not_get_the_key_of_a_success(admin_client, state, other, query, keeps_time):
+    schedule = make_schedule()
+    run = make_past_run(schedule, state, scheduled_at=NIGHT)
+    if other:
+        make_past_run(schedule, other, trigger="manual", nominal_at=NIGHT)
+    url = f"{reverse('distcron:run_now', args=[schedule.pk])}?like={run.pk}{query}"
+    page = admin_client.get(url)
+
+    admin_client.post(url, values_of(page))
+
+    assert (Run.objects.get(state="queued").scheduled_time == NIGHT) is keeps_time
+    assert ("a new idempotency key" in page.text) is not keeps_time
+
+
+@pytest.mark.parametrize("edited", ['{"api_key": "other", "batch": 3}', '{"api_key": '])
+def test_a_typed_value_survives_json_that_is_refused(admin_client, edited):
+    url, values = open_form(admin_client)
+
+    refused = admin_client.post(url, values | {"argument.batch": "7", "arguments": edited})
+    assert refused.status_code == 400
+    assert admin_client.post(url, values_of(refused)).status_code == 400
+    admin_client.post(url, values_of(refused) | {"arguments": '{"api_key": "other"}'})
+
+    assert Run.objects.get(state="queued").arguments == {"api_key": "other", "batch": 7}
 
 
 def test_exports_end_with_the_scheduled_time(admin_client):

@@ -13,10 +13,11 @@ from typing import Any, Literal, TypedDict
 from zoneinfo import ZoneInfo
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.http import QueryDict
 
 from distcron_app import job
-from distcron_app.forms.arguments import build_panel, merge_inputs
+from distcron_app.forms.arguments import build_panel, merge_inputs, refuse_conflicts
 from distcron_app.jobs import registry
 
 JAKARTA = ZoneInfo("Asia/Jakarta")
@@ -152,10 +153,38 @@ def test_an_emptied_input_leaves_the_default_to_the_job() -> None:
     assert gathered(sent({"text": "x", "count": 9}, count="")) == {"text": "x"}
 
 
-def test_edited_json_wins_over_the_inputs() -> None:
-    data = sent({"count": 1}, count="2")
-    data["arguments"] = '{"count": 3}'
-    assert gathered(data) == {"count": 3}
+@pytest.mark.parametrize(
+    ("typed", "edited", "merged"),
+    [
+        ({"count": "2"}, {"count": 1, "region": "us"}, {"count": 2, "region": "us"}),
+        ({"dry": "true", "loud": None}, {"count": 3}, {"count": 3, "dry": True, "loud": False}),
+        ({"count": ""}, {"count": 1, "text": "a"}, {"text": "a"}),
+        ({"count": "3"}, {"count": 3}, {"count": 3}),
+        ({"count": None}, {"count": 3}, {"count": 3}),  # a program posts only the JSON
+    ],
+)
+def test_edits_of_the_inputs_and_of_the_json_both_apply(typed, edited, merged) -> None:
+    data = sent({"count": 1, "region": "eu"}, **typed)
+    data["arguments"] = json.dumps(edited)
+    assert gathered(data) == merged
+    refuse_conflicts(data)
+
+
+def test_edits_of_one_record_are_merged_by_field() -> None:
+    data = sent({"server": {"host": "a"}}, "t.nested", **{"server.port": "465"})
+    data["arguments"] = '{"server": {"host": "b"}}'
+    assert gathered(data) == {"server": {"host": "b", "port": 465}}
+
+
+@pytest.mark.parametrize(
+    ("typed", "edited"), [("2", '{"count": 3}'), ("2", "{}"), ("", '{"count": 3}')]
+)
+def test_contradicting_edits_are_refused(typed, edited) -> None:
+    data = sent({"count": 1}, count=typed)
+    data["arguments"] = edited
+    merge_inputs(data, JAKARTA)
+    with pytest.raises(ValidationError, match="“count” has one value"):
+        refuse_conflicts(data)
 
 
 def test_switching_jobs_keeps_matching_arguments_and_switching_back_restores_all() -> None:
@@ -172,6 +201,9 @@ def test_unchecked_required_checkbox_is_false() -> None:
     def decide(really: bool) -> None: ...
 
     assert gathered(sent({}, "t.decide")) == {"really": False}
+    data = sent({}, "t.decide")
+    data["arguments"] = '{"really": true}'
+    assert gathered(data) == {"really": True}
 
 
 def test_a_default_that_is_secret_is_not_shown() -> None:

@@ -5,7 +5,8 @@ It governs the page's own inputs. A program's value under the model field's name
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from django import forms
@@ -49,37 +50,79 @@ class EndingRepeatForm(RepeatForm):
     )
 
     def open_controls(self) -> None:
-        """Also select the stored end, and offer the choices that change only the page's inputs."""
+        """Also prepare "Ends". It is lazy, because a subclass changes the fields after this."""
         super().open_controls()
-        current = self.initial["ends"] = self._choice_for(self.initial)
         select: Any = self.fields["ends"]
-        select.choices = [
-            (choice, label)
-            for choice, label in select.choices
-            if all(map(self._is_editable, {*_FIELDS[choice]} ^ {*_FIELDS[current]}))
-        ]
+        select.choices = functools.partial(self._possible_ends, list(select.choices))
+        self.initial["ends"] = self._initial_end
+
+    def full_clean(self) -> None:
+        """Clear the unselected inputs first, so that a subclass's rules see the final values."""
+        if not self.is_bound or "ends" not in self.fields:
+            super().full_clean()
+            return
+        select: Any = self["ends"]
+        if select.field.valid_value(select.value()):
+            for name in self._governed_fields() - {*_FIELDS.get(select.value(), END_FIELDS)}:
+                self._clear_inputs(name)
+        super().full_clean()
+        # In case the page is displayed again.
+        shown = _choice_for(name for name in END_FIELDS if self._is_entered_or_invalid(name))
+        self.data[select.html_name] = shown  # type: ignore[index]
 
     def clean(self) -> dict[str, Any]:
         cleaned = super().clean()
-        choice = cleaned.get("ends") if "ends" in self.page_layout else None
-        for name in filter(self._is_editable, END_FIELDS):
-            is_renamed = isinstance(self.fields[name].widget, DateTimePicker | RunLimitInput)
-            if not choice or (is_renamed and self.add_prefix(name) in self.data):
-                continue
-            if name not in _FIELDS[choice]:
-                self.errors.pop(name, None)
-                cleaned[name] = None
-            elif name in cleaned and cleaned[name] is None:
+        for name in self._governed_fields() & {*_FIELDS.get(cleaned.get("ends", ""), ())}:
+            if name in cleaned and cleaned[name] is None:
                 self.add_error(name, _MISSING[name])
-        # In case the page is displayed again.
-        entered = cleaned | dict.fromkeys(self.errors, True)
-        self.data[self.add_prefix("ends")] = self._choice_for(entered)  # type: ignore[index]
         return cleaned
 
-    def _is_editable(self, name: str) -> bool:
-        return name in self.page_layout and name in self.fields and not self.fields[name].disabled
+    def _initial_end(self) -> str:
+        return _choice_for(filter(self._opens_selected, END_FIELDS))
 
-    def _choice_for(self, values: Mapping[str, Any]) -> str:
-        known = {name: values.get(name, getattr(self.instance, name)) for name in END_FIELDS}
-        names = tuple(name for name, value in known.items() if value not in (None, ""))
-        return next(choice for choice, fields in _FIELDS.items() if fields == names)
+    def _opens_selected(self, name: str) -> bool:
+        if name not in self.fields:
+            return getattr(self.instance, name) is not None
+        field = self.fields[name]
+        return field.required or self.get_initial_for_field(field, name) not in (None, "")
+
+    def _possible_ends(self, choices: list[tuple[str, Any]]) -> list[tuple[str, Any]]:
+        """Return the choices that change only optional inputs of the page."""
+        editable = filter(self._is_editable, END_FIELDS)
+        optional = {name for name in editable if not self.fields[name].required}
+        current = {*_FIELDS[self._initial_end()]}
+        return [each for each in choices if {*_FIELDS[each[0]]} ^ current <= optional]
+
+    def _governed_fields(self) -> set[str]:
+        """Return the fields that the choice applies to."""
+        names = set()
+        for name in filter(self._is_editable, END_FIELDS):
+            is_renamed = isinstance(self.fields[name].widget, DateTimePicker | RunLimitInput)
+            is_from_program = is_renamed and self.add_prefix(name) in self.data
+            if "ends" in self.page_layout and not is_from_program:
+                names.add(name)
+        return names
+
+    def _clear_inputs(self, name: str) -> None:
+        """Blank a field's inputs. A project's widget may have several, such as ``NAME_0``."""
+        own = self.add_prefix(name)
+        others = tuple(self.add_prefix(each) for each in self.fields if each.startswith(f"{name}_"))
+        for key in list(self.data):
+            if key == own or (key.startswith(f"{own}_") and not key.startswith(others)):
+                self.data[key] = ""  # type: ignore[index]
+
+    def _is_entered_or_invalid(self, name: str) -> bool:
+        if not self._is_editable(name):
+            return self._opens_selected(name)
+        posted = self[name].data
+        return name in self.errors or any(posted if isinstance(posted, list) else [posted])
+
+    def _is_editable(self, name: str) -> bool:
+        if name not in self.page_layout or name not in self.fields:
+            return False
+        return not (self.fields[name].disabled or self.fields[name].widget.is_hidden)
+
+
+def _choice_for(names: Iterable[str]) -> str:
+    selected = tuple(names)
+    return next(choice for choice, fields in _FIELDS.items() if fields == selected)

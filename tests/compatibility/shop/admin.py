@@ -11,6 +11,7 @@ from distcron_app import models
 from distcron_app.admin import ScheduleAdmin, register
 from distcron_app.forms import ScheduleForm
 from tests.compatibility import RELEASES
+from tests.compatibility.shop.forms import RuledForm
 
 
 def make_site(name, **classes):
@@ -124,6 +125,15 @@ class Guarded(ScheduleAdmin):
         return False
 
 
+class Ruled(ScheduleAdmin):
+    form = RuledForm
+
+
+class OneTeam(ScheduleAdmin):
+    def get_queryset(self, request):
+        return super().get_queryset(request).exclude(owner="rivals")
+
+
 SITES = {
     str(release): make_site(
         str(release),
@@ -135,5 +145,5 @@ SITES = {
     for release in RELEASES
 } | {
     each.__name__: make_site(each.__name__, Schedule=each)
-    for each in (Trimmed, CronOnly, Locked, FixedOnceAdded, Disabled, Guarded)
+    for each in (Trimmed, CronOnly, Locked, FixedOnceAdded, Disabled, Guarded, Ruled, OneTeam)
 }

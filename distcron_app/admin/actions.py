@@ -6,6 +6,7 @@ and on the change form lead here.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
 from collections.abc import Iterable, Sequence
@@ -24,20 +25,23 @@ from django.http import (
     HttpResponseRedirect,
 )
 from django.template.response import TemplateResponse
+from django.urls import NoReverseMatch
 from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
+from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.schedule_actions import (
     ADMIN_ACTIONS,
     ActionPreview,
     AdminAction,
     Submission,
 )
+from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidBackfill, JobError
 from distcron_app.forms.actions import ActionForm, action_form
-from distcron_app.models import Schedule
+from distcron_app.models import Backfill, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
@@ -46,7 +50,7 @@ from distcron_app.views.actions.results import show_results, summarize, why_unch
 from distcron_app.views.actions.schedules import selected_batch
 
 if TYPE_CHECKING:
-    from django.contrib.admin import ModelAdmin
+    from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 _MAX_LISTED_SCHEDULES = 100
 # Each request loads the schedules that it may act on, to ask the admin class about them.
@@ -56,7 +60,7 @@ _OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
 
 
 def offered_actions(
-    model_admin: ModelAdmin[Schedule],
+    model_admin: ScheduleListAdmin,
     request: HttpRequest,
     schedules: Sequence[Schedule],
     names: Iterable[str] = tuple(ADMIN_ACTIONS),
@@ -73,7 +77,7 @@ def offered_actions(
 
 
 def object_tools(
-    model_admin: ModelAdmin[Schedule], request: HttpRequest, schedule: Schedule
+    model_admin: ScheduleListAdmin, request: HttpRequest, schedule: Schedule
 ) -> list[dict[str, str]]:
     """Return the change form's buttons."""
     site = model_admin.admin_site.name
@@ -99,7 +103,7 @@ def run_saved(
 
 
 def confirm(
-    model_admin: ModelAdmin[Schedule],
+    model_admin: ScheduleListAdmin,
     request: HttpRequest,
     name: str,
     ids: Sequence[int] | None = None,
@@ -140,7 +144,7 @@ def confirm(
 
 @dataclasses.dataclass
 class _ConfirmationPage:
-    model_admin: ModelAdmin[Schedule]
+    model_admin: ScheduleListAdmin
     request: HttpRequest
     admin_action: AdminAction
     batch: Batch
@@ -151,6 +155,13 @@ class _ConfirmationPage:
     @property
     def site(self) -> str:
         return self.model_admin.admin_site.name
+
+    @functools.cached_property
+    def return_url(self) -> str:
+        """Return the page on which the action was started, with its filters, if it is known."""
+        if self.request.path == _list_url(self.site):
+            return self.request.get_full_path()
+        return self.model_admin.return_url(self.request)
 
     @functools.cached_property
     def allowed(self) -> list[Schedule]:
@@ -200,6 +211,10 @@ class _ConfirmationPage:
                 next_form = batch.next_form(form.cleaned_data | {"confirm": "yes"})
                 return self._render({"next_form": next_form, "results": summarize(action, batch)})
         show_results(self.request, action, batch)
+        if batch.total == 1 and submission.created:
+            # Never the original's form, which could be taken for that of the copy.
+            fallback = _list_url(self.site) if action is actions.DUPLICATE else self._back_url()
+            return HttpResponseRedirect(self._url_of_new(submission.created[0]) or fallback)
         return HttpResponseRedirect(self._back_url())
 
     def _form(self, **kwargs: Any) -> ActionForm:
@@ -249,6 +264,7 @@ class _ConfirmationPage:
             "form_url": _url(self.admin_action, self.site),
             "list_url": _list_url(self.site),
             "back_url": self._back_url(),
+            "return_url": self.return_url,
             "crumbs_tag": base.BREADCRUMBS_TAG,
         }
         self.request.current_app = self.site
@@ -266,7 +282,22 @@ class _ConfirmationPage:
             return unchanged
         return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)
 
+    def _url_of_new(self, created: Any) -> str:
+        """Return the page of a new copy, run or backfill, or "" if the user cannot open it."""
+        site, model = self.model_admin.admin_site, type(created)
+        if model is Backfill and self.request.user.has_perm("distcron.view_run"):
+            with contextlib.suppress(NoReverseMatch), in_site(self.site):
+                return page_url("backfill", created.pk)
+        owner = site.get_model_admin(model) if site.is_registered(model) else None
+        return (
+            owner.url_of_new(self.request, created)
+            if isinstance(owner, DashboardLinksMixin)
+            else ""
+        )
+
     def _back_url(self) -> str:
+        if self.return_url:
+            return self.return_url
         if self.batch.total == len(self.schedules) == 1 and self.admin_action.name != "delete":
             return display.admin_url(self.schedules[0], "change", site=self.site)
         return _list_url(self.site)

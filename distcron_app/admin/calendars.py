@@ -25,6 +25,7 @@ from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_request
 from distcron_app.admin.deletion import ProtectionMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
 from distcron_app.lazy import deferred
 from distcron_app.models import Calendar, CalendarEntry, Schedule
@@ -86,7 +87,8 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         rows = entries.values("calendar").annotate(
             count=models.Count("pk"), length=models.Sum(length)
         )
-        schedules = Schedule.objects.filter(calendar=models.OuterRef("pk")).order_by()
+        visible = visible_rows(self.admin_site, request, Schedule)
+        schedules = visible.filter(calendar=models.OuterRef("pk")).order_by()
         used = schedules.values("calendar").annotate(count=models.Count("pk"))
         return Calendar.objects.annotate(
             entry_count=Coalesce(models.Subquery(rows.values("count")), 0),
@@ -123,6 +125,8 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     ) -> HttpResponse:
         context["has_upload"] = bool(request.FILES)
         if calendar := context["original"]:
+            # For used_shown(), which does not receive the request.
+            calendar.visible_schedules = visible_rows(self.admin_site, request, Schedule)
             context["day_page"] = DayPage.of(request, calendar)
             context["expiry_warning"] = calendar.expiry_warning(utc_now())
         return super().render_change_form(request, context, *args, **options)
@@ -155,9 +159,10 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
 
     @admin.display(description=gettext_lazy("used by"))
     def used_shown(self, calendar: Calendar) -> str:
+        visible: Any = getattr(calendar, "visible_schedules", Schedule.objects.all())
         rows = [
             (display.link(each, each, site=self.admin_site.name),)
-            for each in calendar.schedules.all()[:_MAX_LISTED]
+            for each in visible.filter(calendar=calendar)[:_MAX_LISTED]
         ]
         return _render_list(rows) if rows else "–"
 

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
 from django.contrib import admin
 from django.core.exceptions import ValidationError
+from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.admin import base, display
-from distcron_app.admin.permissions import permission_test
+from distcron_app.admin.permissions import permission_test, visible_rows
+from distcron_app.errors import ChainCycle
 from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, ChainLink, Schedule
 
@@ -23,14 +26,12 @@ if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
     from distcron_app import operations
-    from distcron_app.queries import schedules as schedule_queries
 
     _LinkForm = forms.ModelForm[ChainLink]
     _LinkFormSet = forms.BaseInlineFormSet[ChainLink, Schedule, forms.ModelForm[ChainLink]]
     _Inline = admin.TabularInline[ChainLink, Schedule]
 else:
     operations = deferred("distcron_app.operations")
-    schedule_queries = deferred("distcron_app.queries.schedules")
     _LinkForm = forms.ModelForm
     _LinkFormSet = forms.BaseInlineFormSet
     _Inline = base.TabularInline
@@ -44,10 +45,11 @@ class KeyInput(forms.TextInput):
     """A text input that suggests the keys of schedules."""
 
     template_name = "admin/distcron/widgets/key.html"
+    choices: Any  # set by ModelChoiceField
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
         context = super().get_context(name, value, {**(attrs or {}), "list": f"{name}-keys"})
-        keys = Schedule.objects.order_by("key").values_list("key", flat=True)[:_MAX_SUGGESTIONS]
+        keys = self.choices.queryset.values_list("key", flat=True)[:_MAX_SUGGESTIONS]
         return {**context, "keys": list(keys)}
 
 
@@ -57,6 +59,7 @@ class LinkForm(_LinkForm):
     # Set by the inline on the class that it builds for each request.
     user: AbstractUser | None = None
     may_run: Callable[[Schedule], bool] | None = None
+    visible_schedules: QuerySet[Schedule] = Schedule.objects.all()
 
     follower = forms.ModelChoiceField(
         queryset=Schedule.objects.order_by("key"),
@@ -72,6 +75,9 @@ class LinkForm(_LinkForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        if isinstance(field := self.fields.get("follower"), forms.ModelChoiceField):
+            offered: Any = field.queryset
+            field.queryset = offered.filter(pk__in=self.visible_schedules.values("pk"))
         if self.instance.pk:
             self.initial["follower"] = self.instance.follower
 
@@ -85,7 +91,20 @@ class LinkForm(_LinkForm):
                 raise ValidationError(message % {"key": schedule.key, "permission": permission})
         if self.has_changed() and self.may_run and not self.may_run(schedule):
             raise ValidationError(_("You do not have permission to run “%s”.") % schedule.key)
+        self._refuse_cycle(schedule)
         return schedule
+
+    def _refuse_cycle(self, follower: Schedule) -> None:
+        """Check before the model does, because its message would name hidden schedules."""
+        link = copy.copy(self.instance)
+        link.follower = follower
+        try:
+            link.check_cycle()
+        except ChainCycle as error:
+            named = self.visible_schedules.filter(key__in=error.keys)
+            visible = set(named.values_list("key", flat=True))
+            keys = [key if key in visible else "…" for key in error.keys]
+            raise ValidationError(str(ChainCycle(keys))) from error
 
 
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
@@ -108,6 +127,11 @@ class LinkInline(_Inline):
     verbose_name = gettext_lazy("schedule")  # for "Add another schedule"
     verbose_name_plural = gettext_lazy("Chained schedules")
 
+    def get_queryset(self, request: HttpRequest) -> QuerySet[ChainLink]:
+        """Leave out links to hidden schedules. Saving does not touch them."""
+        visible = visible_rows(self.admin_site, request, self.parent_model)
+        return super().get_queryset(request).filter(follower__in=visible.values("pk"))
+
     def get_formset(self, request: HttpRequest, obj: Schedule | None = None, **options: Any) -> Any:
         # Django creates the inline for each request.
         self.classes = () if obj and obj.links.exists() else ("collapse",)
@@ -115,6 +139,7 @@ class LinkInline(_Inline):
         form = cast("type[LinkForm]", formset.form)
         # Django builds this class for each request.
         form.user = cast("AbstractUser", request.user)
+        form.visible_schedules = visible_rows(self.admin_site, request, self.parent_model)
         if self.admin_site.is_registered(self.parent_model):
             parent = self.admin_site.get_model_admin(self.parent_model)
             if hasattr(parent, "has_run_permission"):
@@ -140,9 +165,14 @@ class LinkInline(_Inline):
         return request.user.has_perm(f"distcron.{verb}_schedule")
 
 
-def started_by_text(schedule: Schedule, site: str) -> SafeString | str:
-    """Render links to the schedules that trigger this one."""
-    links = schedule_queries.read_chains([schedule.pk]).started_by.get(schedule.pk, ())
+def incoming_links(schedule: Schedule, visible: QuerySet[Schedule]) -> QuerySet[ChainLink]:
+    """Return the links from ``visible`` schedules to this one."""
+    links = ChainLink.objects.filter(follower=schedule, schedule__in=visible.values("pk"))
+    return links.select_related("schedule")
+
+
+def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
+    """Render the schedules at which these links start."""
     if not links:
         return "–"
     rows = (

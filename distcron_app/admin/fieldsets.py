@@ -25,6 +25,7 @@ from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.ends import END_FIELDS
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule
+from distcron_app.queries.run_explanations.retries import describe_retries
 
 # The template puts the preview after the first, and groups the second under "Advanced".
 _TIMING_CLASS = "distcron-when"
@@ -37,6 +38,8 @@ _TIMING = ("kind", *controls.ROWS, "ends", *END_FIELDS, "timezone", *_HOLIDAYS)
 _RETRIES = (
     "max_attempts",
     ("backoff", "backoff_delays"),
+    "backoff_jitter",
+    "backoff_longest_seconds",
     "run_timeout_seconds",
     "retry_on_timeout",
 )
@@ -71,8 +74,6 @@ _ADVANCED = (
     (
         gettext_lazy("Retry rules and auto-pause"),
         (
-            "backoff_longest_seconds",
-            "backoff_jitter",
             "retry_stops_at_next",
             "retry_on",
             "give_up_on",
@@ -129,10 +130,11 @@ def readable(schedule: Schedule) -> list[Any]:
     """Return the read-only fieldsets, without the fields that have their default."""
     names = [name for _title, fields in (*_POLICIES, *_ADVANCED) for name in _names(fields)]
     customized = list(_non_default(schedule, [*END_FIELDS, *_HOLIDAYS, *names]))
+    settings = {"fields": customized, "description": describe_retries(schedule)}
     return [
         (_("Job"), {"fields": ["name", "key", "job_shown", "arguments_shown"]}),
         (_("Schedule"), {"fields": ["rule_shown"]}),
-        *([(_("Settings"), {"fields": customized})] if customized else []),
+        *([(_("Settings"), settings)] if customized else []),
     ]
 
 
@@ -143,8 +145,8 @@ def overridable(schedule: Schedule) -> list[Any]:
         inputs += [name, RESET_PREFIX + name] if name in (schedule.overridden or {}) else [name]
     overrides = (_("Overrides"), {"fields": [*inputs, *_HIDDEN]})
     job, *rest = [
-        (title, {"fields": [name for name in options["fields"] if name not in _REPLACED_BY_INPUTS]})
-        for title, options in readable(schedule)
+        (title, each | {"fields": [x for x in each["fields"] if x not in _REPLACED_BY_INPUTS]})
+        for title, each in readable(schedule)
     ]
     return [job, overrides, *(each for each in rest if each[1]["fields"])]
 

@@ -123,7 +123,9 @@ class PausedFilter(_MappedFilter):
     }
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, Any]]:
-        paused = Schedule.objects.filter(state=Schedule.State.PAUSED).exclude(state_by="")
+        paused = model_admin.get_queryset(request).filter(
+            ~Q(state_by=""), state=Schedule.State.PAUSED
+        )
         users = paused.order_by("state_by").values_list("state_by", flat=True).distinct()
         by = gettext_lazy("By %s")
         named = [(f"by:{name}", by % name) for name in users[:_MAX_CHOICES]]
@@ -166,7 +168,8 @@ class OwnerFilter(_Filter):
     parameter_name = "owner"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, Any]]:
-        named = Schedule.objects.exclude(owner="").order_by("owner").values_list("owner", flat=True)
+        owned = model_admin.get_queryset(request).exclude(owner="")
+        named = owned.order_by("owner").values_list("owner", flat=True)
         return [(owner, owner) for owner in named.distinct()[:_MAX_CHOICES]]
 
     def queryset(self, request: HttpRequest, queryset: Any) -> Any:
@@ -180,7 +183,8 @@ class TagFilter(_Filter):
     parameter_name = "tag"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, Any]]:
-        rows = Schedule.objects.exclude(tags="").values_list("tags").annotate(uses=Count("pk"))
+        tagged = model_admin.get_queryset(request).exclude(tags="")
+        rows = tagged.values_list("tags").annotate(uses=Count("pk"))
         uses: Counter[str] = Counter()
         for tags, count in rows.order_by("-uses", "tags")[:_MAX_TAG_ROWS]:
             uses.update(dict.fromkeys(tags.split(), count))

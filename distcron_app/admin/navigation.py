@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
 from django.contrib import admin
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
@@ -11,6 +11,7 @@ from django.urls import NoReverseMatch, Resolver404, get_script_prefix, resolve,
 from django.utils.encoding import iri_to_uri
 from django.utils.http import url_has_allowed_host_and_scheme
 
+from distcron_app.admin import display
 from distcron_app.conf.routes import in_site, page_url
 
 if TYPE_CHECKING:
@@ -62,11 +63,11 @@ class DashboardLinksMixin(_AnyAdmin):
             return ""
 
     def return_url(self, request: HttpRequest, added: Any = None) -> str:
-        """Return ``?next=`` if it is on this host, otherwise "".
+        """Return ``?next=``, or a posted ``_next``, if it is on this host, otherwise "".
 
         For an object that was ``added`` from the dashboard, return its page there.
         """
-        url = iri_to_uri(request.GET.get("next", ""))
+        url = iri_to_uri(request.GET.get("next") or request.POST.get("_next", ""))
         is_local = url_has_allowed_host_and_scheme(url, {request.get_host()}, request.is_secure())
         if not is_local or not urlsplit(url).path.startswith("/") or len(url) > _MAX_URL_LENGTH:
             return ""
@@ -74,6 +75,15 @@ class DashboardLinksMixin(_AnyAdmin):
         if has_page and (namespace := _dashboard_namespace(url)):
             return reverse(f"{namespace}:{self.dashboard_detail}", args=[added.pk])
         return url
+
+    def url_of_new(self, request: HttpRequest, obj: Any) -> str:
+        """Return the admin page of an object that was just created, or "" if it is hidden."""
+        row = self.get_queryset(request).filter(pk=obj.pk).first()
+        if row is None or not self.has_view_or_change_permission(request, row):
+            return ""
+        url = display.admin_url(row, "change", site=self.admin_site.name)
+        back = self.return_url(request, added=row)
+        return f"{url}?{urlencode({'next': back}, safe='/')}" if url and back else url
 
     def _may_view_in_dashboard(self, request: HttpRequest) -> bool:
         # Unlike the admin, the dashboard does not accept the change permission for viewing.

@@ -1,4 +1,4 @@
-"""Ask an admin class whether a user may act on an object."""
+"""Ask an admin class whether a user may see an object, or act on it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 from django.http import HttpRequest
 
 if TYPE_CHECKING:
-    from django.contrib.admin import ModelAdmin
+    from django.contrib.admin import AdminSite, ModelAdmin
+    from django.db.models import Model, QuerySet
 
 
 def permission_test(
@@ -24,6 +25,13 @@ def permission_test(
         return lambda row: method(request, row)
     is_allowed = method(request)
     return lambda _row: is_allowed
+
+
+def visible_rows(site: AdminSite, request: HttpRequest, model: type[Model]) -> QuerySet[Any]:
+    """Return the rows that the model's admin class lists, or all if the site has none."""
+    if not site.is_registered(model):
+        return model._default_manager.all()
+    return site.get_model_admin(model).get_queryset(request)
 
 
 def _takes_object(method: Callable[..., bool]) -> bool:

@@ -24,7 +24,7 @@ from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
-from distcron_app.admin import display
+from distcron_app.admin import display, retry_preview
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError, UnknownJob
 from distcron_app.forms import (
@@ -201,6 +201,7 @@ def render_fragments(request: HttpRequest, instance: Schedule | None, layout: La
     context: dict[str, Any] = {
         "preview": content,
         "panel": build_panel(data),
+        "retries": retry_preview.sentence(data, instance, layout),
         "clock": zone_clock_text(data.get("timezone")),
         "values": json.dumps(
             {name: data[name] for name in derived if data.get(name) != posted.get(name)}

@@ -58,6 +58,8 @@ class Submission:
     options: Mapping[str, Any]
     site: str
     preview_token: str = ""
+    # The action adds the objects that it creates.
+    created: list[Any] = dataclasses.field(default_factory=list)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,11 +145,12 @@ class RunNow(AdminAction):
         return {"tested_id": schedule_ids[0] if len(schedule_ids) == 1 else None}
 
     def perform(self, submission: Submission) -> None:
-        run_schedules(
+        runs = run_schedules(
             submission.batch,
             submission.options,
             lambda pk: display.admin_url(Run(pk=pk), "change", site=submission.site),
         )
+        submission.created.extend(runs)
 
 
 class Pause(AdminAction):
@@ -217,7 +220,9 @@ class StartBackfill(AdminAction):
             if not counts.get(schedule.pk):
                 return None
             options = {**submission.options, "expected": counts[schedule.pk]}
-            count = actions.BACKFILL.perform(schedule, **options).planned
+            backfill = actions.BACKFILL.perform(schedule, **options)
+            submission.created.append(backfill)
+            count = backfill.planned
             text = ngettext(
                 "%(name)s: %(count)s run is queued.", "%(name)s: %(count)s runs are queued.", count
             )
@@ -235,8 +240,10 @@ class Duplicate(AdminAction):
     def perform(self, submission: Submission) -> None:
         def duplicate(schedule: Schedule) -> Message:
             copy = actions.DUPLICATE.perform(schedule, **submission.options)
+            submission.created.append(copy)
             link = display.link(copy, copy, site=submission.site)
-            return messages.SUCCESS, format_html(_("{}: copied as {}, paused."), schedule, link)
+            text = _("{}: copied as {}, paused. Save your changes to the copy, then resume it.")
+            return messages.SUCCESS, format_html(text, schedule, link)
 
         perform_each(submission.batch, duplicate)
 

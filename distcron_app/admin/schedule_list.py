@@ -104,7 +104,8 @@ class ScheduleChangeList(StableSortChangeList):
         """Return the tag that was searched for, and the query that filters by it instead."""
         name = filters.TagFilter.parameter_name
         is_offered = filters.TagFilter in self.list_filter and name not in self.params
-        if not is_offered or not (tag := schedule_search.searched_tag(self.query)):
+        tag = schedule_search.searched_tag(self.query, self.root_queryset) if is_offered else ""
+        if not tag:
             return None
         return {"name": tag, "query": self.get_query_string({SEARCH_VAR: None, name: tag})}
 

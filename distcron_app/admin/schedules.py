@@ -19,7 +19,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_GET, require_POST
 
 from distcron_app.admin import display
-from distcron_app.admin.chains import LinkInline, started_by_text
+from distcron_app.admin.chains import LinkInline, incoming_links, started_by_text
 from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
     from distcron_app import forms, operations
-    from distcron_app.admin import actions, fieldsets, preview
+    from distcron_app.admin import actions, fieldsets, preview, retry_preview
     from distcron_app.forms.repeat import layout as layouts
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
@@ -50,6 +50,7 @@ else:
     actions = deferred("distcron_app.admin.actions")
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
+    retry_preview = deferred("distcron_app.admin.retry_preview")
     forms = deferred("distcron_app.forms")
     layouts = deferred("distcron_app.forms.repeat.layout")
     audit = deferred("distcron_app.lifecycle.audit")
@@ -113,7 +114,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         status = ["state_shown", "last_run_shown"]
         if rest is not fieldsets.editable:  # whose preview lists the next runs
             status.insert(1, "upcoming_shown")
-        if schedule_queries.read_chains([obj.pk]).started_by:
+        if incoming_links(obj, self.get_queryset(request)).exists():
             status.append("started_by_shown")
         if obj.state != Schedule.State.ACTIVE:
             status.insert(1, "state_note")
@@ -163,6 +164,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         # Django builds this class for each request.
         form.source = source
         form.user = cast("AbstractUser", request.user)
+        form.visible_schedules = self.get_queryset(request)
         form.is_preview = _is_preview(request)
         # The fields are those of the fieldsets, unless the caller asks for all.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
@@ -259,7 +261,8 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     @admin.display(description=gettext_lazy("triggered by"))
     def started_by_shown(self, schedule: Schedule) -> str:
-        return started_by_text(schedule, self.admin_site.name)
+        visible = getattr(schedule, "visible_schedules", Schedule.objects.all())
+        return started_by_text(incoming_links(schedule, visible), self.admin_site.name)
 
     @admin.display(description=gettext_lazy("job"))
     def job_shown(self, schedule: Schedule) -> str:
@@ -387,7 +390,12 @@ class ScheduleAdmin(ScheduleListAdmin):
         self, request: HttpRequest, obj: Schedule, post_url_continue: str | None = None
     ) -> HttpResponse:
         self._run_once(request, obj)
-        return super().response_add(request, obj, post_url_continue)
+        response = super().response_add(request, obj, post_url_continue)
+        opens_copy = "_saveasnew" in request.POST and self.save_as_continue
+        if opens_copy and self.return_url(request) and "Location" in response:
+            # Django would keep ?next=, which leads to the original.
+            response["Location"] = self.url_of_new(request, obj) or response["Location"]
+        return response
 
     def response_change(self, request: HttpRequest, obj: Schedule) -> HttpResponse:
         self._run_once(request, obj)
@@ -449,9 +457,10 @@ class ScheduleAdmin(ScheduleListAdmin):
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
     ) -> HttpResponse:
         schedule = context.get("original")
-        context["distcron_tools"] = (
-            [] if schedule is None else actions.object_tools(self, request, schedule)
-        )
+        context["distcron_tools"] = []
+        if schedule is not None:
+            context["distcron_tools"] = actions.object_tools(self, request, schedule)
+            schedule.visible_schedules = self.get_queryset(request)  # for started_by_shown()
         if schedule is not None and request.method == "GET":
             context["distcron_problems"] = deploy_problems.problems_of(schedule)
         form = context["adminform"]
@@ -466,6 +475,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if self._may_edit(request, schedule):
             context["distcron_preview"] = self._preview_context(request, schedule, layout)
             context["distcron_summary"] = fieldsets.summary(schedule)
+            retry_preview.add_sentence(form.form, form.fieldsets, layout)
         context["distcron_may_run"] = permission_test(self, request, "run")(schedule)
         response = super().render_change_form(request, context, *args, **options)
         rendered = getattr(response, "context_data", None)

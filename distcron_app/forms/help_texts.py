@@ -1,4 +1,4 @@
-"""Help texts for individual policy choices."""
+"""Help texts of the schedule form that the model does not have."""
 
 from __future__ import annotations
 
@@ -6,6 +6,16 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.models import Schedule
+
+MISSING_JOB_HELP = _(
+    "To list a management command, add its name to MANAGEMENT_COMMANDS in the DISTCRON setting. "
+    "To list a function, decorate it with @job in an app’s jobs.py. "
+    "Then restart the site and the scheduler."
+)
+TIMEOUT_HELP = _(
+    "The job is asked to stop after this time, and a node kills it after the stop grace period "
+    "(10 seconds by default). Leave blank for no timeout."
+)
 
 # By field and value.
 CHOICE_HELP: dict[str, dict[str, str | Promise]] = {
@@ -39,9 +49,12 @@ CHOICE_HELP: dict[str, dict[str, str | Promise]] = {
         ),
     },
     "misfire": {
-        Schedule.Misfire.RUN_LATEST: _("One run replaces all missed runs."),
+        Schedule.Misfire.RUN_LATEST: _(
+            "One run replaces all missed runs, if the latest is within the catch-up window."
+        ),
         Schedule.Misfire.RUN_ALL: _(
-            "For jobs that must cover every scheduled time, such as daily reports."
+            "For jobs that must cover every scheduled time, such as daily reports. "
+            "Also set the catch-up window: by default it reaches back only one period."
         ),
         Schedule.Misfire.SKIP: _("For jobs that are only useful on time, such as reminders."),
     },

@@ -17,6 +17,7 @@ from distcron_app.timetable.text.phrases import DAY_END
 
 # The only formats that the browser's inputs accept.
 _PARTS = re.compile(r"(\d{4}-\d\d-\d\d)?(?:T(\d\d:\d\d(?::\d\d)?))?", re.ASCII)
+_ZERO_SECONDS = re.compile(r"(?<=:\d\d):00$")
 
 
 class _DateAlone(str):
@@ -34,8 +35,8 @@ class _TimeAlone(str):
 class DateTimePicker(forms.DateTimeInput):
     """The inputs ``NAME_date`` and ``NAME_time``. A value that is posted as ``NAME`` replaces both.
 
-    ``implied`` is for a field that usually holds whole days: that time is shown blank, and the
-    browser does not ask for seconds.
+    ``implied`` is for a field that usually holds whole days: that time is shown blank. The
+    browser asks for seconds only if the value has them.
     """
 
     template_name = "admin/distcron/widgets/date_time.html"
@@ -50,11 +51,8 @@ class DateTimePicker(forms.DateTimeInput):
         if parts := _PARTS.fullmatch(context["widget"]["value"] or ""):
             day, at = parts.groups("")
             context["widget"] |= {"type": "date", "name": f"{name}_date", "value": day}
-            context["time"] = {
-                "name": f"{name}_time",
-                "value": "" if at == self.implied else at,
-                "step": "any" if self.implied else "1",
-            }
+            shown = "" if at == self.implied else _ZERO_SECONDS.sub("", at)
+            context["time"] = {"name": f"{name}_time", "value": shown, "step": "any"}
         return context
 
     def value_from_datadict(self, data: Mapping[str, Any], files: Any, name: str) -> Any:

@@ -20,7 +20,7 @@ from distcron_app.errors import UnknownJob
 from distcron_app.forms import commands
 from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
-from distcron_app.forms.help_texts import CHOICE_HELP
+from distcron_app.forms.help_texts import CHOICE_HELP, MISSING_JOB_HELP, TIMEOUT_HELP
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
@@ -53,15 +53,18 @@ def _verbose_name(name: str) -> str | Promise:
     return cast("models.Field[Any, Any]", Schedule._meta.get_field(name)).verbose_name
 
 
-def _uses() -> dict[str, int]:
+def _uses(schedules: models.QuerySet[Schedule] | None = None) -> dict[str, int]:
     """Return the number of schedules per job. One query."""
-    counted = Schedule.objects.order_by().values_list("job").annotate(Count("pk"))
-    return dict(counted)
+    rows = Schedule.objects.all() if schedules is None else schedules
+    return dict(rows.order_by().values_list("job").annotate(Count("pk")))
 
 
 @compat.old_members
 class ScheduleForm(BaseScheduleForm, TimingForm):
     """Add or change a schedule."""
+
+    # The admin sets this on the class that it builds for each request. None means all.
+    visible_schedules: models.QuerySet[Schedule] | None = None
 
     job = forms.ChoiceField(widget=JobSelect(uses=_uses))
     lock_level = forms.ChoiceField(
@@ -101,8 +104,12 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             "retry_on": forms.Textarea(attrs={"rows": 2, "cols": 60, "spellcheck": "false"}),
             "give_up_on": forms.Textarea(attrs={"rows": 2, "cols": 60, "spellcheck": "false"}),
         }
-        # These have a help text per choice.
-        help_texts = TimingForm.Meta.help_texts | {"overlap": "", "delivery": ""}
+        help_texts = TimingForm.Meta.help_texts | {
+            "run_timeout_seconds": TIMEOUT_HELP,
+            # These have a help text per choice.
+            "overlap": "",
+            "delivery": "",
+        }
 
     class Media:
         css = {"all": ["distcron_app/admin/schedule.css"]}
@@ -204,7 +211,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         for name in ("job", "lock_level", "notify_on"):
             model_field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
             self.fields[name].label = capfirst(model_field.verbose_name)
-            self.fields[name].help_text = model_field.help_text if name == "job" else ""
+            self.fields[name].help_text = MISSING_JOB_HELP if name == "job" else ""
         self._set_alert_help()
 
     def _set_job_choices(self) -> None:
@@ -226,6 +233,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         }
         field = self.fields["job"]
         assert isinstance(field, forms.ChoiceField)  # noqa: S101 - declared above
+        if isinstance(field.widget, JobSelect):
+            field.widget.uses = lambda: _uses(self.visible_schedules)
         field.choices = [
             ("", "---------"),
             *sorted(groups.items()),

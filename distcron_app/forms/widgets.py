@@ -12,12 +12,13 @@ from django.utils.dates import WEEKDAYS_ABBR
 from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
-from django.utils.text import capfirst
+from django.utils.text import capfirst, format_lazy
 from django.utils.translation import get_language, ngettext
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
+from distcron_app.forms.help_texts import MISSING_JOB_HELP
 from distcron_app.parsing import parse_seconds, parse_zone
 from distcron_app.parsing.fields import SecondsField
 from distcron_app.timetable.text.phrases import describe_zone
@@ -229,12 +230,13 @@ class JobSelect(forms.Select):
     """The job picker. It shows how many schedules use each job, queried when it is rendered."""
 
     def __init__(self, uses: Callable[[], Mapping[str, int]]) -> None:
-        super().__init__(attrs={"data-dc-search": _("Type to search")})
-        self._uses = uses
+        no_match = format_lazy("{} {}", _("No job matches."), MISSING_JOB_HELP)
+        super().__init__(attrs={"data-dc-search": _("Type to search"), "data-dc-empty": no_match})
+        self.uses = uses
         self._counts: Mapping[str, int] = {}
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        self._counts = self._uses()
+        self._counts = self.uses()
         return super().get_context(name, value, attrs)
 
     def create_option(

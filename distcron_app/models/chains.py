@@ -93,7 +93,7 @@ class ChainLink(PrimaryModel):
         """Save the link under the graph lock. Raise ChainCycle if it would form a cycle."""
         with transaction.atomic(using=options.get("using")):
             ChainGraph.lock()
-            self._check_cycle()
+            self.check_cycle()
             super().save(*args, **options)
 
     def natural_key(self) -> tuple[str, str, str]:
@@ -102,11 +102,12 @@ class ChainLink(PrimaryModel):
     def clean(self) -> None:
         """Reject a link that would form a cycle."""
         try:
-            self._check_cycle()
+            self.check_cycle()
         except ChainCycle as error:
             raise ValidationError({"follower": [str(error)]}) from error
 
-    def _check_cycle(self) -> None:
+    def check_cycle(self) -> None:
+        """Raise ChainCycle if saving this link would form a cycle."""
         if self.schedule_id is None or self.follower_id is None:
             return
         others = ChainLink.objects.exclude(pk=self.pk).order_by()

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from django.db.models import Case, Q, Value, When
 from django.db.models.functions import Concat
@@ -40,10 +41,10 @@ def search_schedules(text: str) -> ScheduleQuerySet:
     return Schedule.objects.filter(search_condition(text)).order_by(relevance(text), "name", "pk")
 
 
-def searched_tag(text: str) -> str:
-    """Return ``text`` if it is some schedule's tag, otherwise ""."""
+def searched_tag(text: str, among: Any = Schedule.objects) -> str:
+    """Return ``text`` if it is the tag of a schedule in the queryset ``among``, otherwise ""."""
     words = text.split()
-    return words[0] if len(words) == 1 and Schedule.objects.tagged(words[0]).exists() else ""
+    return words[0] if len(words) == 1 and among.tagged(words[0]).exists() else ""
 
 
 def _words(text: str) -> list[str]:

@@ -145,3 +145,42 @@ def test_the_1st_and_15th_then_a_new_time_and_holidays(page: Page) -> None:
     opened.value.click("[name=_save]", no_wait_after=True)
     expect(page.locator(".distcron-skipped").first).to_be_visible()
     assert save(page, "At 10:30 on the 1st and 15th").calendar.name == "Days off"
+
+
+def test_once_needs_no_seconds_and_names_its_zone_once(page: Page) -> None:
+    page.get_by_role("radio", name="Once", exact=True).check()
+    page.fill("#id_timezone", "Asia/Tokyo")
+    page.locator("#id_run_at").press_sequentially("03/01/2090")
+    page.locator("[name=run_at_time]").press_sequentially("0900A")
+    words = "Once at 09:00 on 1 March 2090 (Asia/Tokyo)"
+    expect(page.locator(".distcron-words")).to_contain_text(f"{words} Next run")
+    assert save(page, words).run_at == datetime(2090, 3, 1, tzinfo=UTC)
+
+
+def test_three_retries_five_minutes_apart(page: Page) -> None:
+    choose(page, "Daily")
+    page.get_by_label("Maximum attempts").fill("4")
+    page.get_by_label("Retry backoff").select_option(label="fixed delay")
+    page.fill("#id_backoff_delays", "300")
+    expect(page.get_by_text("3 times, after 0 to 5 min each time")).to_be_visible()
+    page.get_by_label("Retry jitter").select_option(label="no jitter")
+    expect(page.get_by_text("3 times, after 5 min each time")).to_be_visible()
+    assert save(page, "At 09:00").backoff_jitter == "none"
+
+
+def test_the_picker_says_how_to_list_a_missing_command(page: Page) -> None:
+    page.fill("#id_job", "rebuild_search_index")
+    page.press("#id_job", "Enter")
+    expect(page.locator(".dc-search").get_by_role("status")).to_contain_text("MANAGEMENT_COMMANDS")
+
+
+def test_editing_after_duplicate_changes_the_copy(page: Page) -> None:
+    original = make_schedule("acme")
+    page.goto(original.get_absolute_url())
+    page.get_by_role("link", name="Duplicate").click()
+    page.get_by_role("button", name="Duplicate").click()
+    page.fill("#id_name", "Globex")
+    page.press("#id_name", "Enter")
+    expect(page.get_by_role("link", name="Resume")).to_be_visible()
+    names = dict(Schedule.objects.values_list("key", "name"))
+    assert names == {"acme": original.name, "acme-copy": "Globex"}

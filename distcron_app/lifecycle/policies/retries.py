@@ -100,8 +100,9 @@ def decide_retry(
         return RetryDecision(due_at=None, why="timeout")
     if not timed_out and not _is_retryable(policy, exceptions, requested=wanted_delay is not None):
         return RetryDecision(due_at=None, why="exception")
-    delay = _backoff_delay(policy, attempt) if wanted_delay is None else max(0.0, wanted_delay)
-    due_at = now + timedelta(seconds=delay)
+    if wanted_delay is None:
+        wanted_delay = random.uniform(*delay_range(policy, attempt))  # noqa: S311
+    due_at = now + timedelta(seconds=max(0.0, wanted_delay))
     if policy.stop_at_next and next_run_at is not None and due_at >= next_run_at:
         return RetryDecision(due_at=None, why="next_occurrence")
     if stop_at is not None and due_at >= stop_at:
@@ -115,8 +116,8 @@ def _is_retryable(policy: RetryPolicy, exceptions: Collection[str], *, requested
     return requested or not policy.retry_on or not policy.retry_on.isdisjoint(exceptions)
 
 
-def _backoff_delay(policy: RetryPolicy, attempt: int) -> float:
-    """Return the delay in seconds after attempt number ``attempt``, counted from 1."""
+def delay_range(policy: RetryPolicy, attempt: int) -> tuple[float, float]:
+    """Return the shortest and longest delay in seconds after ``attempt``, counted from 1."""
     if policy.backoff == "list":
         delay = policy.delays[min(attempt, len(policy.delays)) - 1]
     elif policy.backoff == "exponential":
@@ -126,4 +127,4 @@ def _backoff_delay(policy: RetryPolicy, attempt: int) -> float:
     delay = min(delay, policy.longest)
     # Full and equal jitter as in "Exponential Backoff And Jitter" (AWS Architecture Blog).
     low = {"full": 0.0, "equal": delay / 2}.get(policy.jitter, delay)
-    return random.uniform(low, delay)  # noqa: S311
+    return low, delay

@@ -12,7 +12,7 @@ from django.utils.safestring import SafeData, SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
-from distcron_app.models import Schedule
+from distcron_app.models import Run, Schedule
 from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
@@ -41,8 +41,11 @@ def change_schedules(
     _keep_results(batch, warnings)
 
 
-def run_schedules(batch: Batch, options: Mapping[str, Any], run_url: Callable[[int], str]) -> None:
-    """Queue a manual run of each of the batch's next schedules."""
+def run_schedules(
+    batch: Batch, options: Mapping[str, Any], run_url: Callable[[int], str]
+) -> list[Run]:
+    """Queue a manual run of each of the batch's next schedules, and return the runs."""
+    queued = []
 
     def link(run_id: int) -> str:
         text = _("run %s") % run_id
@@ -57,9 +60,11 @@ def run_schedules(batch: Batch, options: Mapping[str, Any], run_url: Callable[[i
                 _("{}: busy, blocked by {} of {}.") if busy.other else _("{}: busy, blocked by {}.")
             )
             return messages.WARNING, format_html(text, schedule, link(busy.blocked_by), busy.other)
+        queued.append(run)
         return messages.SUCCESS, format_html(_("{}: {} is queued."), schedule, link(run.pk))
 
     perform_each(batch, queue)
+    return queued
 
 
 def perform_each(batch: Batch, perform: Callable[[Schedule], Message | None]) -> None:

@@ -103,7 +103,7 @@ def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) ->
     assert schedule.run_at is not None
     assert schedule.run_at.isoformat() == "2030-07-01T13:00:00+00:00"
     page = admin.get(url(schedule)).text
-    assert 'value="2030-07-01"' in page and 'value="09:00:00"' in page
+    assert 'value="2030-07-01"' in page and 'value="09:00"' in page
 
 
 @pytest.mark.tier("ci")

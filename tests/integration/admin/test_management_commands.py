@@ -11,6 +11,7 @@ from django.core.exceptions import ValidationError
 from django.core.management import BaseCommand, get_commands
 from django.urls import reverse
 
+from distcron_app import schedules
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_parser import command_error, describe_command
 from distcron_app.models import Schedule
@@ -37,11 +38,36 @@ class Report(BaseCommand):
         export.add_argument("file", type=argparse.FileType("w"))
 
 
+def missing_file(path):
+    raise argparse.ArgumentTypeError(f"{path} does not exist")
+
+
+class MissingFolder(argparse.Action):
+    def __call__(self, parser, namespace, values, option_string=None):
+        parser.error(f"{values} is not a folder")
+
+
+class Load(BaseCommand):
+    """Checks paths that only a node has."""
+
+    def add_arguments(self, parser):
+        parser.add_argument("--file", type=missing_file, default="/mnt/node/default.csv")
+        parser.add_argument("--folder", action=MissingFolder)
+        parser.add_argument("--template", choices=[])
+        parser.add_argument("--case", type=str.lower, choices=["upper"])
+        parser.add_argument("--limit", type=int)
+        parser.add_argument("--dry", action=argparse.BooleanOptionalAction)
+        parser.add_subparsers().add_parser("all").add_argument(
+            "files", type=missing_file, nargs="+"
+        )
+
+
 @pytest.fixture(autouse=True)
 def _commands(settings, monkeypatch):
-    allowed = ["clearsessions", "report", "broken", "absent"]
+    allowed = ["clearsessions", "report", "load", "broken", "absent"]
     settings.DISTCRON = settings.DISTCRON | {"MANAGEMENT_COMMANDS": allowed}
     monkeypatch.setitem(get_commands(), "report", Report())
+    monkeypatch.setitem(get_commands(), "load", Load())
     monkeypatch.setitem(get_commands(), "broken", "no_such_app")
 
 
@@ -63,6 +89,7 @@ def test_only_allowed_commands_are_offered_described_and_saved(admin_client):
     page = admin_client.get(reverse(ADD)).text
     assert '<option value="manage.py report">' in page
     assert "manage.py flush" not in page
+    assert "add its name to MANAGEMENT_COMMANDS" in page
     assert "[--title TITLE]" in describe_command("report")[1]
     assert describe_command("flush")[1] == ""
     assert "MANAGEMENT_COMMANDS" in errors(add(admin_client, "", "flush"))["arguments"][0]
@@ -135,6 +162,34 @@ def test_full_clean_checks_the_arguments_unless_the_code_defines_them():
     Schedule(**values, arguments=arguments, defined_in="shop.jobs:1").full_clean()
     with pytest.raises(ValidationError, match="--nope"):
         Schedule(**values, arguments=arguments).full_clean()
+
+
+def run_load(line):
+    schedule = make_schedule(job=MANAGEMENT_COMMAND, arguments={"command": "load"})
+    return schedules.run_now(schedule.key, arguments={"command": "load", "args": line.split()})
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["--file /mnt/x", "--folder /mnt", "--template a", "--case UPPER --no-dry --lim 1", "all a b"],
+)
+def test_a_manual_run_leaves_the_commands_own_checks_to_the_node(line):
+    assert run_load(line).arguments["args"] == line.split()
+
+
+@pytest.mark.parametrize(
+    ("line", "problem"),
+    [
+        ("--file /mnt/x --nope", "unrecognized arguments: --nope"),
+        ("--folder /mnt --limit many", "invalid int"),
+        ("--file", "expected one argument"),
+        ("--verbosity 9", "invalid choice"),
+        ("all", "required: files"),
+    ],
+)
+def test_a_manual_run_refuses_mistyped_options(line, problem):
+    with pytest.raises(ValidationError, match=problem):
+        run_load(line)
 
 
 def test_validation_opens_no_file_and_prints_nothing(tmp_path, capsys):

@@ -7,6 +7,7 @@ function addCombobox(select) {
   };
   const input = createElement("input", { type: "text", id: select.id, autocomplete: "off" });
   const list = createElement("div", { id: `${select.id}_found`, hidden: true });
+  const note = createElement("div", { role: "status" });
   const options = [];
   const addOption = (option) => {
     const [name, ...about] = option.text.split(" — ");
@@ -38,6 +39,7 @@ function addCombobox(select) {
     option?.scrollIntoView({ block: "nearest" });
   };
   const open = (isOpen) => {
+    note.textContent = "";
     list.hidden = !isOpen;
     input.ariaExpanded = String(isOpen);
   };
@@ -51,6 +53,7 @@ function addCombobox(select) {
       group.hidden = !group.querySelector("[role=option]:not([hidden])");
     }
     open(matches().length > 0);
+    if (list.hidden) note.textContent = select.dataset.dcEmpty ?? "";
     highlight(text ? matches()[0] : options.find((each) => each.dataset.value === select.value));
   };
   const show = () => {
@@ -80,6 +83,8 @@ function addCombobox(select) {
     } else if (event.key === "Enter" && !list.hidden) {
       event.preventDefault();
       choose(highlighted()?.dataset.value ?? select.value);
+    } else if (event.key === "Enter" && note.textContent) {
+      event.preventDefault(); // would save the previous job
     } else if (event.key === "Escape") {
       show();
     }
@@ -99,7 +104,7 @@ function addCombobox(select) {
   select.id += "_chosen";
   // Hide a wrapper, because some themes add their own widget next to each select.
   const wrapper = createElement("span", { hidden: true });
-  select.replaceWith(createElement("div", { className: "dc-search" }, input, list, wrapper));
+  select.replaceWith(createElement("div", { className: "dc-search" }, input, list, note, wrapper));
   wrapper.append(select);
   show();
 }

@@ -218,7 +218,8 @@ class ScheduleAdmin(ScheduleListAdmin):
                 _("until {}"),
                 display.instant(schedule.paused_until, display.display_zone(schedule)),
             )
-        return format_html("{} {} {} {}", translate_reason(schedule.state_reason), by, at, until)
+        parts = filter(None, (translate_reason(schedule.state_reason), by, at, until))
+        return format_html_join(" · ", "{}", zip(parts))
 
     @admin.display(description=gettext_lazy("defined in code"))
     def defined_shown(self, schedule: Schedule) -> SafeString:

@@ -31,7 +31,7 @@ from distcron_app.queries.badges import signature
 from distcron_app.queries.changes import Changes, read_changes
 from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
-from distcron_app.queries.run_explanations.retries import describe_retries
+from distcron_app.queries.run_explanations.retries import describe_waits
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
     BriefRun,
@@ -234,7 +234,7 @@ class SchedulePage(Page):
         return {
             "starts": chains.starts.get(schedule.pk, ()),
             "started_by": chains.started_by.get(schedule.pk, ()),
-            "retries": describe_retries(schedule),
+            "retries": describe_waits(schedule),
             "recipients": resolve_recipients(schedule.notify, config),
             "alert_events": [
                 label for event, label in Notification.Event.choices if event in events

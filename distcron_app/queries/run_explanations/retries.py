@@ -14,15 +14,10 @@ _MAX_LISTED_WAITS = 6
 
 
 def describe_retries(schedule: Schedule) -> str:
-    """Describe the retries of a failed run. Return "" if there are none."""
-    try:
-        schedule.delays()
-    except ValueError:
+    """Describe the waits, and each setting that changes them. Return "" without retries."""
+    if not (waits := describe_waits(schedule)):
         return ""
-    policy = retry_policy(schedule)
-    if policy.max_attempts < 2:
-        return ""
-    sentences = [_describe_waits(policy)]
+    policy, sentences = retry_policy(schedule), [waits]
     if policy.jitter != Schedule.Jitter.NONE:
         sentences.append(_("Retry jitter makes the waits random; “no jitter” makes them exact."))
     if max(policy.delays) > policy.longest:
@@ -40,8 +35,15 @@ def describe_retries(schedule: Schedule) -> str:
     return " ".join(filter(None, sentences))
 
 
-def _describe_waits(policy: RetryPolicy) -> str:
-    count = policy.max_attempts - 1
+def describe_waits(schedule: Schedule) -> str:
+    """State the number of retries and their waits. Return "" without retries."""
+    try:
+        schedule.delays()
+    except ValueError:
+        return ""
+    policy, count = retry_policy(schedule), schedule.max_attempts - 1
+    if count < 1:
+        return ""
     # There may be thousands, but those after the list of delays only stay or grow.
     known = min(count, len(policy.delays) + _MAX_LISTED_WAITS)
     waits = [_describe_wait(policy, attempt) for attempt in (*range(1, known), count)]

@@ -465,7 +465,8 @@ def _format_utc(at: datetime) -> str:
 
 def _format_local(at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = True) -> str:
     local = at.astimezone(tz)
-    time = f"{local:%H:%M:%S} {_abbreviation(local, tz)}"
+    of_day = f"{local:%H:%M:%S}".removesuffix(":00")
+    time = f"{of_day} {_abbreviation(local, tz)}"
     if not has_day:
         return time
     # With a margin, because a page reads its rows after ``now``.

@@ -95,7 +95,7 @@ def test_pause_shows_user_reason_and_end_and_resume_runs_the_latest(page: Page) 
     paused = page.locator(".dc-verdict")
     paused.get_by_text("Paused by ratna").wait_for()
     assert "“vendor outage”" in paused.inner_text()
-    assert "2 Jan 2090 08:30:00 EST" in paused.inner_text()
+    assert "2 Jan 2090 08:30 EST" in paused.inner_text()
 
     began = database_now() - timedelta(hours=1)
     Schedule.objects.filter(pk=orders.pk).update(planned_from=began)

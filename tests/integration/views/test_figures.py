@@ -34,10 +34,10 @@ def test_runs_that_wait_in_a_worker_do_not_count_as_busy_slots(admin_client):
 @pytest.mark.parametrize(
     ("language", "at", "shown"),
     [
-        ("en", datetime(2027, 1, 3, 20, tzinfo=UTC), ">Mon 4 Jan 03:00:00 WIB<"),
-        ("id", datetime(2027, 1, 3, 20, tzinfo=UTC), ">Sen 4 Jan 03:00:00 WIB<"),
-        ("en", datetime(2028, 1, 3, tzinfo=UTC), ">Mon 3 Jan 2028 07:00:00 WIB<"),
-        ("en", datetime(2027, 1, 1, tzinfo=UTC), ">1 Jan 07:00:00 WIB<"),
+        ("en", datetime(2027, 1, 3, 20, tzinfo=UTC), ">Mon 4 Jan 03:00 WIB<"),
+        ("id", datetime(2027, 1, 3, 20, tzinfo=UTC), ">Sen 4 Jan 03:00 WIB<"),
+        ("en", datetime(2028, 1, 3, tzinfo=UTC), ">Mon 3 Jan 2028 07:00 WIB<"),
+        ("en", datetime(2027, 1, 1, tzinfo=UTC), ">1 Jan 07:00 WIB<"),
     ],
 )
 def test_upcoming_time_shows_its_local_weekday(language, at, shown):

@@ -41,7 +41,7 @@ def test_the_first_step_counts_and_queues_nothing(admin_client: Client) -> None:
     assert answer.status_code == 200
     assert "Step 2 of 2" in answer.text
     assert "Queue 3 runs" in answer.text
-    assert re.search(r"1 Jun( 2026)? 02:00:00 WIB", answer.text)
+    assert re.search(r"1 Jun( 2026)? 02:00 WIB", answer.text)
     assert not Run.objects.exists()
 
 
@@ -241,7 +241,7 @@ def test_run_now_with_custom_arguments_and_scheduled_time(admin_client: Client) 
     assert queued.arguments == {"batch": 7}
     assert queued.instant == datetime(2026, 5, 31, 19, 30, tzinfo=UTC)
     html = admin_client.get(queued.get_absolute_url()).text
-    assert re.search(r"1 Jun( 2026)? 02:30:00 WIB", html)
+    assert re.search(r"1 Jun( 2026)? 02:30 WIB", html)
 
 
 def test_run_now_keeps_the_input_and_names_the_parameter(admin_client: Client) -> None:

@@ -183,8 +183,8 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
     html = shown(admin_client, own)
     assert "12 scheduled times" in html
     assert 'datetime="2026-11-29T07:00:00.000Z" title="2026-11-29 07:00:00 UTC">' in html
-    assert "14:00:00 WIB" in html
-    assert "14:55:00 WIB" in html
+    assert "14:00 WIB" in html
+    assert "14:55 WIB" in html
 
 
 @pytest.mark.tier("ci")
@@ -246,8 +246,8 @@ def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
     assert '<b class="dc-offset">+61 ms</b>' in html
     assert '<b class="dc-offset">+104 ms</b>' in html
     assert "<dd>1 min 16 s</dd>" in html
-    assert "01:00:00 EST" in html
-    assert '<span class="dc-utc">06:00:00 UTC</span>' in html
+    assert "01:00 EST" in html
+    assert '<span class="dc-utc">06:00 UTC</span>' in html
 
 
 def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> None:
@@ -319,7 +319,7 @@ def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: 
     assert "At 02:30 every day" in html
     instants = html.split("dc-list--times")[1].split("</ol>")[0]
     assert instants.count("<time ") == 3
-    assert instants.count("02:30:00 E") == 3
+    assert instants.count("02:30 E") == 3
 
 
 @pytest.mark.tier("ci")

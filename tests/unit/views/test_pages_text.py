@@ -71,8 +71,8 @@ def test_timestamp_shows_local_time_then_utc_then_relative_time() -> None:
     html = printed('{% instant at "Asia/Jakarta" full=True %}', at=NOW - timedelta(minutes=5))
     assert html == (
         '<time class="dc-time" datetime="2026-11-29T11:55:00.000Z" '
-        'title="2026-11-29 11:55:00 UTC">29 Nov 18:55:00 WIB</time> '
-        '<span class="dc-utc">11:55:00 UTC</span> '
+        'title="2026-11-29 11:55:00 UTC">29 Nov 18:55 WIB</time> '
+        '<span class="dc-utc">11:55 UTC</span> '
         '<span class="dc-relative">5 min ago</span>'
     )
 
@@ -80,16 +80,16 @@ def test_timestamp_shows_local_time_then_utc_then_relative_time() -> None:
 def test_timestamp_shows_the_utc_date_if_it_differs() -> None:
     at = datetime(2026, 11, 29, 20, 30, tzinfo=UTC)
     html = printed('{% instant at "Asia/Jakarta" full=True %}', at=at)
-    assert "30 Nov 03:30:00 WIB" in html
-    assert "29 Nov 20:30:00 UTC" in html
+    assert "30 Nov 03:30 WIB" in html
+    assert "29 Nov 20:30 UTC" in html
 
 
 @pytest.mark.parametrize(
     ("chosen", "own", "text"),
     [
-        ("UTC", "Asia/Jakarta", "29 Nov 12:00:00 UTC · 19:00:00 WIB · just now"),
-        ("Asia/Jakarta", "Asia/Jakarta", "29 Nov 19:00:00 WIB · 12:00:00 UTC · just now"),
-        ("", "UTC", "29 Nov 12:00:00 UTC · just now"),
+        ("UTC", "Asia/Jakarta", "29 Nov 12:00 UTC · 19:00 WIB · just now"),
+        ("Asia/Jakarta", "Asia/Jakarta", "29 Nov 19:00 WIB · 12:00 UTC · just now"),
+        ("", "UTC", "29 Nov 12:00 UTC · just now"),
     ],
 )
 def test_selected_zone_precedes_the_schedules_zone(chosen: str, own: str, text: str) -> None:
@@ -101,11 +101,11 @@ def test_selected_zone_precedes_the_schedules_zone(chosen: str, own: str, text: 
 @pytest.mark.parametrize(
     ("chosen", "own", "text"),
     [
-        ("America/New_York", "Asia/Jakarta", "29 Nov 07:00:00 EST · 19:00:00 WIB"),
-        ("Asia/Tokyo", "America/New_York", "29 Nov 21:00:00 JST · 07:00:00 EST"),
-        ("Asia/Jakarta", "Asia/Jakarta", "29 Nov 19:00:00 WIB"),
-        ("", "Asia/Jakarta", "29 Nov 19:00:00 WIB"),
-        ("America/New_York", "", "29 Nov 07:00:00 EST"),
+        ("America/New_York", "Asia/Jakarta", "29 Nov 07:00 EST · 19:00 WIB"),
+        ("Asia/Tokyo", "America/New_York", "29 Nov 21:00 JST · 07:00 EST"),
+        ("Asia/Jakarta", "Asia/Jakarta", "29 Nov 19:00 WIB"),
+        ("", "Asia/Jakarta", "29 Nov 19:00 WIB"),
+        ("America/New_York", "", "29 Nov 07:00 EST"),
     ],
 )
 def test_the_zone_of_the_schedule_is_never_lost(chosen: str, own: str, text: str) -> None:
@@ -118,17 +118,17 @@ def test_the_zone_of_the_schedule_is_never_lost(chosen: str, own: str, text: str
 
 def test_brief_timestamp_keeps_zone_and_utc_in_its_tooltip() -> None:
     html = printed('{% instant at "Asia/Jakarta" brief=True %}', at=NOW)
-    assert 'title="29 Nov 19:00:00 WIB · 2026-11-29 12:00:00 UTC">just now</time>' in html
+    assert 'title="29 Nov 19:00 WIB · 2026-11-29 12:00:00 UTC">just now</time>' in html
 
 
 @pytest.mark.parametrize(
     ("zone", "text"),
     [
-        ("America/New_York", "29 Nov 07:00:00 EST"),
-        ("America/Sao_Paulo", "29 Nov 09:00:00 UTC-03"),
-        ("Asia/Kolkata", "29 Nov 17:30:00 IST"),
-        ("Australia/Lord_Howe", "29 Nov 23:00:00 UTC+11"),
-        ("Mars/Base", "29 Nov 19:00:00 WIB"),
+        ("America/New_York", "29 Nov 07:00 EST"),
+        ("America/Sao_Paulo", "29 Nov 09:00 UTC-03"),
+        ("Asia/Kolkata", "29 Nov 17:30 IST"),
+        ("Australia/Lord_Howe", "29 Nov 23:00 UTC+11"),
+        ("Mars/Base", "29 Nov 19:00 WIB"),
     ],
 )
 def test_timestamp_always_names_its_zone(zone: str, text: str) -> None:
@@ -137,14 +137,14 @@ def test_timestamp_always_names_its_zone(zone: str, text: str) -> None:
 
 def test_timestamp_in_another_year_shows_the_year() -> None:
     at = datetime(2027, 2, 28, 6, 0, tzinfo=UTC)
-    assert "28 Feb 2027 13:00:00 WIB" in printed('{% instant at "Asia/Jakarta" %}', at=at)
+    assert "28 Feb 2027 13:00 WIB" in printed('{% instant at "Asia/Jakarta" %}', at=at)
 
 
 def test_both_passes_of_a_repeated_hour_differ() -> None:
     first, second = (datetime(2026, 11, 1, hour, 30, tzinfo=UTC) for hour in (5, 6))
     html = printed("{% instant a z %}{% instant b z %}", a=first, b=second, z="America/New_York")
-    assert "1 Nov 01:30:00 EDT" in html
-    assert "1 Nov 01:30:00 EST" in html
+    assert "1 Nov 01:30 EDT" in html
+    assert "1 Nov 01:30 EST" in html
 
 
 def test_missing_timestamp_is_a_dash() -> None:

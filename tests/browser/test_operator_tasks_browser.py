@@ -120,19 +120,28 @@ def test_a_capped_start_delay_says_at_least(page: Page) -> None:
 
 
 @pytest.mark.parametrize(("locale", "resume"), [("en", "Resume"), ("id", "Lanjutkan")])
-def test_a_schedule_takes_two_lines_and_resume_is_a_word(
+def test_a_timing_is_whole_other_cells_take_two_lines_and_resume_is_a_word(
     sign_in: SignIn, locale: str, resume: str
 ) -> None:
-    make_past_run(
-        make_schedule(
-            "report", cron="0 7 * 1,4,7,10 mon#1", timezone="America/New_York", tags="sales"
-        )
-    )
+    overnight = "*/15 22-23 * * 1-5\n*/15 0-5 * * 2-6"
+    make_past_run(make_schedule("stock", cron=overnight, timezone="America/New_York", tags="sales"))
     make_past_run(make_schedule("ledger", state="paused", state_reason="The vendor is on holiday"))
     page = sign_in(locale=locale).new_page()
 
     for url in ("/cron/schedules/", ADMIN_LIST):
         page.goto(url)
         rows = page.locator(":is(.dc-schedules, #result_list) tbody tr")
-        assert max(row.bounding_box()["height"] for row in rows.all()) < 62
+        timing = rows.locator(".dc-timing, .distcron-timing").filter(has_text="05:45")
+        assert timing.evaluate("e => e.scrollHeight <= e.clientHeight && e.clientHeight > 25")
+        assert rows.filter(has_text="Ledger").bounding_box()["height"] < 62
         expect(rows.filter(has_text="Ledger")).to_contain_text(resume)
+
+
+def test_overview_on_a_phone_starts_with_the_running_job(sign_in: SignIn) -> None:
+    make_past_run(make_schedule("import"), "running", node=make_node("web-1"))
+    page = sign_in(java_script_enabled=False, viewport={"width": 360, "height": 640}).new_page()
+    page.goto("/cron/")
+    parts = (".dc-health", ".dc-running", "#attention", ".dc-system", ".dc-numbers")
+    tops = [page.locator(part).bounding_box()["y"] for part in parts]
+    assert tops == sorted(tops)
+    assert tops[1] < 500

@@ -329,3 +329,11 @@ def test_change_history_shows_a_pause_with_its_reason(admin_client: Client) -> N
     changes = admin_client.get(own.get_absolute_url()).content.decode().split(">Change history<")[1]
     assert "“<bdi>Stock</bdi>”" in changes
     assert "<del>" not in changes
+
+
+def test_list_does_not_explain_the_word_finished(admin_client: Client) -> None:
+    make_schedule()
+    Schedule.objects.update(
+        state="exhausted", state_reason=str(Schedule.EXHAUSTED_REASON), next_run_at=None
+    )
+    assert "No scheduled times" not in admin_client.get("/cron/schedules/").text

@@ -132,7 +132,10 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     linked_lookups = ("schedule__id__exact", "state__in")
     # Only enables the search box; get_search_results() does the search.
     search_fields = ("schedule_name__exact",)
-    search_help_text = gettext_lazy("Search by error text, schedule, job or run number (#123).")
+    search_help_text = gettext_lazy(
+        "Search by error text, schedule, job or run number (#123). "
+        "Output is not searched: search for the schedule, then open a run to read its output."
+    )
     when_empty = gettext_lazy("No runs yet.")
     ordering = ("-id",)
     inlines = (AttemptInline,)

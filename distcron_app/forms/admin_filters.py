@@ -85,6 +85,11 @@ def _describe(changelist: Any, lookup: str, values: Sequence[str]) -> tuple[str,
         field = changelist.opts.get_field(lookup.partition("__")[0])
     except FieldDoesNotExist:
         return lookup, ", ".join(values)
+    if lookup == "schedule__id__exact" and len(values) == 1:
+        # From a listed run, so that it reveals no other schedule and outlives a deletion.
+        run = next(iter(changelist.result_list), None)
+        if name := getattr(run, "schedule_name", ""):
+            return field.verbose_name, name
     if lookup.endswith("__in"):
         values = ",".join(values).split(",")
     labels = dict(getattr(field, "flatchoices", ()))

@@ -33,12 +33,14 @@ from distcron_app.models import (
 from distcron_app.queries import schedule_search
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_search import RunListPage, RunSearch
+from distcron_app.queries.schedule_names import id_of_key, name_in_history, with_id
 from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
 from distcron_app.queries.stalls import find_blocked
 
 # Long enough for a management command with its options.
 _JOB_LENGTH = 500
 _MAX_ID = 2**63 - 1
+_SCHEDULE_FIELDS = ("schedule", "schedule_id", "schedule_key")
 
 
 class SharedFilters(ListFilters):
@@ -64,7 +66,7 @@ class SharedFilters(ListFilters):
     def applied(self) -> list[tuple[str, str]]:
         """Return the label and the value of each filter that is set, with times as understood."""
         return [
-            (str(field.label), self._describe(field.name))
+            self._describe(field.name)
             for field in self
             if field.name not in self.VIEW_FIELDS and any(self._values(field.name))
         ]
@@ -88,25 +90,72 @@ class SharedFilters(ListFilters):
                 errors.append((name, gettext("Enter a value, or remove this filter.")))
             elif len(values) > 1 and not isinstance(self.fields[name], forms.MultipleChoiceField):
                 errors.append((name, gettext("Enter only one value.")))
-        if is_filter_required and not errors and not self.applied():
+        if is_filter_required and not errors and not self.is_narrowed:
             return [("", gettext("Set at least one filter, such as the state or the job."))]
         return errors
 
-    def _describe(self, name: str) -> str:
+    def _describe(self, name: str) -> tuple[str, str]:
+        label = str(self[name].label)
         value = self.cleaned_data.get(name) if self.is_valid() else None
         if isinstance(value, datetime):
             zone = timezone.get_default_timezone()
-            return f"{value.astimezone(zone):%Y-%m-%d %H:%M:%S} {zone}"
-        return ", ".join(self._values(name))
+            return label, f"{value.astimezone(zone):%Y-%m-%d %H:%M:%S} {zone}"
+        return label, ", ".join(self._values(name))
 
     def _values(self, name: str) -> list[str]:
         data: Any = self.data
         return [value.strip() for value in data.getlist(name)]
 
 
-class RunFilters(SharedFilters):
+class _ScheduleInput(forms.TextInput):
+    """Shows ``schedule_name`` instead of the id or key in the URL."""
+
+    schedule_name = ""
+
+    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
+        # A name can be longer than the field allows a key to be.
+        own = {"list": "dc-schedule-keys", "placeholder": _("Name or key"), "maxlength": False}
+        return super().get_context(name, self.schedule_name or value, own | (attrs or {}))
+
+
+class OneScheduleFilters(ListFilters):
+    """Filters that select a schedule by id or key. ``FilteredPage`` converts to and from names."""
+
+    schedule = forms.CharField(
+        label=_("Schedule"), required=False, max_length=100, widget=_ScheduleInput
+    )
+    _schedule_name = ""
+
+    def clean_schedule(self) -> Any:
+        value = self.cleaned_data["schedule"]
+        if value and (pk := _find_id(value)) is None:
+            raise _unknown_key(value)
+        return pk if value else None
+
+    def selected_id(self) -> int | None:
+        """Return the id of the selected schedule, even if other filters are invalid."""
+        return self.cleaned_data.get("schedule")
+
+    def show_schedule(self, name: str) -> None:
+        """Show the selected schedule as ``name``, whichever parameter selected it."""
+        self._schedule_name = self.fields["schedule"].widget.schedule_name = name
+
+    def folded_fields(self) -> list[forms.BoundField]:
+        return [field for field in super().folded_fields() if not self._is_named(field.name)]
+
+    def _chip(self, name: str, value: str) -> tuple[str, str]:
+        if self._is_named(name):
+            return super()._chip("schedule", self._schedule_name)
+        return super()._chip(name, value)
+
+    def _is_named(self, name: str) -> bool:
+        return bool(self._schedule_name) and name in _SCHEDULE_FIELDS
+
+
+class RunFilters(OneScheduleFilters, SharedFilters):
     """Run list filters. ``before``, ``after`` and ``top`` are pagination cursors (run ids)."""
 
+    MAIN_FIELDS = ("schedule", "since", "until", "q", "state")
     LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure")
     field_order = (
         *(
@@ -137,12 +186,6 @@ class RunFilters(SharedFilters):
         widget=forms.CheckboxSelectMultiple,
         error_messages=choice_errors(Run.State.values),
     )
-    schedule = forms.CharField(
-        label=_("Schedule"),
-        required=False,
-        max_length=100,
-        widget=forms.TextInput(attrs={"list": "dc-schedule-keys"}),
-    )
     job = forms.CharField(
         label=_("Job"),
         required=False,
@@ -167,8 +210,10 @@ class RunFilters(SharedFilters):
     queue = forms.CharField(label=_("Queue"), required=False, max_length=50)
     target = forms.CharField(label=_("Command, program or task"), required=False, max_length=255)
     failure = forms.CharField(label=_("Error type"), required=False, max_length=100)
-    since = ZonedDateTimeField(label=_("Scheduled or due from"), required=False)
-    until = ZonedDateTimeField(label=_("Scheduled or due until"), required=False, is_end=True)
+    since = ZonedDateTimeField(label=_("Scheduled or due from"), required=False, has_picker=True)
+    until = ZonedDateTimeField(
+        label=_("Scheduled or due until"), required=False, is_end=True, has_picker=True
+    )
     sort = forms.ChoiceField(
         choices=[("", ""), ("oldest", "oldest")],
         required=False,
@@ -192,22 +237,26 @@ class RunFilters(SharedFilters):
             assert isinstance(field, ZonedDateTimeField)  # noqa: S101 - declared above
             field.set_zone(timezone.get_default_timezone())
 
-    def clean_schedule(self) -> int | None:
-        return _schedule_id(self.cleaned_data["schedule"])
-
     def clean_schedule_key(self) -> int | None:
         key = self.cleaned_data["schedule_key"]
-        if key and (pk := _id_of_key(key)) is None:
+        if key and (pk := id_of_key(key)) is None:
             raise _unknown_key(key)
         return pk if key else None
 
     def clean(self) -> None:
-        names = ("schedule", "schedule_id", "schedule_key")
-        ids = {self.cleaned_data.get(name) for name in names} - {None}
+        ids = {self.cleaned_data.get(name) for name in _SCHEDULE_FIELDS} - {None}
         if len(ids) > 1:
             name = "schedule_key" if self.cleaned_data.get("schedule_key") else "schedule_id"
             self.add_error(name, _("The filters name different schedules."))
         self._schedule_id = ids.pop() if ids else None
+
+    def selected_id(self) -> int | None:
+        return None if any(map(self.has_error, _SCHEDULE_FIELDS)) else self._schedule_id
+
+    def _describe(self, name: str) -> tuple[str, str]:
+        if name == "schedule_id" and (pk := self.selected_id()):
+            return gettext("Schedule"), with_id(name_in_history(pk), pk)
+        return super()._describe(name)
 
     def selection_errors(
         self, also_allowed: Collection[str] = (), *, is_filter_required: bool = False
@@ -215,7 +264,7 @@ class RunFilters(SharedFilters):
         """Also refuse a number that is one schedule's id and another's key. A list takes the id."""
         errors = super().selection_errors(also_allowed, is_filter_required=is_filter_required)
         value = self.data.get("schedule", "").strip()
-        if not errors and value and _id_of_key(value) not in (None, self._schedule_id):
+        if not errors and value and id_of_key(value) not in (None, self._schedule_id):
             message = gettext(
                 "“%s” is the ID of one schedule and the key of another. "
                 "Use schedule_id or schedule_key."
@@ -310,15 +359,8 @@ class TimelineFilters(forms.Form):
         return self.cleaned_data["zoom"] or "1h"
 
 
-class CalendarFilters(forms.Form):
+class CalendarFilters(OneScheduleFilters):
     """The heatmap's optional schedule filter."""
-
-    schedule = forms.CharField(
-        label=_("Schedule"),
-        required=False,
-        max_length=100,
-        widget=forms.TextInput(attrs={"list": "dc-schedule-keys"}),
-    )
 
     def clean_schedule(self) -> Schedule | None:
         """Resolve a schedule id or key."""
@@ -329,6 +371,10 @@ class CalendarFilters(forms.Form):
         if schedule is None:
             raise ValidationError(_("No schedule has this id or key: “%s”.") % value)
         return schedule
+
+    def selected_id(self) -> int | None:
+        schedule = self.cleaned_data.get("schedule")
+        return schedule.pk if schedule else None
 
 
 class ScheduleFilters(SharedFilters):
@@ -482,7 +528,7 @@ class PagedFilters(ListFilters):
 
 
 class AuditFilters(PagedFilters):
-    MAIN_FIELDS = ("object", "verb")
+    MAIN_FIELDS = ("object", "verb", "since", "until")
 
     actor = forms.CharField(label=_("User"), required=False, max_length=150)
     verb = forms.ChoiceField(
@@ -498,8 +544,8 @@ class AuditFilters(PagedFilters):
         required=False,
         error_messages=choice_errors(AuditEntry.Via.values),
     )
-    since = ZonedDateTimeField(label=_("From"), required=False)
-    until = ZonedDateTimeField(label=_("To"), required=False, is_end=True)
+    since = ZonedDateTimeField(label=_("From"), required=False, has_picker=True)
+    until = ZonedDateTimeField(label=_("Until"), required=False, is_end=True, has_picker=True)
 
     def __init__(self, *args: Any, zone: tzinfo, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -520,14 +566,14 @@ class AuditFilters(PagedFilters):
         )
 
 
-class NotificationFilters(PagedFilters):
+class NotificationFilters(OneScheduleFilters, PagedFilters):
     MAIN_FIELDS = ("schedule", "state")
 
     schedule = forms.CharField(
         label=_("Schedule"),
         required=False,
         max_length=100,
-        widget=forms.TextInput(attrs={"data-dc-key": "/", "list": "dc-schedule-keys"}),
+        widget=_ScheduleInput(attrs={"data-dc-key": "/"}),
     )
     run = forms.IntegerField(label=_("Run"), required=False, min_value=1, max_value=_MAX_ID)
     recipient = forms.CharField(label=_("Recipient"), required=False, max_length=320)
@@ -544,9 +590,6 @@ class NotificationFilters(PagedFilters):
         error_messages=choice_errors(Notification.State.values),
     )
 
-    def clean_schedule(self) -> int | None:
-        return _schedule_id(self.cleaned_data["schedule"])
-
     def matching(self) -> QuerySet[Notification]:
         data = self.cleaned_data
         notifications = Notification.objects.order_by("-pk")
@@ -562,24 +605,14 @@ class NotificationFilters(PagedFilters):
         return notifications.in_state(data["state"]) if data["state"] else notifications
 
 
-def _schedule_id(value: str) -> int | None:
-    if value and (pk := _find_id(value)) is None:
-        raise _unknown_key(value)
-    return pk if value else None
-
-
 def _find_id(value: str) -> int | None:
     """Resolve a schedule id or key. The id comes first, even that of a deleted schedule."""
-    by_key = _id_of_key(value)
+    by_key = id_of_key(value)
     if not (value.isascii() and value.isdigit()):
         return by_key
     pk = min(int(value), _MAX_ID)
     users = (Schedule.objects.filter(pk=pk), Run.objects.filter(Exact(F("schedule_id"), pk)))
     return pk if by_key is None or any(rows.exists() for rows in users) else by_key
-
-
-def _id_of_key(key: str) -> int | None:
-    return schedules_matching(schedule_key=key).values_list("pk", flat=True).first()
 
 
 def _unknown_key(key: str) -> ValidationError:

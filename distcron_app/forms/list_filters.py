@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 
 from django import forms
+
+_TIME_SEPARATOR = re.compile(r"T(?=\d\d:)")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,15 +58,20 @@ class ListFilters(forms.Form):
             for name, value in self._parameters()
             if name == "sort" or name not in self.VIEW_FIELDS
         ]
-        return [
-            ActiveFilter(
-                label=str(self[name].label),
-                value=str(dict(getattr(self.fields[name], "choices", ())).get(value, value)),
-                removal=f"?{urlencode([each for each in kept if each != (name, value)])}",
-            )
-            for name, value in kept
-            if name != "sort"
-        ]
+        active = []
+        for name, value in kept:
+            if name != "sort":
+                label, text = self._chip(name, value)
+                others = urlencode([each for each in kept if each != (name, value)])
+                active.append(ActiveFilter(label=label, value=text, removal=f"?{others}"))
+        return active
+
+    def _chip(self, name: str, value: str) -> tuple[str, str]:
+        """Return the label and the text of a filter that is set."""
+        field = self.fields[name]
+        if isinstance(field.widget, forms.DateTimeInput):
+            value = _TIME_SEPARATOR.sub(" ", value)
+        return str(self[name].label), str(dict(getattr(field, "choices", ())).get(value, value))
 
     def _parameters(self) -> list[tuple[str, str]]:
         """Return the values that the fields read, whether or not they are valid."""

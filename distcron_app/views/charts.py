@@ -18,8 +18,8 @@ from distcron_app.views.charting import heatmap
 from distcron_app.views.charting import timeline as timeline_chart
 from distcron_app.views.charting.heatmap import Day
 from distcron_app.views.charting.labels import outcome_text, period_text
-from distcron_app.views.page import SLOW_POLL_SECONDS, Page, SingleZonePage
-from distcron_app.views.suggestions import suggestions
+from distcron_app.views.filtered import FilteredPage
+from distcron_app.views.page import SLOW_POLL_SECONDS, SingleZonePage
 
 _WEEKS = 53
 
@@ -95,7 +95,7 @@ class TimelinePage(SingleZonePage):
         return "?" + urlencode({name: value for name, value in params.items() if value})
 
 
-class HeatmapPage(Page):
+class HeatmapPage(FilteredPage):
     """A year of daily failure rates, for all schedules or one."""
 
     permission = "view_run"
@@ -106,7 +106,7 @@ class HeatmapPage(Page):
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         form = CalendarFilters(self.request.GET)
-        autocomplete = suggestions(self)
+        autocomplete = self.filter_context(form)
         if not form.is_valid():
             return {"form": form, "table": None, "status": 400} | autocomplete
         schedule: Schedule | None = form.cleaned_data["schedule"]

@@ -9,7 +9,6 @@ from distcron_app.forms.filters import NotificationFilters
 from distcron_app.models import Notification, Schedule
 from distcron_app.views.page import SLOW_POLL_SECONDS
 from distcron_app.views.pagination import PagedList
-from distcron_app.views.suggestions import suggestions
 
 
 class NotificationsPage(PagedList):
@@ -29,4 +28,5 @@ class NotificationsPage(PagedList):
         return [(row, row.schedule_id in existing) for row in rows]
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        return super().page_context(**kwargs) | suggestions(self)
+        context = super().page_context(**kwargs)
+        return context | self.filter_context(context["form"])

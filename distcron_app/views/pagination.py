@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from distcron_app.forms.filters import PagedFilters
-from distcron_app.views.page import Page
+from distcron_app.views.filtered import FilteredPage
 
 _ROWS_PER_PAGE = 50
 
 
-class PagedList(Page):
+class PagedList(FilteredPage):
     """A filtered list with keyset pagination by id, newest first."""
 
     def filters(self) -> PagedFilters:

@@ -33,26 +33,27 @@ from distcron_app.queries.schedule_search import search_schedules
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.exports import MAX_EXPORT_ROWS
+from distcron_app.views.filtered import FilteredPage
 from distcron_app.views.lookups import requested_output, run_not_found, zone_name
 from distcron_app.views.page import Page
 from distcron_app.views.run_log import log_context, run_poll_seconds
-from distcron_app.views.suggestions import suggestions
 
 _STEP_SECONDS = 10
 _MAX_SCHEDULES = 5
 
 
-class RunsPage(Page):
+class RunsPage(FilteredPage):
     """The searchable run list. Polls announce new runs without moving the visible rows."""
 
     permission = "view_run"
     section = "runs"
     template = "distcron_app/runs.html"
     region = "distcron_app/_runs.html"
+    schedule_parameter = "schedule_id"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         form = RunFilters(self.request.GET)
-        autocomplete = suggestions(self)
+        autocomplete = self.filter_context(form)
         if not form.is_valid():
             return {"form": form, "page": None, "status": 400} | autocomplete
         before, after, top = (form.cleaned_data[name] for name in ("before", "after", "top"))
@@ -105,7 +106,7 @@ class RunsPage(Page):
 
 def _bulk_actions(form: RunFilters) -> dict[str, bool]:
     """Return which actions could apply to the runs that match a filter."""
-    states = set(form.cleaned_data["state"] or Run.State.values) if form.applied() else set()
+    states = set(form.cleaned_data["state"] or Run.State.values) if form.is_narrowed else set()
     return {
         "retry": not states.isdisjoint(actions.RETRY_RUN.states),
         "cancel": not states.isdisjoint(actions.CANCEL_RUN.states),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
@@ -11,6 +12,7 @@ from django.utils.safestring import SafeString
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Schedule
+from distcron_app.queries.schedule_names import looks_like_id, with_id
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
 
@@ -20,8 +22,14 @@ _CACHE_SECONDS = 60
 
 
 def _read_schedules() -> SafeString:
-    rows = Schedule.objects.order_by("name", "pk").values_list("key", "name")[:_MAX_SCHEDULES]
-    return format_html_join("", '<option value="{}" label="{}"></option>', rows)
+    rows = Schedule.objects.order_by("name", "pk").values_list("pk", "key", "name")[:_MAX_SCHEDULES]
+    uses = Counter(text for _pk, key, name in rows for text in {key.lower(), name.lower()})
+    # Firefox shows and searches only the label.
+    options = (
+        (with_id(name, pk) if uses[name.lower()] > 1 or looks_like_id(name) else name, name, key)
+        for pk, key, name in rows
+    )
+    return format_html_join("", '<option value="{}" label="{} · {}"></option>', options)
 
 
 _schedules = QueryCache(_read_schedules, _CACHE_SECONDS)
@@ -34,10 +42,8 @@ def _options(values: Iterable[str]) -> SafeString:
 def suggestions(page: Page) -> dict[str, Any]:
     """Return the schedules, jobs and live nodes for ``_suggestions.html``.
 
-    Costs one query per minute or per change. Polls render no filters and skip it.
+    Costs one query per minute or per change.
     """
-    if page.is_poll:
-        return {}
     can_view = page.request.user.has_perm("distcron.view_schedule")
     members = page.membership
     return {

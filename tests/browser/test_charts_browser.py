@@ -168,7 +168,7 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     query = parse_qs(urlsplit(page.url).query)
     today = f"{database_now():%Y-%m-%d}"
     assert query["since"] == [f"{today}T00:00:00Z"]
-    assert page.get_by_label("Scheduled or due from", exact=True).input_value() == query["since"][0]
+    assert page.locator("#id_since").input_value() == query["since"][0]
     assert page.locator(".dc-table--runs tbody tr").count()
 
 

@@ -192,7 +192,6 @@ def test_runs_are_paged_by_key_and_a_bookmark_shows_the_same(
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/runs/")
     page.get_by_label("succeeded").check()
-    page.get_by_text("More filters").click()
     page.locator("#id_schedule").fill("bulk")
     follow(page, "button", "Filter")
     seen = follow(page, "link", "Run")

@@ -230,7 +230,8 @@ def test_a_folded_filter_is_set_and_removed_without_javascript(
     page = sign_in(java_script_enabled=False, viewport={"width": width, "height": 800}).new_page()
     page.goto(reverse(f"distcron:{name}"))
     count = page.locator("tbody tr").count()
-    assert page.locator("main [role=search] :is(.dc-field, fieldset):visible").count() == 2
+    shown = page.locator("main [role=search] :is(.dc-field, fieldset):visible")
+    assert shown.count() == {"runs": 5, "audit": 4}.get(name, 2)
     page.get_by_text("More filters").click()
     page.locator(f"[name={field}]").fill("nobody")
     page.get_by_role("button", name="Apply").click()

@@ -98,10 +98,12 @@ def test_explain_last_nights_failure_and_retry_it(page: Page) -> None:
 
     # The run still belongs to that night.
     page.goto("/cron/runs/")
-    page.get_by_text("More filters").click()
-    page.get_by_label("Scheduled or due from").fill(f"{night - timedelta(days=1):%Y-%m-%d} 22:00")
-    page.get_by_label("Scheduled or due until").fill(f"{night:%Y-%m-%d} 04:30")
-    page.get_by_role("button", name="Apply").click()
+    page.get_by_label("Schedule", exact=True).fill("Sync stock")
+    page.get_by_label("From").fill(f"{night - timedelta(days=1):%Y-%m-%d}")
+    page.get_by_label("Time of day").first.fill("22:00")
+    page.get_by_label("Until").fill(f"{night:%Y-%m-%d}")
+    page.get_by_label("Time of day").last.fill("04:30")
+    page.get_by_role("button", name="Filter").click()
     page.wait_for_url("**until=*")
     row = page.get_by_role("row", name=f"#{failed.pk} Sync stock")
     expect(row.locator("[data-label='Scheduled time'] time").first).to_contain_text("04:00")

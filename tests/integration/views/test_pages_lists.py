@@ -70,13 +70,13 @@ def test_filters_autocomplete_existing_values(admin_client: Client, client: Clie
     for path in ("/cron/runs/", "/cron/calendar/"):
         html = admin_client.get(path).text
         assert 'list="dc-schedule-keys"' in html
-        assert '<option value="invoices" label="Close &amp; count">' in html
+        assert '<option value="Close &amp; count" label="Close &amp; count · invoices">' in html
     html = admin_client.get("/cron/runs/?schedule=nothing").text
-    for offered in ("invoices", "project.demo.heartbeat", "web-7"):
+    for offered in ("Close &amp; count", "project.demo.heartbeat", "web-7"):
         assert f'<option value="{offered}"' in html
     assert "<datalist" not in admin_client.get("/cron/runs/?fragment=live").text
     client.force_login(make_user("view_run", username="siti", is_staff=False))
-    assert '<option value="invoices"' not in client.get("/cron/runs/").text
+    assert "Close &amp; count" not in client.get("/cron/runs/").text
 
 
 @pytest.mark.tier("ci")
@@ -161,7 +161,7 @@ def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -
     [
         ("state=bogus", "invalid_choice", ("“bogus”", "queued, claimed, running,")),
         ("trigger=cron", "invalid_choice", ("“cron”", "timetable, manual, chain, backfill")),
-        ("schedule=nope", None, ("No schedule", "“nope”")),
+        ("schedule=nope", None, ("“nope”", "one schedule")),
         ("node=nope", None, ("No node", "“nope”")),
         ("before=abc", "invalid", ("Before:", "number")),
         ("after=-5", "min_value", ("After:", " 0")),

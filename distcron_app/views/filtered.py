@@ -1,0 +1,86 @@
+"""The base view of pages whose filters have date pickers or take a schedule's name.
+
+A submitted form is redirected to ``since``, ``until`` and the schedule's id. Bookmarks, exports,
+bulk actions and the API therefore share one query string, which survives a rename.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar
+from urllib.parse import urlencode
+
+from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.utils.translation import gettext as _
+
+from distcron_app.forms.filters import OneScheduleFilters
+from distcron_app.forms.pickers import DateTimePicker
+from distcron_app.queries import schedule_names
+from distcron_app.queries.schedule_search import search_schedules
+from distcron_app.views.page import Page
+from distcron_app.views.suggestions import suggestions
+
+_MAX_CANDIDATES = 10
+_MAX_NAME_LENGTH = 200
+
+
+class FilteredPage(Page):
+    # The parameter that takes the id of a schedule that was entered by name.
+    schedule_parameter: ClassVar[str] = "schedule"
+
+    def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponseBase:
+        if not self.is_poll and (changes := self._picked_times() | self._named_schedule()):
+            response = HttpResponseRedirect("?")
+            # The constructor refuses the long URL of a long search.
+            response["Location"] = self._url_with(changes)
+            return response
+        return super().get(request, **kwargs)
+
+    def filter_context(self, form: OneScheduleFilters) -> dict[str, Any]:
+        """Put the schedule's name in the form, and return the suggestions for its fields."""
+        if self.is_poll:
+            return {}
+        if form.has_error("schedule"):
+            text = form["schedule"].data.replace("\0", "")[:_MAX_NAME_LENGTH]
+            del form.errors["schedule"]
+            message = _("“%s” does not identify one schedule. Check the name, or enter a key.")
+            form.add_error("schedule", message % text)
+            return suggestions(self) | {"candidates": self._candidates(text)}
+        if pk := form.selected_id():
+            form.show_schedule(schedule_names.unambiguous_name(self._visible_name(pk), pk))
+        return suggestions(self)
+
+    def _picked_times(self) -> dict[str, str]:
+        query = self.request.GET
+        changes: dict[str, str] = {}
+        for name in ("since", "until"):
+            day, at = f"{name}_date", f"{name}_time"
+            # A time without a date is left for the form to refuse.
+            if day in query and (query[day] or not query.get(at)):
+                value = DateTimePicker().value_from_datadict(query, None, name)
+                changes |= {name: value, day: "", at: ""}
+        return changes
+
+    def _named_schedule(self) -> dict[str, str]:
+        pk = schedule_names.id_of_name(self.request.GET.get("schedule", "").strip())
+        return self._selecting(pk) if pk else {}
+
+    def _selecting(self, schedule_id: int) -> dict[str, str]:
+        return {"schedule": "", self.schedule_parameter: str(schedule_id)}
+
+    def _url_with(self, changes: dict[str, str]) -> str:
+        query = dict(self.request.GET.lists()) | {name: [each] for name, each in changes.items()}
+        pairs = [(name, each) for name, values in query.items() for each in values if each]
+        return f"?{urlencode(pairs)}"
+
+    def _candidates(self, text: str) -> list[tuple[str, str, str]]:
+        """Return the name, key and filter URL of the schedules that the text may mean."""
+        if not self.request.user.has_perm("distcron.view_schedule"):
+            return []
+        rows = search_schedules(text).values_list("name", "key", "pk")[:_MAX_CANDIDATES]
+        return [(name, key, self._url_with(self._selecting(pk))) for name, key, pk in rows]
+
+    def _visible_name(self, schedule_id: int) -> str:
+        may = self.request.user.has_perm
+        if may("distcron.view_schedule") and (name := schedule_names.current_name(schedule_id)):
+            return name
+        return schedule_names.name_in_history(schedule_id) if may("distcron.view_run") else ""

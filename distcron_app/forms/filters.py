@@ -369,7 +369,7 @@ class CalendarFilters(OneScheduleFilters):
             return None
         schedule = Schedule.objects.filter(pk=_find_id(value) or 0).first()
         if schedule is None:
-            raise ValidationError(_("No schedule has this id or key: “%s”.") % value)
+            raise _unknown_key(value)
         return schedule
 
     def selected_id(self) -> int | None:

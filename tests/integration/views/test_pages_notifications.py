@@ -98,7 +98,7 @@ def test_filters_narrow_the_list(reader: Client, query: str, recipients: list[st
 def test_an_unknown_schedule_is_named(reader: Client) -> None:
     answer = reader.get(f"{PATH}?schedule=nope")
     assert answer.status_code == 400
-    assert "key “nope”" in answer.text
+    assert "“nope” does not identify" in answer.text
 
 
 @pytest.mark.tier("ci")

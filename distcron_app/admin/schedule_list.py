@@ -273,7 +273,9 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         time = display.instant(at, display.display_zone(schedule), has_zone=False)
         if schedule.state == Schedule.State.ACTIVE:
             return time
-        state = _with_note(display.state(schedule), translate_reason(schedule.state_reason))
+        reason = translate_reason(schedule.state_reason)
+        is_obvious = reason == Schedule.EXHAUSTED_REASON
+        state = _with_note(display.state(schedule), "" if is_obvious else reason)
         return format_html("{} <div>{}</div>", state, time) if at else state
 
     # --- columns that a subclass can add ---

@@ -39,7 +39,7 @@ class DistcronConfig(AppConfig):
         super().__init__(app_name, app_module)
         if sys.argv[1:2] == ["runscheduler"]:
             # Django has yet to load the models and the other apps, which can take seconds.
-            from distcron_app.early_signals import exit_on_stop_signals
+            from distcron_app.stop_signals import exit_on_stop_signals
 
             exit_on_stop_signals(only_if_discarded=True)
         exclude_from_query_caches(self.label)

@@ -31,7 +31,7 @@ from typing import Any, Self
 import tzdata
 
 from distcron_app.lifecycle import TRANSITIONS
-from distcron_app.stop_counter import REPEAT_SECONDS
+from distcron_app.stop_signals import REPEAT_SECONDS
 from tests.services import PostgresCluster, RedisServer, TcpProxy, redis_server, wait_for
 from tests.system.checker import (
     AttemptRow,

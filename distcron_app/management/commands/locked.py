@@ -18,7 +18,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.conf.platforms import IS_POSIX
-from distcron_app.early_signals import STOP_SIGNALS
 from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import Held, NamedLock, lock
 from distcron_app.management.cli.arguments import duration
@@ -31,7 +30,7 @@ from distcron_app.management.cli.exits import (
     errors_as_exits,
 )
 from distcron_app.management.cli.watchdog import CommandWatchdog
-from distcron_app.stop_counter import StopCounter
+from distcron_app.stop_signals import STOP_SIGNALS, StopCounter
 
 # Shell conventions: exit codes for a command that cannot start, and the offset for signals.
 _NOT_FOUND, _NOT_EXECUTABLE, _SIGNALLED = 127, 126, 128

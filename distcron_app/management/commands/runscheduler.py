@@ -16,12 +16,12 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, clean_queues, consistency_errors, get_config
 from distcron_app.conf.platforms import IS_POSIX
-from distcron_app.early_signals import exit_on_stop_signals
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import run_if_worker
+from distcron_app.stop_signals import exit_on_stop_signals
 
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:

@@ -19,10 +19,9 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from distcron_app.clock import Clock
-from distcron_app.early_signals import STOP_SIGNALS, exit_now
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.stop_counter import StopCounter
+from distcron_app.stop_signals import STOP_SIGNALS, StopCounter, exit_now
 
 EXIT_BROKEN = 1
 EXIT_DRAIN_TIMEOUT = 3

@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app.clock import Clock
 from distcron_app.management.cli.progress import defer_interrupt
-from distcron_app.stop_counter import StopCounter
+from distcron_app.stop_signals import StopCounter
 
 
 @pytest.fixture

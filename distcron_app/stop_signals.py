@@ -18,6 +18,8 @@ from typing import NoReturn
 from distcron_app.clock import Clock
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+EXIT_DRAIN_TIMEOUT = 3
+EXIT_INTERRUPTED = 130
 # Longer than the 0.2 s by which uv delays a SIGINT, and too short to read a message and react.
 REPEAT_SECONDS = 0.5
 

@@ -14,12 +14,12 @@ from distcron_app.database.failures import is_outage
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.models import Run
 from distcron_app.scheduler.liveness.health import NodeHealth
-from distcron_app.scheduler.liveness.watchdog import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.runs.attempts import killed_after_timeout, log_failure
 from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import ProcessPool
+from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 
 # After the drain period, a node has this long to stop its jobs and to record that. With the default
 # drain period, it is gone 5 s before the stop timeout in the deployment files.

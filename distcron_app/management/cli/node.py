@@ -7,6 +7,7 @@ import gc
 import io
 import os
 import platform
+import sys
 from collections.abc import Callable
 from typing import Any, TextIO, cast
 
@@ -36,10 +37,10 @@ from distcron_app.locks import (
     level_problem,
     pooling_problem,
 )
-from distcron_app.management.cli import reloader
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.width import encodable
+from distcron_app.management.parent import lifeline
 from distcron_app.models import Schedule
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
@@ -52,6 +53,7 @@ from distcron_app.scheduler.workers import PoolBroken, ProcessPool
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.scheduler.workers.startup import start_workers
+from distcron_app.transfer.sync import sync_after_migrate
 
 
 def run(
@@ -138,8 +140,12 @@ def _run_loop(
         create = functools.partial(OneShotScheduler, time_limit_seconds=limit)
     try:
         limit_connections()
-        if reloader.is_child():
-            reloader.prepare_node()
+        if options.get("parent_pipe") is not None:
+            lifeline.stop_when_closed(options["parent_pipe"])
+        if options.get("reload"):
+            sync_after_migrate(
+                using=DEFAULT_DB_ALIAS, verbosity=1, stdout=sys.stderr, actor="runscheduler"
+            )
         banner = JsonConsole(io.StringIO()) if is_quiet(options) else console
         print_banner(banner, config, get_backend(config))
         if options.get("once") and not config.trigger_interval_seconds:

@@ -1,4 +1,4 @@
-"""Kills the command of ``manage.py locked`` when the process that holds its lock dies.
+"""Kills the command of ``locked`` or ``runscheduler --with`` when the process that holds it dies.
 
 The holder runs this file as a script and keeps a pipe to it. The kernel closes the pipe however
 the holder ends. The script imports only the standard library, so that it starts in milliseconds.

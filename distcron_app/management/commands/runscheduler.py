@@ -25,20 +25,26 @@ from distcron_app.stop_signals import exit_on_stop_signals
 
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:
-    from distcron_app.management.cli import arguments, node, reloader
+    from distcron_app.management.cli import arguments, node
+    from distcron_app.management.parent import launch, lifeline, posix, sources
 else:
     arguments = deferred("distcron_app.management.cli.arguments")
     node = deferred("distcron_app.management.cli.node")
-    reloader = deferred("distcron_app.management.cli.reloader")
+    launch = deferred("distcron_app.management.parent.launch")
+    lifeline = deferred("distcron_app.management.parent.lifeline")
+    posix = deferred("distcron_app.management.parent.posix")
+    sources = deferred("distcron_app.management.parent.sources")
 
 EXIT_USAGE = 2
+_RELOAD_DRAIN_SECONDS = 2.0
 
 EXAMPLES = """
   python manage.py runscheduler
   python manage.py runscheduler --fresh
   python manage.py runscheduler --processes 4 --threads 8 --log json
   python manage.py runscheduler --queues default,reports
-  python manage.py runscheduler --reload
+  python manage.py runscheduler --fresh --with "gunicorn mysite.wsgi"
+  python manage.py runscheduler --reload --with "python manage.py runserver"
   python manage.py runscheduler --once --time-limit 4m
 """
 
@@ -104,6 +110,13 @@ class Command(BaseCommand):
             help=_("for development: restart and sync schedules when Python files change"),
         )
         parser.add_argument(
+            "--with",
+            action="append",
+            dest="servers",
+            metavar="COMMAND",
+            help=_("also run this web server, without a shell, and exit with its code if it exits"),
+        )
+        parser.add_argument(
             "--once",
             action="store_true",
             help=_("run what is due, do the housekeeping and exit; add -v 0 to log only problems"),
@@ -117,16 +130,23 @@ class Command(BaseCommand):
 
     def execute(self, *args: Any, **options: Any) -> str | None:
         exit_on_stop_signals(only_if_discarded=not self._owns_process)
-        self._is_quiet = node.is_quiet(options)
+        if options.get("once") and options.get("servers"):
+            message = _("--once and --with cannot be used together.")
+            raise CommandError(message, returncode=EXIT_USAGE)
         if options.get("once") and options.get("reload"):
             message = _("--once and --reload cannot be used together.")
             raise CommandError(message, returncode=EXIT_USAGE)
         if options.get("time_limit") and not options.get("once"):
             raise CommandError(_("--time-limit requires --once."), returncode=EXIT_USAGE)
-        if options.get("reload") and not reloader.is_child():
-            # The node runs them, and is restarted once they are fixed.
+        options["parent_pipe"] = lifeline.take()
+        if _is_parent(options):
+            # The node runs them, and is restarted until they pass.
             options["skip_checks"] = True
-        elif IS_POSIX and self._writes_to_standard_streams(options):
+            return super().execute(*args, **options)
+        if options.get("servers"):
+            posix.ignore_hangups()  # SIGHUP is for the server, even if every process gets it.
+        self._is_quiet = node.is_quiet(options)
+        if IS_POSIX and self._writes_to_standard_streams(options):
             with self._relayed_log(options):
                 return super().execute(*args, **options)
         return super().execute(*args, **options)
@@ -147,11 +167,9 @@ class Command(BaseCommand):
         if not IS_POSIX:
             message = _("%s is not supported on Windows. Use Linux, macOS or WSL.")
             raise CommandError(message % "runscheduler")
-        if options.get("reload") and not reloader.is_child():
-            if not self._from_command_line:
-                message = _("--reload only works from the command line.")
-                raise CommandError(message, returncode=EXIT_USAGE)
-            raise SystemExit(reloader.Reloader(lambda text: self.stderr.write(text, str)).run())
+        if _is_parent(options):
+            code = self._run_site(options) if options.get("servers") else self._run_reloader()
+            raise SystemExit(code)
         config = _config(options)
         console = (
             self._log if self._relay else node.create_console(self.stdout, options, config.label)
@@ -166,6 +184,30 @@ class Command(BaseCommand):
         )
         if code:
             raise SystemExit(code)
+
+    def _run_reloader(self) -> int:
+        if not self._from_command_line:
+            message = _("--reload only works from the command line.")
+            raise CommandError(message, returncode=EXIT_USAGE)
+        return launch.run_reloader(self._watch_sources())
+
+    def _run_site(self, options: dict[str, Any]) -> int:
+        if not self._owns_process:
+            message = _("--with only works from the command line.")
+            raise CommandError(message, returncode=EXIT_USAGE)
+        try:
+            server = launch.parse_server(options["servers"])
+        except ValueError as error:
+            raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
+        name = options["name"] or ""
+        # Invalid options are refused here. Invalid settings stop only the node.
+        with contextlib.suppress(ConfigurationError):
+            name = _config(options).label
+        watcher = self._watch_sources() if options["reload"] else None
+        return launch.run_site(server, watcher, as_json=options["log"] == "json", node_name=name)
+
+    def _watch_sources(self) -> sources.SourceWatcher:
+        return sources.SourceWatcher(lambda text: self.stderr.write(text, str))
 
     @property
     def _owns_process(self) -> bool:
@@ -195,6 +237,12 @@ class Command(BaseCommand):
             else:
                 relay.close(is_exiting=False)
                 self.stderr, self._relay = stderr, None
+
+
+def _is_parent(options: dict[str, Any]) -> bool:
+    """Return whether the node is to run in a child, which repeats this command line."""
+    needs_parent = options.get("reload") or options.get("servers")
+    return bool(needs_parent) and options.get("parent_pipe") is None
 
 
 def _count(text: str) -> int:
@@ -245,7 +293,7 @@ def _config(options: dict[str, Any]) -> Config:
         "worker_start_method": "fresh" if options.get("fresh") else None,
     }
     if options.get("reload") and options["drain_seconds"] is None:
-        overrides["drain_seconds"] = reloader.DRAIN_SECONDS
+        overrides["drain_seconds"] = _RELOAD_DRAIN_SECONDS
     config = dataclasses.replace(
         get_config(), **{key: value for key, value in overrides.items() if value is not None}
     )

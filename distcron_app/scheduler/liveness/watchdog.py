@@ -21,12 +21,16 @@ from typing import Any, Self
 from distcron_app.clock import Clock
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.stop_signals import STOP_SIGNALS, StopCounter, exit_now
+from distcron_app.stop_signals import (
+    EXIT_DRAIN_TIMEOUT,
+    EXIT_INTERRUPTED,
+    STOP_SIGNALS,
+    StopCounter,
+    exit_now,
+)
 
 EXIT_BROKEN = 1
-EXIT_DRAIN_TIMEOUT = 3
 EXIT_DEPENDENCY_DOWN = 6
-EXIT_INTERRUPTED = 130
 
 HANG_SECONDS = 50.0
 # After a second signal, the main thread has this long to record the runs that it cuts off.

@@ -3,7 +3,7 @@
 import pytest
 from django.core.management import CommandError, call_command
 
-from distcron_app.management.cli import reloader
+from distcron_app.management.parent import sources
 
 
 def test_watches_only_project_code(tmp_path, settings):
@@ -14,8 +14,8 @@ def test_watches_only_project_code(tmp_path, settings):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).touch()
     (tmp_path / "dangling.py").symlink_to("missing")
-    assert set(reloader.snapshot([tmp_path])) == {str(tmp_path / name) for name in watched}
-    roots = reloader.source_roots()
+    assert set(sources.snapshot([tmp_path])) == {str(tmp_path / name) for name in watched}
+    roots = sources.source_roots()
     assert tmp_path in roots
     assert not any("site-packages" in root.parts for root in roots)
 

@@ -1,0 +1,33 @@
+"""The parent's events, in the two formats of the node's log."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import sys
+
+from distcron_app.clock import Clock
+from distcron_app.management.parent import posix
+
+_SYMBOLS = {"warning": "⚠", "error": "✖"}
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ParentLog:
+    """``messages`` has the template of each event, translated while Django was still loaded."""
+
+    messages: dict[str, str]
+    as_json: bool
+    node_name: str
+
+    def __call__(self, level: str, event: str, **fields: object) -> None:
+        now = Clock().now()
+        if self.as_json:
+            at = now.isoformat(timespec="microseconds")
+            entry = {"at": at, "event": event, "level": level, "severity": level}
+            line = json.dumps({**entry, "node": None, "node_name": self.node_name, **fields})
+        else:
+            # Django has put TIME_ZONE in the environment.
+            at = now.astimezone().replace(tzinfo=None).isoformat(" ", "milliseconds")
+            line = f"{at} {level.upper():<7} {_SYMBOLS[level]} {self.messages[event] % fields}"
+        posix.write_if_possible(1, f"{line}\n".encode(sys.stdout.encoding, "replace"))

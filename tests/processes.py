@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 from pathlib import Path
 
@@ -16,6 +17,16 @@ def is_running(pid):
         return state_of(pid) not in "ZX"  # X while its parent reaps it
     except OSError:
         return False
+
+
+def working_in(directory):
+    """Return the processes that work in a test's directory, orphans included."""
+    found = set()
+    for link in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if (link / "cwd").readlink() == directory:
+                found.add(int(link.name))
+    return found
 
 
 # Runs a command as in a container. Its only child is process 1, whose exit code it passes on.

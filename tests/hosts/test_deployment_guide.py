@@ -4,7 +4,6 @@ Only paths, addresses, the user and the host name are replaced. The open-file li
 if this machine's hard limit is below it.
 """
 
-import contextlib
 import getpass
 import http.client
 import json
@@ -34,7 +33,6 @@ from tests.docs import ROOT, code_blocks, example
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT
 from tests.hosts.web import PASSWORD, Browser, Document, create_admin, is_listening, serve
-from tests.processes import AS_PROCESS_1, may_unshare
 from tests.services import HOST, free_port
 
 GUIDE = "docs/how-to/deployment.md"
@@ -110,7 +108,6 @@ def localize(host, text, ports=None):
         "/srv/mysite": str(host.path),
         "/var/log/supervisor": str(host.path),
         "/etc/ssl/mysite": f"{host.path}/tls",
-        "/tmp/supervisor": f"{host.path}/supervisor",
         "/tmp/alive": f"{host.path}/alive",
         "user=mysite": f"user={getpass.getuser()}",
         "mysite.example.org": HOST,
@@ -251,82 +248,6 @@ def test_procfile_migrates_serves_and_drains_under_honcho(host):
     group = os.getpgid(node_pid(host))
     assert_drains(host, lambda: os.killpg(group, signal.SIGTERM))
     honcho.popen.wait(TIMEOUT)
-
-
-SLOW_VIEW = """
-    from django.http import HttpResponse
-
-    def slow(request):
-        import pathlib, time
-        pathlib.Path("requested").touch()
-        while not pathlib.Path("finish").exists():
-            time.sleep(0.05)
-        return HttpResponse("finished")
-
-    urlpatterns.append(path("slow", slow))
-"""
-
-
-def start_container(host):
-    """Return the process and gunicorn's port. Without PID namespaces, tini is not process 1."""
-    port = free_port()
-    host.write("container.conf", localize(host, snippet("ini", "; container"), {"8000": str(port)}))
-    command = json.loads(snippet("dockerfile").partition("CMD")[2])
-    # As in a container, the output is a pipe: Supervisor opens /dev/stdout again.
-    piped = ("bash", "-c", 'exec "$@" > >(cat) 2>&1', "bash")
-    return host.spawn(*piped, *(AS_PROCESS_1 if may_unshare() else ()), *command), port
-
-
-def descendant(pid, prefix):
-    """Return the oldest process below ``pid`` whose command line matches, as this test sees it."""
-    if re.match(prefix, Path(f"/proc/{pid}/cmdline").read_text()):
-        return int(pid)
-    found = (
-        descendant(each, prefix)
-        for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    )
-    return next(filter(None, found), None)
-
-
-@pytest.mark.parametrize(
-    ("target", "signum", "code"),
-    [
-        ("tini", signal.SIGTERM, 0),
-        (".*gunicorn", signal.SIGKILL, 137),
-        (".*runscheduler", signal.SIGKILL, 137),
-    ],
-)
-def test_one_container_drains_what_is_left_and_exits(host, target, signum, code):
-    host.append("mysite/urls.py", SLOW_VIEW)
-    host.manage("migrate")
-    container, port = start_container(host)
-    host.wait_for(lambda: is_listening(port), "gunicorn")
-    node_pid(host)
-    with contextlib.closing(http.client.HTTPConnection(HOST, port, TIMEOUT)) as client:
-        client.request("GET", "/slow")
-        host.wait_for((host.path / "requested").exists, "the request")
-
-        def stop():
-            os.kill(descendant(container.pid, target), signum)
-            if "gunicorn" not in target:
-                host.wait_for(lambda: "Handling signal: term" in container.output, "the web drain")
-
-        if "runscheduler" in target:
-            stop()
-            (host.path / "finish").touch()
-        else:
-            assert_drains(host, stop)
-        if "gunicorn" not in target:
-            assert client.getresponse().read() == b"finished"
-    assert container.popen.wait(TIMEOUT) == code
-    if code:
-        assert "(terminated by SIGKILL; not expected)" in container.output
-
-
-def test_one_container_exits_if_the_node_cannot_start(host):
-    container, _port = start_container(host)
-    assert container.popen.wait(TIMEOUT) == 137
-    assert "exited: scheduler (exit status 6; not expected)" in container.output
 
 
 def test_crontab_line_runs_a_job_and_gives_cron_nothing_to_mail(host):

@@ -17,7 +17,7 @@ PATHS = {"settings.py": "mysite/settings.py", "urls.py": "mysite/urls.py"}
 PLACEHOLDER = "/path/to/distcron"
 # The rest of each page is about this repository, or about other hosts.
 STARTS = {"README.md": "## Your first job", "docs/quickstart.md": "## Install"}
-ENDS = {"README.md": "Continue with", "docs/quickstart.md": "## Add more hosts"}
+ENDS = {"README.md": "Continue with", "docs/quickstart.md": "## Start the site"}
 
 
 @pytest.fixture(scope="module", params=["wheel", "path", "git"])

@@ -1,15 +1,14 @@
 """``runscheduler --reload`` in a new project with default settings."""
 
-import contextlib
 import os
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from tests.docs import ROOT
+from tests.processes import working_in
 from tests.services import wait_for
 
 JOBS = """
@@ -63,13 +62,7 @@ class Project:
         wait_for((self.path / name).exists, 120, name)
 
     def processes(self):
-        """Return the processes that work in the project's directory, orphans included."""
-        found = set()
-        for link in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):
-                if (link / "cwd").readlink() == self.path:
-                    found.add(int(link.name))
-        return found
+        return working_in(self.path)
 
 
 @pytest.fixture

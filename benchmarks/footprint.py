@@ -110,6 +110,9 @@ def measure_small_site(
             if system is FRESH:
                 what = f"idle fresh node: {label}"
                 goals.append(ratio_target("a web process", what, [used], [web], limit, unit="MB"))
+                parent = small_site.parent_memory(project, system.programs[0])
+                tables["parent_mb"][label][name] = round(parent, 2)
+                goals.append(target(f"parent of --with: {label}", [parent], 15, unit="MB"))
     project = host_project(FRESH, server, cache)
     migrate(project, server)
     delays = small_site.start_delays(project, FRESH.programs[0], rounds)

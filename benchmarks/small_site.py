@@ -6,6 +6,8 @@ Memory is ``Pss_Anon``, relative to a web process of the same project and schedu
 from __future__ import annotations
 
 import re
+import shlex
+import sys
 import tempfile
 import time
 from collections.abc import Sequence
@@ -30,8 +32,21 @@ def idle_memory(
             _scheduled_delay(project)
         time.sleep(settle)
         project.check()
-        web, *others = map(_anonymous_mb, project.pids)
+        web, *others = [_anonymous_mb(process_tree(pid)) for pid in project.pids]
     return sum(others), web
+
+
+def parent_memory(project: Peer, node: list[str]) -> float:
+    """Return the megabytes that ``--with`` adds: the parent and the server's watchdog."""
+    with project.running([*node, "--with", shlex.join([sys.executable, *_WEB])]):
+        _scheduled_delay(project)
+        added = [project.pid]
+        for pid in process_tree(project.pid):
+            if "watchdog.py" in Path(f"/proc/{pid}/cmdline").read_text():
+                added.append(pid)
+        megabytes = _anonymous_mb(added)
+        project.stop()
+    return megabytes
 
 
 def start_delays(project: Peer, node: list[str], rounds: int) -> tuple[list[float], list[float]]:
@@ -63,6 +78,6 @@ def _scheduled_delay(project: Peer) -> float:
         return float(file.read()) - due
 
 
-def _anonymous_mb(pid: int) -> float:
-    text = "".join(Path(f"/proc/{each}/smaps_rollup").read_text() for each in process_tree(pid))
+def _anonymous_mb(pids: Sequence[int]) -> float:
+    text = "".join(Path(f"/proc/{each}/smaps_rollup").read_text() for each in pids)
     return sum(map(int, re.findall(r"Pss_Anon:\s*(\d+)", text))) * 1024 / 1e6

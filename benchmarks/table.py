@@ -240,6 +240,9 @@ def _footprint(result: Result) -> str:
         header = ["Idle memory (× a web process)", *next(iter(ratios.values()))]
         rows = [(project, *row.values()) for project, row in ratios.items()]
         text = text.rstrip() + _table(header, rows)
+        if parents := site.get("parent_mb"):
+            rows = [(project, *row.values()) for project, row in parents.items()]
+            text = text.rstrip() + _table(["Project", "Parent process of `--with` (MB)"], rows)
     return text
 
 

@@ -34,7 +34,7 @@ _ADVANCED_CLASS = "distcron-advanced"
 _HIDDEN = ("seen_version", "idempotency_key")
 _JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
 _HOLIDAYS = ("calendar", "calendar_action")
-_TIMING = ("kind", *controls.ROWS, "ends", *END_FIELDS, "timezone", *_HOLIDAYS)
+_TIMING = ("kind", *controls.ROWS, "starts_at", "ends", *END_FIELDS, "timezone", *_HOLIDAYS)
 _RETRIES = (
     "max_attempts",
     ("backoff", "backoff_delays"),
@@ -86,8 +86,8 @@ _ADVANCED = (
         ("total_timeout_seconds", "kill_grace_seconds", "isolation", "memory_limit_mb"),
     ),
     (
-        gettext_lazy("Start date, start jitter and DST"),
-        ("starts_at", "spread_seconds", "spread_by", "spread_key", "gap", "fold"),
+        gettext_lazy("Start jitter and DST"),
+        ("spread_seconds", "spread_by", "spread_key", "gap", "fold"),
     ),
     (
         gettext_lazy("Owner, queue and retention"),
@@ -129,7 +129,7 @@ def editable(schedule: Schedule | None) -> list[Any]:
 def readable(schedule: Schedule) -> list[Any]:
     """Return the read-only fieldsets, without the fields that have their default."""
     names = [name for _title, fields in (*_POLICIES, *_ADVANCED) for name in _names(fields)]
-    customized = list(_non_default(schedule, [*END_FIELDS, *_HOLIDAYS, *names]))
+    customized = list(_non_default(schedule, ["starts_at", *END_FIELDS, *_HOLIDAYS, *names]))
     settings = {"fields": customized, "description": describe_retries(schedule)}
     return [
         (_("Job"), {"fields": ["name", "key", "job_shown", "arguments_shown"]}),

@@ -233,12 +233,14 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     @admin.display(description=gettext_lazy("name"), ordering="name")
     def name_listed(self, schedule: Schedule) -> SafeString:
-        zone = "" if schedule.timezone == settings.TIME_ZONE else schedule.timezone
+        words, zone = schedule.in_words(), schedule.timezone
+        if zone == settings.TIME_ZONE or zone in words:
+            zone = ""
         return format_html(
             '<strong>{name}</strong> <span class="distcron-quiet distcron-timing">'
             '<span title="{words}">{words}</span>{zone}</span>',
             name=schedule.name,
-            words=schedule.in_words(),
+            words=words,
             zone=zone and format_html(" <span>· {}</span>", zone),
         )
 

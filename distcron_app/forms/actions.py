@@ -142,7 +142,11 @@ class PauseForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _("Leave blank to pause until resumed manually."))
+        note = _(
+            "A run that is due at exactly this time still falls within the pause. "
+            "Leave blank to pause until resumed manually."
+        )
+        fields["until"].set_zone(self.zone, note)
 
 
 class ResumeForm(ActionForm):

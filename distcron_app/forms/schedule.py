@@ -287,7 +287,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         text = _("Select none to use the project setting (%s).") % (
             ", ".join(labels) or _("no events")
         )
-        self.fields["notify_on"].help_text = text
+        timing = _("A run counts as failed only after its last retry.")
+        self.fields["notify_on"].help_text = f"{timing} {text}"
 
     def _may_use(self, job: registry.Job) -> bool:
         return not job.permission or self.user is None or self.user.has_perm(job.permission)

@@ -117,7 +117,9 @@ class TimingForm(EndingRepeatForm):
         help_texts = {
             "interval_seconds": "",
             "calendar_date": "",
-            "starts_at": gettext_lazy("A date alone means the start of that day."),
+            "starts_at": gettext_lazy(
+                "Leave blank to start now. A date alone means the start of that day."
+            ),
             "ends_at": gettext_lazy("A date alone includes that whole day."),
             "calendar": gettext_lazy(
                 "Defines holidays and working days. Without one, working days are Monday to Friday."

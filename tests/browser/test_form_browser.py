@@ -190,7 +190,7 @@ def test_preview_marks_both_dst_transitions_according_to_the_policy(sign_in: Sig
     page.fill("#id_timezone", "America/New_York")
     expect(page.locator("[data-part=clock]")).to_contain_text(re.compile("E[SD]T, UTC−[45], now"))
     page.locator(".dc-more > summary").click()
-    page.get_by_text("Start date, start jitter").click()
+    page.get_by_text("Start jitter and DST").click()
     page.fill("#id_starts_at", "2055-03-14")
     first = region.locator("tbody tr").first
     expect(first).to_contain_text(re.compile(r"02:30 .*not exist.* 14 March 2055"))

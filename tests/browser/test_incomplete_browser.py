@@ -94,10 +94,10 @@ def test_every_input_of_the_other_pages(
 def test_an_input_in_a_closed_section_is_shown(page: Page) -> None:
     page.goto(url(make_schedule()))
     page.evaluate(OPEN, True)
-    page.locator("#id_starts_at").press_sequentially("0301")
+    page.locator("#id_keep_days").press_sequentially("3e")
     page.evaluate(OPEN, False)
     page.press("#id_name", "Enter")
-    expect(page.locator("#id_starts_at")).to_be_focused()
+    expect(page.locator("#id_keep_days")).to_be_focused()
 
 
 def test_the_preview_keeps_a_half_typed_argument_and_other_choices_are_ignored(

@@ -67,8 +67,6 @@ def test_more_times_and_dates_without_a_time(page: Page) -> None:
     page.get_by_label("Also at").nth(1).fill("12:00")
     page.get_by_label("Ends").select_option(label="On a date")
     page.get_by_label("End date").press_sequentially("03/01/2090")
-    page.locator(".dc-more > summary").click()
-    page.get_by_text("Start date, start jitter").click()
     page.locator("#id_starts_at").press_sequentially("03/01/2090")
     save_and_list_runs(page)
     schedule = Schedule.objects.get(key="payroll")

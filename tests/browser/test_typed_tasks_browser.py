@@ -10,7 +10,7 @@ from playwright.sync_api import Page, expect
 
 from distcron_app.models import Schedule
 from tests.browser.conftest import SignIn
-from tests.factories import make_schedule
+from tests.factories import make_run, make_schedule
 from tests.integration.admin.form_data import url
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -69,6 +69,15 @@ def test_an_end_date_fits_on_a_narrow_schedule_page(page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 780})
     page.goto(schedule.get_absolute_url())
     assert page.evaluate("document.documentElement.scrollWidth") == 360
+
+
+def test_the_times_of_another_year_fit_on_a_narrow_run_page(page: Page) -> None:
+    at = datetime(2020, 12, 28, 10, 0, 6, tzinfo=UTC)
+    run = make_run(due_at=at, claimed_at=at, started_at=at, finished_at=at)
+    page.set_viewport_size({"width": 360, "height": 780})
+    page.goto(run.get_absolute_url())
+    steps = page.locator(".dc-steps dd")
+    assert set(steps.evaluate_all("all => all.map(x => x.scrollWidth - x.clientWidth)")) == {0}
 
 
 def test_a_suggested_fix_fills_in_all_times(page: Page) -> None:

@@ -114,7 +114,9 @@ class RepeatForm(PartialModelForm):
     )
     period_weekdays = _Days(_ON, _WEEKDAYS, initial=[1, 2, 3, 4, 5])
     days_frequency = _select(
-        _FREQUENCY, {controls.EACH: _("Every day"), controls.FEW: _("Every few days")}
+        _FREQUENCY,
+        {controls.EACH: _("Every day"), controls.FEW: _("Every few days")},
+        help_text=_("For certain days of the week, select “Weekly”."),
     )
     weeks_frequency = _select(
         _FREQUENCY, {controls.EACH: _("Every week"), controls.FEW: _("Every 2 or more weeks")}

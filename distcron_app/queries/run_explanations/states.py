@@ -209,6 +209,12 @@ def describe_cancellation(run: Run) -> str:
     return _("Cancellation requested: %s.") % _translate_cause(run.cancel_cause)
 
 
+def cancellation_reason(run: Run) -> str:
+    """Return the reason that a user gave for cancelling the run, or ""."""
+    cancellation = _CANCELLED_BY.fullmatch(run.cancel_cause)
+    return cancellation["why"] if cancellation else ""
+
+
 def describe_trigger(run: Run) -> str:
     """Describe who triggered a manual or backfill run. Return "" for other runs."""
     who = {"who": escape_control_characters(run.triggered_by) or _("an unknown user")}

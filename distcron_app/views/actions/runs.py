@@ -17,6 +17,7 @@ from distcron_app.models import Run
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
+from distcron_app.queries.run_explanations.states import cancellation_reason
 from distcron_app.queries.run_explanations.stopping import forced_stop_refusal, kill_grace_seconds
 from distcron_app.queries.selections import count_runs
 from distcron_app.timetable.text.phrases import group_digits
@@ -60,6 +61,9 @@ class ForceStop(_RunActionView):
     action = actions.FORCE_STOP
     template = "distcron_app/actions/force_stop.html"
     is_destructive = True
+
+    def form_kwargs(self) -> dict[str, Any]:
+        return {"initial": {"reason": cancellation_reason(self.target)}}
 
     def confirmation_context(self) -> dict[str, Any]:
         refusal = forced_stop_refusal(self.target, self.membership.now)

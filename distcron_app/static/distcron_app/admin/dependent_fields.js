@@ -11,11 +11,13 @@ const isSet = (name) => !["", "0"].includes(value(name));
 const hasRetries = () => isSet("max_attempts") && value("max_attempts") !== "1";
 const hasTimeout = () => isSet("run_timeout_seconds") || isSet("total_timeout_seconds");
 const isScheduled = () => value("kind") !== "manual";
+const hasOwnStart = () => value("kind") === "once" || value(`${value("kind")}_frequency`) === "few";
 const followsLocalTime = () =>
   value("kind") === "interval" ? value("interval_frequency") === "period" : isScheduled() && value("kind") !== "once";
 
 // The condition for showing each row, by its first field.
 const CONDITIONS = {
+  starts_at_date: () => isSet("starts_at_date") || isSet("starts_at_time") || (isScheduled() && !hasOwnStart()),
   backoff: hasRetries,
   backoff_longest_seconds: hasRetries,
   backoff_jitter: hasRetries,

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import messages
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import (
@@ -159,7 +160,7 @@ class _ConfirmationPage:
     @functools.cached_property
     def return_url(self) -> str:
         """Return the page on which the action was started, with its filters, if it is known."""
-        if self.request.path == _list_url(self.site):
+        if ACTION_CHECKBOX_NAME in self.request.POST:  # the list's own form
             return self.request.get_full_path()
         return self.model_admin.return_url(self.request)
 

@@ -87,8 +87,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         rows = entries.values("calendar").annotate(
             count=models.Count("pk"), length=models.Sum(length)
         )
-        visible = visible_rows(self.admin_site, request, Schedule)
-        schedules = visible.filter(calendar=models.OuterRef("pk")).order_by()
+        schedules = Schedule.objects.filter(calendar=models.OuterRef("pk")).order_by()
         used = schedules.values("calendar").annotate(count=models.Count("pk"))
         return Calendar.objects.annotate(
             entry_count=Coalesce(models.Subquery(rows.values("count")), 0),

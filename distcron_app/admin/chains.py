@@ -49,7 +49,9 @@ class KeyInput(forms.TextInput):
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
         context = super().get_context(name, value, {**(attrs or {}), "list": f"{name}-keys"})
-        keys = self.choices.queryset.values_list("key", flat=True)[:_MAX_SUGGESTIONS]
+        keys = self.choices.queryset.order_by("key").values_list("key", flat=True)[
+            :_MAX_SUGGESTIONS
+        ]
         return {**context, "keys": list(keys)}
 
 
@@ -77,7 +79,7 @@ class LinkForm(_LinkForm):
         super().__init__(*args, **options)
         if isinstance(field := self.fields.get("follower"), forms.ModelChoiceField):
             offered: Any = field.queryset
-            field.queryset = offered.filter(pk__in=self.visible_schedules.values("pk"))
+            field.queryset = self.visible_schedules.filter(pk__in=offered.values("pk"))
         if self.instance.pk:
             self.initial["follower"] = self.instance.follower
 
@@ -110,6 +112,13 @@ class LinkForm(_LinkForm):
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
     """Locks the chain graph, so that no link changes between validation and saving."""
 
+    def __init__(self, *args: Any, **options: Any) -> None:
+        """Leave out links to hidden schedules. Saving does not touch them."""
+        super().__init__(*args, **options)
+        links: Any = self.queryset
+        visible = getattr(self.form, "visible_schedules", Schedule.objects.all())
+        self.queryset = _with_visible(links, "follower", visible)
+
     def full_clean(self) -> None:
         if self.is_bound and any(form.has_changed() for form in self.forms):
             ChainGraph.lock()
@@ -126,11 +135,6 @@ class LinkInline(_Inline):
     extra = 1  # so that one can be added without JavaScript
     verbose_name = gettext_lazy("schedule")  # for "Add another schedule"
     verbose_name_plural = gettext_lazy("Chained schedules")
-
-    def get_queryset(self, request: HttpRequest) -> QuerySet[ChainLink]:
-        """Leave out links to hidden schedules. Saving does not touch them."""
-        visible = visible_rows(self.admin_site, request, self.parent_model)
-        return super().get_queryset(request).filter(follower__in=visible.values("pk"))
 
     def get_formset(self, request: HttpRequest, obj: Schedule | None = None, **options: Any) -> Any:
         # Django creates the inline for each request.
@@ -167,8 +171,8 @@ class LinkInline(_Inline):
 
 def incoming_links(schedule: Schedule, visible: QuerySet[Schedule]) -> QuerySet[ChainLink]:
     """Return the links from ``visible`` schedules to this one."""
-    links = ChainLink.objects.filter(follower=schedule, schedule__in=visible.values("pk"))
-    return links.select_related("schedule")
+    links = ChainLink.objects.filter(follower=schedule).select_related("schedule")
+    return _with_visible(links, "schedule", visible)
 
 
 def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
@@ -181,3 +185,11 @@ def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
     )
     items = format_html_join("", "<li>" + _("{} when a run {}") + "</li>", rows)
     return format_html('<ul class="distcron-runs">{}</ul>', items)
+
+
+def _with_visible(
+    links: QuerySet[ChainLink], end: str, visible: QuerySet[Schedule]
+) -> QuerySet[ChainLink]:
+    # Not a subquery, in which a project's raw SQL would no longer find the table by its name.
+    ids = list(visible.filter(pk__in=links.values(end)).values_list("pk", flat=True))
+    return links.filter(**{f"{end}__in": ids})

@@ -131,7 +131,13 @@ class RunNowForm(ActionForm):
         if isinstance(self.data, QueryDict):
             shown = self.data = self.data.copy()
             shown["job"] = job
+            # Blank JSON stands for the usual arguments, so it does not remove any.
+            is_blank = not shown.get("arguments", "").strip()
+            if is_blank:
+                shown["arguments"] = field.initial
             merge_inputs(shown, self.zone)
+            if is_blank and shown["arguments"] == field.initial:
+                shown["arguments"] = ""
         widget = field.widget = ArgumentsInput()
         widget.has_job_choice = False
         widget.panel = lambda: build_panel(shown, is_checked=self.is_bound)

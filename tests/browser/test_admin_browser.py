@@ -83,7 +83,10 @@ def test_a_schedule_takes_two_lines_between_both_sidebars(
     expect(page.locator("#nav-sidebar")).to_be_visible()
     expect(page.locator("#changelist-filter")).to_be_visible()
     lines = page.locator("#result_list tbody th").evaluate_all(LINES)
-    assert lines == [2] * Schedule.objects.count()
+    # Only Payroll's timing needs more, and it wraps instead of being cut off.
+    *others, longest = sorted(lines)
+    assert others == [2] * (Schedule.objects.count() - 1)
+    assert longest > 2
     assert page.evaluate(CUT_OFF) == []
 
 

@@ -153,7 +153,7 @@ def _copy_syntax(parser: Any, copy: argparse.ArgumentParser) -> argparse.Argumen
         names = action.option_strings or [action.dest]
         added = copy.add_argument(*names, action=_Ignore)
         added.nargs, added.required, added.metavar = action.nargs, action.required, action.metavar
-        if action.type in _PURE_TYPES:
+        if action.choices or action.type in _PURE_TYPES:
             # The choices may list a folder that is empty on this host.
             added.choices = action.choices or None
             added.type, added.default = action.type, action.default

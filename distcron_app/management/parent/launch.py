@@ -37,6 +37,8 @@ def parse_server(commands: Sequence[str]) -> list[str]:
         raise ValueError(message % syntax[0])
     if not shutil.which(words[0]):
         message = _("%r was not found or is not executable. Install it, or give its full path.")
+        if words[0] in ("manage.py", "runserver"):
+            message = _('%r is not a program. Use "python manage.py runserver".')
         raise ValueError(message % words[0])
     return words
 

@@ -131,7 +131,7 @@ class Ruled(ScheduleAdmin):
 
 class OneTeam(ScheduleAdmin):
     def get_queryset(self, request):
-        return super().get_queryset(request).exclude(owner="rivals")
+        return super().get_queryset(request).extra(where=["distcron_schedule.owner <> 'rivals'"])
 
 
 SITES = {

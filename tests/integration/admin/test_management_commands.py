@@ -184,6 +184,7 @@ def test_a_manual_run_leaves_the_commands_own_checks_to_the_node(line):
         ("--folder /mnt --limit many", "invalid int"),
         ("--file", "expected one argument"),
         ("--verbosity 9", "invalid choice"),
+        ("--case sideways", "invalid choice"),
         ("all", "required: files"),
     ],
 )

@@ -95,6 +95,16 @@ def test_a_typed_value_survives_json_that_is_refused(admin_client, edited):
     assert Run.objects.get(state="queued").arguments == {"api_key": "other", "batch": 7}
 
 
+@pytest.mark.parametrize(
+    ("typed", "arguments"),
+    [("7", {"api_key": "hunter2", "batch": 7}), ("", {"api_key": "present"})],
+)
+def test_blank_json_removes_no_argument(admin_client, typed, arguments):
+    url, values = open_form(admin_client)
+    admin_client.post(url, values | {"argument.batch": typed, "arguments": ""})
+    assert Run.objects.get(state="queued").arguments == arguments
+
+
 def test_exports_end_with_the_scheduled_time(admin_client):
     make_past_run(make_schedule(), trigger="chain", effective_at=REPEATED[0])
 

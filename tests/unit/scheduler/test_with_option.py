@@ -40,6 +40,7 @@ def test_quoted_text_is_passed_on(command, words):
         (["true && true"], "'&&' needs a shell"),
         (["DEBUG=1 true"], "'DEBUG=' needs a shell"),
         (["no-such-server x"], "'no-such-server' was not found"),
+        (["runserver"], "python manage.py runserver"),
     ],
 )
 def test_the_error_names_the_cause(commands, cause):

@@ -132,7 +132,7 @@ class RunNowForm(ActionForm):
             shown = self.data = self.data.copy()
             shown["job"] = job
             # Blank JSON stands for the usual arguments, so it does not remove any.
-            is_blank = not shown.get("arguments", "").strip()
+            is_blank = "arguments" in shown and not shown["arguments"].strip()
             if is_blank:
                 shown["arguments"] = field.initial
             merge_inputs(shown, self.zone)

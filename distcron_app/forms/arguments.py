@@ -180,6 +180,8 @@ def _merge_with_json(
     data: QueryDict, shown: dict[str, Any], edited: dict[str, Any], zone: tzinfo
 ) -> None:
     panel = build_panel({"job": data[_BUILT_FOR], "arguments": data[_DISPLAYED]})
+    if any(each.name not in data for each in panel.inputs if each.control != "check"):
+        return  # A program has posted only the JSON, so a missing checkbox was not cleared.
     rendered = {each.name: each.text for each in panel.inputs}
     posted = {each.name: _posted_text(each, data) for each in panel.inputs}
     untouched = _read_panel(shown, panel.hidden | rendered, zone)

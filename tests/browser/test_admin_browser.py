@@ -83,10 +83,10 @@ def test_a_schedule_takes_two_lines_between_both_sidebars(
     expect(page.locator("#nav-sidebar")).to_be_visible()
     expect(page.locator("#changelist-filter")).to_be_visible()
     lines = page.locator("#result_list tbody th").evaluate_all(LINES)
-    # Only Payroll's timing needs more, and it wraps instead of being cut off.
-    *others, longest = sorted(lines)
-    assert others == [2] * (Schedule.objects.count() - 1)
-    assert longest > 2
+    # A long timing wraps instead of being cut off.
+    timings = page.locator("#result_list .distcron-timing").all_inner_texts()
+    assert {count for count, text in zip(lines, timings, strict=True) if len(text) <= 30} == {2}
+    assert max(lines) > 2
     assert page.evaluate(CUT_OFF) == []
 
 

@@ -160,7 +160,11 @@ def test_an_emptied_input_leaves_the_default_to_the_job() -> None:
         ({"dry": "true", "loud": None}, {"count": 3}, {"count": 3, "dry": True, "loud": False}),
         ({"count": ""}, {"count": 1, "text": "a"}, {"text": "a"}),
         ({"count": "3"}, {"count": 3}, {"count": 3}),
-        ({"count": None}, {"count": 3}, {"count": 3}),  # a program posts only the JSON
+        (
+            {"count": None, "loud": None},
+            {"count": 3},
+            {"count": 3},
+        ),  # a program posts only the JSON
     ],
 )
 def test_edits_of_the_inputs_and_of_the_json_both_apply(typed, edited, merged) -> None:

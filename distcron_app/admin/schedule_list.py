@@ -276,7 +276,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if schedule.state == Schedule.State.ACTIVE:
             return time
         reason = translate_reason(schedule.state_reason)
-        is_obvious = reason == Schedule.EXHAUSTED_REASON
+        is_obvious = reason == str(Schedule.EXHAUSTED_REASON)
         state = _with_note(display.state(schedule), "" if is_obvious else reason)
         return format_html("{} <div>{}</div>", state, time) if at else state
 

@@ -161,7 +161,8 @@ def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> Argumen
         # The project's own catalogue may translate the summary.
         summary = _(job.summary) if job and job.summary else ""
         inputs = [*_inputs(job.parameters, arguments, is_checked)] if job else []
-    if entered is None and data.get(_BUILT_FOR) == choice:
+    is_oversized = len(data.get("arguments") or "") > _MAX_DISPLAYED_LENGTH
+    if entered is None and data.get(_BUILT_FOR) == choice and not is_oversized:
         inputs = [replace(each, text=_posted_text(each, data), problem="") for each in inputs]
     if choice == CELERY_TASK:
         inputs[0] = _task_input(inputs[0])

@@ -173,6 +173,7 @@ def test_released_code_can_insert_into_the_current_schema(release):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.parametrize("release", size([RELEASES[0], RELEASES[-1]], full=RELEASES), ids=str)
 def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
     insert_released_rows(release)
     response = client.get(reverse("distcron:api_runs"), headers=authorization(release))

@@ -195,7 +195,10 @@ def must_be_refused(values):
 
 @pytest.mark.parametrize(
     "seed",
-    [*range(30), *(pytest.param(seed, marks=pytest.mark.tier("ci")) for seed in range(30, 120))],
+    [
+        *range(30),
+        *(pytest.param(seed, marks=pytest.mark.tier("matrix")) for seed in range(30, 120)),
+    ],
 )
 def test_controls_give_the_dates_that_they_describe_and_survive_reopening(seed):
     rng = random.Random(seed)

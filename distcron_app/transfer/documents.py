@@ -138,7 +138,7 @@ def _export_calendar(calendar: Calendar) -> dict[str, Any]:
     }
 
 
-def to_yaml(document: Mapping[str, Any]) -> str:
+def to_yaml(document: Mapping[str, Any], *, unicode: bool = True) -> str:
     """Return the document as YAML. Raise ImportError where PyYAML is not installed."""
     import yaml
 
@@ -151,7 +151,9 @@ def to_yaml(document: Mapping[str, Any]) -> str:
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
     Dumper.add_representer(str, represent_text)
-    text: str = yaml.dump(document, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=100)
+    text: str = yaml.dump(
+        document, Dumper=Dumper, sort_keys=False, allow_unicode=unicode, width=100
+    )
     return text
 
 

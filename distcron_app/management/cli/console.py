@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import dataclasses
 import json
 import os
@@ -73,6 +74,8 @@ class Stream:
         self.encoding = getattr(file, "encoding", None) or "utf-8"
         if self.is_tty and not supports_utf8():
             self.encoding = "ascii"
+        # If not, as in a pipe on Windows, a document needs its own escapes to stay whole.
+        self.is_utf8 = codecs.lookup(self.encoding).name == "utf-8"
 
     def write(self, line: str, *, end: str = "\n") -> None:
         """Write a line, substituting characters that the stream cannot encode."""
@@ -195,7 +198,8 @@ class Console:
                 self.out.write(f"{label}{line}")
 
     def _write_json(self, document: dict[str, Any], *, indent: int | None = None) -> None:
-        self.out.write(json.dumps(document, indent=indent, ensure_ascii=False, default=str))
+        escapes = not self.out.is_utf8
+        self.out.write(json.dumps(document, indent=indent, ensure_ascii=escapes, default=str))
 
     def _cell(self, value: Cell | str) -> Cell:
         cell = value if isinstance(value, Cell) else Cell(value)

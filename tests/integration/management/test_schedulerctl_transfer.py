@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import signal
 import sys
@@ -11,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from django.conf import settings
+from django.core.management import call_command
 from django.test import override_settings
 
 from distcron_app import job
@@ -419,3 +422,14 @@ def test_export_falls_back_to_json_without_pyyaml(monkeypatch: pytest.MonkeyPatc
 
     assert (answer.code, answer.data) == (0, ctl("export", "--json").data)
     assert "PyYAML" in answer.error
+
+
+@pytest.mark.parametrize(("options", "load"), [([], yaml.safe_load), (["--json"], json.loads)])
+def test_an_export_to_a_stream_in_a_code_page_keeps_every_character(options, load):
+    notes = "é ✔ 日本語 🎉"
+    make_invoice_schedule(notes=notes)
+    stream = io.TextIOWrapper(io.BytesIO(), "cp1252", write_through=True)
+
+    call_command("schedulerctl", "export", *options, stdout=stream)
+
+    assert load(stream.buffer.getvalue())["schedules"][0]["notes"] == notes

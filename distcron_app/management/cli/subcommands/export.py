@@ -38,7 +38,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         console.json("export", **document)
     else:
         try:
-            text = to_yaml({"version": VERSION, **document})
+            text = to_yaml({"version": VERSION, **document}, unicode=console.out.is_utf8)
         except ImportError:
             console.info(_("PyYAML is not installed, so the export is JSON."))
             console.json("export", **document)

@@ -94,6 +94,7 @@ RENAMED = {
     },
     "locks": {"EffectLock": "TransactionLock"},
     "models": {"PERSON_FIELDS": "EDITABLE_FIELDS"},
+    "memory": {"Path": "pathlib:Path", "os": "os:", "subprocess": "subprocess:"},
     "nodes": {
         "ALONE": "SINGLE_SHARD",
         "Place": "Shard",

@@ -15,9 +15,9 @@ from typing import Any
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app.conf import get_config
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.errors import NotYet
 from distcron_app.lazy import preload
+from distcron_app.platforms import IS_POSIX
 from distcron_app.scheduler.celery.broker import TASK_NAME
 from distcron_app.scheduler.celery.consumer import Consumer
 from distcron_app.scheduler.celery.sender import Sender
@@ -30,6 +30,7 @@ _DATABASE_RETRY_SECONDS = 5.0
 # Another deployment's message returns to its queue quickly this many times, and then slowly.
 _QUICK_RETURNS, _QUICK_SECONDS, _SLOW_SECONDS = 20, 0.1, 2.0
 _SHARED_QUEUE_FIX = "Give each deployment its own broker or queue."
+_WINDOWS_FIX = "Celery does not support Windows. Empty CELERY_QUEUES to let the node run the jobs."
 
 _lock = threading.Lock()
 # By process id, because each fork registers as a separate node.
@@ -103,6 +104,8 @@ def _get_consumer() -> Consumer:
     with _lock:
         consumer = _consumers.get(os.getpid())
         if consumer is None:
+            if not IS_POSIX:
+                logger.warning("unsupported_platform fix=%s", _WINDOWS_FIX)
             consumer = Consumer(is_prefork=_is_prefork_child())
             consumer.start()
             _consumers[os.getpid()] = consumer

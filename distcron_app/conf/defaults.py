@@ -11,11 +11,11 @@ from django.conf import settings
 
 from distcron_app import compat
 from distcron_app.conf.channels import Channel
-from distcron_app.conf.platforms import user_id
 from distcron_app.conf.validators import (
     STANDARD,
     STRICT_PARTS,
 )
+from distcron_app.platforms import user_id
 
 
 @compat.old_members

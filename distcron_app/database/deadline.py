@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -52,7 +51,7 @@ def interrupt(connection: Any, driver: Any) -> None:
     if connection.vendor == "postgresql" and connection.connection is driver:
         with (
             contextlib.suppress(OSError, connection.Database.Error),
-            socket.socket(fileno=os.dup(driver.fileno())) as duplicate,
+            socket.fromfd(driver.fileno(), socket.AF_INET, socket.SOCK_STREAM) as duplicate,
         ):
             duplicate.shutdown(socket.SHUT_RDWR)
 

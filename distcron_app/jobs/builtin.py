@@ -7,15 +7,12 @@ failure fingerprints and must not change.
 
 from __future__ import annotations
 
-import codecs
 import contextlib
-import functools
 import io
 import os
-import select
-import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from typing import BinaryIO
 
@@ -27,12 +24,17 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs.commands.command_line import reads_command_line, run_command_line
-from distcron_app.jobs.commands.shell_environment import environment_problems, in_directory
+from distcron_app.jobs.commands.shell_environment import (
+    environment_problems,
+    is_absolute,
+    working_directory,
+)
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.jobs.output.leftovers import DETACH_SECONDS, kill_note
 from distcron_app.jobs.registry import job
+from distcron_app.platforms import native
 
 MANAGEMENT_COMMAND = "distcron.management_command"
 SHELL_COMMAND = "distcron.shell_command"
@@ -80,8 +82,14 @@ def _check_shell_command(
 ) -> None:
     allowed = get_config().shell_commands
     program = argv[0] if argv else ""
-    if program not in allowed or not os.path.isabs(program):
+    if program not in allowed or not is_absolute(program):
         _refuse(SHELL_COMMAND, "argv", program, "SHELL_COMMANDS", allowed)
+    if not native.keeps_arguments(argv):
+        message = _(
+            "cmd.exe interprets the arguments of a batch file, so they may contain only letters, "
+            "digits and these characters: %s"
+        )
+        raise InvalidArguments(SHELL_COMMAND, {"argv": message % "_ - . : / \\"})
     if timeout_seconds is not None and timeout_seconds < 1:
         message = _("must be at least 1 second, got %s.") % timeout_seconds
         raise InvalidArguments(SHELL_COMMAND, {"timeout_seconds": message})
@@ -146,7 +154,7 @@ def _run_program(
 ) -> int:
     clock = Clock()
     deadline = None if timeout_seconds is None else clock.monotonic() + timeout_seconds
-    with _started(in_directory(argv, cwd), env) as program:
+    with _started(argv, env, cwd) as program:
         while not program.has_exited():
             if ctx.cancelled:
                 program.stop(clock)
@@ -160,8 +168,8 @@ def _run_program(
 
 
 @contextlib.contextmanager
-def _started(argv: list[str], env: dict[str, str]) -> Iterator[_Program]:
-    program = _Program(argv, env)
+def _started(argv: list[str], env: dict[str, str], cwd: str | None) -> Iterator[_Program]:
+    program = _Program(argv, env, cwd)
     try:
         yield program
     finally:
@@ -171,39 +179,33 @@ def _started(argv: list[str], env: dict[str, str]) -> Iterator[_Program]:
 class _Program:
     """A child process in its own process group, with one pipe for stdout and stderr."""
 
-    def __init__(self, argv: list[str], env: dict[str, str]) -> None:
-        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+    def __init__(self, argv: list[str], env: dict[str, str], cwd: str | None) -> None:
+        self._decoder = native.output_decoder()
         self._code: int | None = None
-        self._reaped_status: int | None = None
-        self._output, child_end = os.pipe()
+        self._output, child_end = native.open_pipe()
         try:
-            self.pid = _spawn(argv, env, child_end)
+            self._process = _spawn(argv, env, cwd, child_end)
         except BaseException:
             os.close(self._output)
             raise
         finally:
             os.close(child_end)
-        os.set_blocking(self._output, False)
         self._at_end = False
 
     def has_exited(self) -> bool:
-        """Check for an exit without reaping the child, so that its group id is not reused."""
-        if not hasattr(os, "waitid"):  # macOS before Python 3.13 can only tell by reaping it
-            return self._reap(os.WNOHANG) is not None
-        options = os.WEXITED | os.WNOHANG | os.WNOWAIT
-        return self._code is not None or os.waitid(os.P_PID, self.pid, options) is not None
+        return self._process.has_exited()
 
     def relay(self, seconds: float) -> None:
         """Wait up to ``seconds`` for output and forward it."""
-        poll = select.poll()  # select() refuses descriptors from 1024 on
-        if not self._at_end:
-            poll.register(self._output, select.POLLIN)
-        if poll.poll(seconds * 1000):
+        if self._at_end:
+            Clock().wait(threading.Event(), seconds)
+        else:
+            native.wait_for_pipe(self._output, seconds)
             self._read()
 
     def stop(self, clock: Clock) -> None:
         """Send SIGTERM to the group, then SIGKILL after the grace period, forwarding output."""
-        self._signal_group(signal.SIGTERM)
+        self._process.terminate_group()
         deadline = clock.monotonic() + STOP_GRACE_SECONDS
         while not self.has_exited() and clock.monotonic() < deadline:
             self.relay(_POLL_SECONDS)
@@ -213,10 +215,10 @@ class _Program:
         """Like ``finish``, but let background processes detach, and note those that are killed."""
         if self._code is not None:  # it was stopped
             return self._code
-        status = self._reap(0)
+        status = self._process.wait()
         deadline = clock.monotonic() + (0 if status else DETACH_SECONDS)
         # The group's id is not reused while the group has members.
-        while (has_members := self._signal_group(0)) and clock.monotonic() < deadline:
+        while (has_members := self._process.has_members()) and clock.monotonic() < deadline:
             self.relay(_POLL_SECONDS / 10)
         code = self.finish()
         if has_members:
@@ -226,28 +228,14 @@ class _Program:
     def finish(self) -> int:
         """Kill what is left of the group, reap the child and return its exit code."""
         if self._code is None:
-            self._signal_group(signal.SIGKILL)
-            self._code = os.waitstatus_to_exitcode(self._reap(0) or 0)
+            self._process.kill_group()
+            self._code = self._process.wait()
             self._drain()
         return self._code
 
-    def _reap(self, options: int) -> int | None:
-        if self._reaped_status is None:
-            pid, status = os.waitpid(self.pid, options)
-            self._reaped_status = status if pid else None
-        return self._reaped_status
-
-    def _signal_group(self, number: int) -> bool:
-        """Return whether the group has any members."""
-        try:
-            os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):  # EPERM on macOS if all have exited
-            return False
-        return True
-
     def _read(self) -> bool:
         try:
-            chunk = os.read(self._output, _READ_BYTES)
+            chunk = native.read_pipe(self._output, _READ_BYTES)
         except BlockingIOError:
             return False
         self._at_end = not chunk
@@ -263,30 +251,8 @@ class _Program:
         capture.write(self._decoder.decode(b"", final=True))
 
 
-def _spawn(argv: list[str], env: dict[str, str], output: int) -> int:
-    """Start ``argv``; unlike fork with a ``preexec_fn``, this is thread-safe.
-
-    It stays in the worker's session, so that it is killed if the worker dies.
-    """
-    spawn = functools.partial(
-        os.posix_spawn,
-        argv[0],
-        argv,
-        UNBUFFERED | os.environ | env,
-        file_actions=[
-            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_DUP2, output, 1),
-            (os.POSIX_SPAWN_DUP2, output, 2),
-        ],
-        # Undo the worker's ignored and blocked signals, so that they terminate the program.
-        setsigmask=[],
-        setsigdef=sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}),
-    )
-    if os.getsid(0) != os.getpid():
-        # Pythons that were built for an old C library, such as conda-forge's, lack setsid.
-        with contextlib.suppress(NotImplementedError):
-            return spawn(setsid=True)
-    return spawn(setpgroup=0)
+def _spawn(argv: list[str], env: dict[str, str], cwd: str | None, output: int) -> native.Program:
+    return native.Program(argv, UNBUFFERED | os.environ | env, working_directory(cwd), output)
 
 
 class _CaptureStream(io.TextIOBase):

@@ -10,7 +10,7 @@ from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
 
-from distcron_app.conf.platforms import after_fork
+from distcron_app.platforms import after_fork
 
 __all__ = ["ClusterConnectionFactory"]
 

@@ -24,11 +24,11 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.conf.platforms import after_fork
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.advisory import session_locks
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, new_owner_token, validate_ttl
 from distcron_app.locks.session import BACKEND, LockSession, SessionLost, SessionMoved
+from distcron_app.platforms import after_fork
 
 # Minimum interval between connection attempts, since each may take several seconds.
 _RECONNECT_DELAY_SECONDS = 1.0

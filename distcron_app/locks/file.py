@@ -1,4 +1,4 @@
-"""Lock backend for the processes of one machine, using ``flock`` on one file per name.
+"""Lock backend for the processes of one machine, which locks one file per name.
 
 The kernel releases a lock when its process exits for any reason, so locks never go stale. The
 holder honors the TTL: an expired lease cannot be renewed, and the holder's next call releases it. A
@@ -27,23 +27,16 @@ from urllib.parse import quote, unquote
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.conf.platforms import IS_POSIX, after_fork
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 from distcron_app.locks.lock_directory import prepare_directory
-
-if IS_POSIX:
-    import fcntl
-
+from distcron_app.platforms import after_fork, files
 
 _SUFFIX = ".lock"
 # In a shared directory, a new file has this suffix until it is locked and has its mode.
 _TEMP_SUFFIX = ".new"
-# The file name limit on Linux in bytes, minus both suffixes and 16 random digits.
-_MAX_STEM_LENGTH = 255 - 32
 # Separates a truncated name from its hash. quote() never produces it.
 _HASH_SEPARATOR = "%%"
-_OPEN_FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW if IS_POSIX else os.O_RDWR
 # A retry is needed only if another process releases and deletes the file in between.
 _ATTEMPTS = 5
 _MAX_RECORD_BYTES = 16_384  # bytes
@@ -74,7 +67,7 @@ class _LockFile:
                 "reserved_until": self.reserved_until,
             }
         ).encode()
-        os.pwrite(self.fd, content, 0)
+        files.write_at_start(self.fd, content)
         os.ftruncate(self.fd, len(content))
 
 
@@ -145,14 +138,14 @@ class FileLockBackend(LockBackend):
     def held(self) -> list[LockInfo]:
         with self._operation():
             try:
-                files = os.listdir(self._directory)
+                listed = os.listdir(self._directory)
             except FileNotFoundError:
-                files = []
-            for file in files:
+                listed = []
+            for file in listed:
                 if file.endswith(_TEMP_SUFFIX):
                     _is_locked(os.path.join(self._directory, file), self._clock)
             names = sorted(
-                self._name(file.removesuffix(_SUFFIX)) for file in files if file.endswith(_SUFFIX)
+                self._name(file.removesuffix(_SUFFIX)) for file in listed if file.endswith(_SUFFIX)
             )
         return list(self.inspect(names).values())
 
@@ -165,7 +158,7 @@ class FileLockBackend(LockBackend):
                 self._held[name].reserved_until = None
                 self._drop(name)
             else:
-                os.unlink(self._path(name))
+                files.remove(self._path(name))
             return True
 
     def ping(self) -> float:
@@ -190,10 +183,10 @@ class FileLockBackend(LockBackend):
 
     def _path(self, name: str) -> str:
         stem = quote(name, safe=":")
-        if len(stem) > _MAX_STEM_LENGTH:
+        if len(stem) > files.MAX_STEM_LENGTH:
             digest = hashlib.sha256(name.encode()).hexdigest()
             suffix = _HASH_SEPARATOR + digest
-            stem = stem[: _MAX_STEM_LENGTH - len(suffix)] + suffix
+            stem = stem[: max(0, files.MAX_STEM_LENGTH - len(suffix))] + suffix
         return os.path.join(self._directory, stem + _SUFFIX)
 
     def _name(self, stem: str) -> str:
@@ -261,7 +254,7 @@ class FileLockBackend(LockBackend):
                 return
             # Deleted before it is unlocked: afterwards it may be another holder's file.
             if _is_in_place(held.fd, self._path(name)):
-                os.unlink(self._path(name))
+                files.remove(self._path(name))
         finally:
             os.close(held.fd)
 
@@ -315,8 +308,8 @@ def _open_locked(path: str, group: int | None) -> int | None:
         if fd is None:
             continue
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # Its holder may have deleted the file between open and flock.
+            files.lock(fd)
+            # Its holder may have deleted the file between opening and locking.
             if _is_in_place(fd, path):
                 return fd
         except BlockingIOError:
@@ -330,13 +323,13 @@ def _open_locked(path: str, group: int | None) -> int | None:
 
 
 def _open_private(path: str) -> int:
-    return os.open(path, _OPEN_FLAGS | os.O_CREAT, 0o600)
+    return files.open_file(path, os.O_RDWR | os.O_CREAT)
 
 
 def _open_shared(path: str, group: int) -> int | None:
     """Open or create the file. Return None after losing a race with another process."""
     try:
-        fd = os.open(path, _OPEN_FLAGS)
+        fd = files.open_file(path, os.O_RDWR)
     except FileNotFoundError:
         return _create_shared(path)
     stats = os.fstat(fd)
@@ -351,9 +344,9 @@ def _create_shared(path: str) -> int | None:
     # Link the final name last. Until fchmod() has undone the umask, other members of the group
     # could not open the file to check whether its holder is alive.
     temp_path = f"{path}.{secrets.token_hex(8)}{_TEMP_SUFFIX}"
-    fd = os.open(temp_path, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL, 0o660)
+    fd = files.open_file(temp_path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o660)
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        files.lock(fd)
         os.fchmod(fd, 0o660)
         os.link(temp_path, path)
     except (FileExistsError, FileNotFoundError, BlockingIOError):
@@ -365,7 +358,7 @@ def _create_shared(path: str) -> int | None:
         raise
     finally:
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(temp_path)
+            files.remove(temp_path)
     return fd
 
 
@@ -378,18 +371,16 @@ def _is_in_place(fd: int, path: str) -> bool:
 
 def _is_locked(path: str, clock: Clock) -> bool:
     """Return True if the file is locked or reserved. Delete a dead process's leftover file."""
-    if not IS_POSIX:
-        return False
     try:
-        fd = os.open(path, _OPEN_FLAGS)
+        fd = files.open_file(path, os.O_RDWR)
     except FileNotFoundError:
         return False
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        files.lock(fd)
         if _is_reserved(fd, clock):
             return True
         if _is_in_place(fd, path):
-            os.unlink(path)
+            files.remove(path)
         return False
     except BlockingIOError:
         return True
@@ -400,7 +391,7 @@ def _is_locked(path: str, clock: Clock) -> bool:
 def _is_reserved(fd: int, clock: Clock) -> bool:
     """Return True if the last holder left a minimum hold that has not ended."""
     try:
-        content = os.pread(fd, _MAX_RECORD_BYTES, 0)
+        content = os.read(fd, _MAX_RECORD_BYTES)
         return bool(content) and _is_future(json.loads(content)["reserved_until"], clock)
     except (OSError, ValueError, KeyError, TypeError):
         return False
@@ -417,7 +408,7 @@ def _is_future(until: tuple[float, float] | None, clock: Clock) -> bool:
 def _read_record(path: str) -> dict[str, Any] | None:
     """Return the lock's details, or None if the file does not exist."""
     try:
-        with open(os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW), "rb") as file:
+        with open(files.open_file(path, os.O_RDONLY), "rb") as file:
             value = json.loads(file.read())
     except FileNotFoundError:
         return None

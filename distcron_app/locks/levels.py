@@ -17,7 +17,6 @@ from django.db import connections
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import STANDARD, Config, get_config
-from distcron_app.conf.platforms import after_fork
 from distcron_app.conf.validators import STRICT_PARTS
 from distcron_app.errors import ConfigurationError
 from distcron_app.lazy import deferred
@@ -28,6 +27,7 @@ from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.locks.none import NoLockBackend
 from distcron_app.locks.redis_clients import get_timeouts, setting_name
+from distcron_app.platforms import after_fork
 
 if TYPE_CHECKING:
     from distcron_app.locks import file, redis, redlock

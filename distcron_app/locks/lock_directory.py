@@ -14,8 +14,8 @@ import stat
 
 from django.utils.translation import gettext as _
 
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.errors import LockUnavailable
+from distcron_app.platforms import IS_POSIX
 
 if IS_POSIX:
     import grp
@@ -28,7 +28,7 @@ _NETWORK_FILESYSTEMS = ("nfs", "cifs", "smb", "9p", "afs", "ceph", "glusterfs", 
 def directory_problem(path: str) -> str | None:
     """Return why a directory cannot hold locks, or None if it can or is out of reach."""
     if not IS_POSIX:
-        return None  # Must not fail the system checks of a project that takes no lock on Windows.
+        return None  # Windows has no modes, and gives each user a private temporary directory.
     try:
         stats = os.lstat(path)
     except OSError:
@@ -58,7 +58,7 @@ def directory_problem(path: str) -> str | None:
 
 
 def _is_shared(stats: os.stat_result) -> bool:
-    return bool(stats.st_mode & stat.S_IWGRP)
+    return IS_POSIX and bool(stats.st_mode & stat.S_IWGRP)
 
 
 def _private_problem(path: str, stats: os.stat_result) -> str:
@@ -117,9 +117,6 @@ def _is_member(user: int, group: int) -> bool:
 
 def prepare_directory(path: str) -> int | None:
     """Create and validate the directory. Return its group id if it is shared, otherwise None."""
-    if not IS_POSIX:
-        cause = _("file locks are not available on Windows; set DISTCRON['REDIS_URL']")
-        raise LockUnavailable("file", cause)
     with contextlib.suppress(FileExistsError):
         os.makedirs(path, mode=0o700)
     problem = directory_problem(path)

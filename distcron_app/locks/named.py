@@ -34,7 +34,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.conf import STANDARD, get_config
-from distcron_app.conf.platforms import after_fork
 from distcron_app.errors import (
     ConfigurationError,
     LeaseLost,
@@ -43,6 +42,7 @@ from distcron_app.errors import (
 )
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_level
+from distcron_app.platforms import after_fork
 
 logger = logging.getLogger("distcron.locks")
 

@@ -160,7 +160,7 @@ class LockSession:
             # MySQL drivers support read_timeout.
             yield
             return
-        sock = socket.socket(fileno=os.dup(self._descriptor()))
+        sock = socket.fromfd(self._descriptor(), socket.AF_INET, socket.SOCK_STREAM)
         timer = threading.Timer(_RESPONSE_SECONDS, _shut_down, [sock])
         timer.start()
         try:

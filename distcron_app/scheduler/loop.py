@@ -23,6 +23,7 @@ from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.models import Maintenance, Run
+from distcron_app.platforms import signals_named
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from distcron_app.scheduler.claiming.claimer import Claimer
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
@@ -101,7 +102,8 @@ class Scheduler:
         Raise DatabaseError if the node cannot register.
         """
         watchdog.catch_stop_signals(self._shutdown.time_drain, self._shutdown.longest_seconds)
-        signal.signal(signal.SIGUSR1, self._on_status_signal)
+        for signum in signals_named("SIGUSR1"):
+            signal.signal(signum, self._on_status_signal)
         self._sweeper.notifier.start()
         self._register()
         listener = WakeupListener(self._on_wakeup)

@@ -1,4 +1,4 @@
-"""macOS and Windows, simulated on Linux by ``simulation/sitecustomize.py``."""
+"""macOS, simulated on Linux by ``simulation/sitecustomize.py``."""
 
 import json
 from pathlib import Path
@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.surveys import broken_pages, quorum_settings
-from tests.messages import assert_mentions
 
 JOBS = """
     import asyncio, subprocess, time
@@ -29,8 +28,7 @@ JOBS = """
 """
 
 
-def simulate(platform):
-    return {"PYTHONPATH": str(Path(__file__).parent / "simulation"), "SIMULATED_PLATFORM": platform}
+MACOS = {"PYTHONPATH": str(Path(__file__).parent / "simulation")}
 
 
 def doctor_codes(host):
@@ -46,7 +44,7 @@ def quorum():
 
 
 def test_macos_runs_jobs_and_serves_pages(make_host, quorum):
-    host = make_host(database="postgresql", settings=quorum, jobs=JOBS, env=simulate("darwin"))
+    host = make_host(database="postgresql", settings=quorum, jobs=JOBS, env=MACOS)
     host.add_settings('DISTCRON["SHELL_COMMANDS"] = ["/bin/echo"]')
     schedules = {
         "platform": "shop.platform",
@@ -76,21 +74,3 @@ def test_macos_runs_jobs_and_serves_pages(make_host, quorum):
     assert host.manage("locked", "nightly", "--", "echo", "ran").stdout == "ran\n"
     assert node.stop() == 0
     assert "does not exist on darwin" not in node.output
-
-
-def test_windows_serves_pages_and_refuses_to_run_a_node(make_host, quorum, redis):
-    host = make_host(settings=quorum, jobs=JOBS, env=simulate("win32"))
-    host.create_schedules(platform="shop.platform")
-
-    assert broken_pages(host) == []
-    assert "host.platform" in doctor_codes(host)
-    for command in (["runscheduler"], ["locked", "nightly", "--", "true"]):
-        result = host.manage(*command, check=False)
-        assert result.returncode == 1
-        assert_mentions(result.stderr.splitlines()[-1], "not supported", "Windows", "WSL")
-
-    take_lock = "from distcron_app.locks import lock; lock('export')(print)('locked')"
-    refused = host.manage("shell", "-c", take_lock, check=False)
-    assert_mentions(refused.stderr, "LockUnavailable", "file locks", "Windows")
-    host.add_settings(f'DISTCRON["REDIS_URL"] = "{redis.url}"')
-    assert host.shell(take_lock) == "locked"

@@ -43,9 +43,10 @@ PAIRS = [
 ]
 
 
-def pins(name, python):
+def pins(name, python, platform="linux"):
     """Return the version of each package that a constraints file pins on this Python."""
     environment = {"python_version": python, "python_full_version": f"{python}.0"}
+    environment["sys_platform"] = platform
     versions = {}
     for pin in map(Requirement, (ROOT / name).read_text().splitlines()[1:]):
         if pin.marker is None or pin.marker.evaluate(environment):
@@ -64,7 +65,7 @@ def test_file_has_only_versions(name):
 
 @pytest.mark.parametrize(("python", "django"), PAIRS)
 def test_every_requirement_has_a_pin_in_its_range(python, django):
-    versions = pins(FILES[django], python)
+    versions = pins(FILES[django], python, "win32") | pins(FILES[django], python)
     for line in [*OWN, *DEVELOPMENT, *PYPROJECT["build-system"]["requires"], f"django=={django}.*"]:
         requirement = Requirement(line)
         version = versions.get(canonicalize_name(requirement.name))

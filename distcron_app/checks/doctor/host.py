@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.formatting import format_duration
+from distcron_app.platforms import IS_POSIX
 from distcron_app.timetable.text.phrases import group_digits
 
 _MIN_FREE_BYTES = 100 * 1024 * 1024
@@ -30,8 +30,10 @@ def check_open_files(config: Config) -> Finding:
             code="host.platform",
             level=WARNING,
             text=_("this host runs Windows"),
-            consequence=_("Scheduler nodes and file locks are not available here."),
-            fix=_("Run nodes on Linux, macOS or WSL, and set REDIS_URL for locks."),
+            consequence=_(
+                "Memory limits, detached processes and the locked command are not available."
+            ),
+            fix=_("Use Windows for development, and Linux in production."),
         )
     import resource
 

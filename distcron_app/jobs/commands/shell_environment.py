@@ -50,20 +50,21 @@ def environment_problems(env: Mapping[str, object] | None, cwd: str | None) -> d
             problems["env"] = _('must map variable names to text, such as {"DRY_RUN": "1"}.')
         elif not is_allowed_variable(name, value):
             problems["env"] = not_allowed % {"value": name, "setting": "SHELL_ENVIRONMENT"}
-    if cwd and cwd != HOME and not os.path.isabs(cwd):
+    if cwd and cwd != HOME and not is_absolute(cwd):
         problems["cwd"] = _("must be an absolute path, or ~ for the home directory.")
     elif cwd and not is_allowed_directory(cwd):
         problems["cwd"] = not_allowed % {"value": cwd, "setting": "SHELL_DIRECTORIES"}
     return problems
 
 
-def in_directory(argv: list[str], cwd: str | None) -> list[str]:
-    """Return a command that runs ``argv`` in ``cwd``, which ``posix_spawn`` cannot do itself."""
-    if not cwd:
-        return argv
-    if cwd == HOME:
-        cwd = os.path.expanduser(HOME)
-        if not os.access(cwd, os.X_OK):
-            return argv  # Service accounts often have no home directory.
-    # The script is constant. The directory and the command are passed as data.
-    return ["/bin/sh", "-c", 'cd -- "$1" && shift && exec "$@"', "distcron", cwd, *argv]
+def is_absolute(path: str) -> bool:
+    """A path for a Linux server is also valid in the same project on Windows."""
+    return path.startswith("/") or os.path.isabs(path)
+
+
+def working_directory(cwd: str | None) -> str | None:
+    """Return the directory in which to start a program, or None for the current one."""
+    if cwd != HOME:
+        return cwd or None
+    home = os.path.expanduser(HOME)
+    return home if os.access(home, os.X_OK) else None  # Service accounts often have none.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import traceback
 from collections.abc import Callable, Iterator
@@ -28,6 +29,7 @@ _RUNNER_MODULES = re.compile(
 # Fingerprints are stored, and name our modules without the packages that only group them.
 _GROUP = re.compile(r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\.")
 _LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
+_STANDARD_LIBRARY = os.path.dirname(traceback.__file__) + os.sep
 # What asyncio raises if a connection or lock is used after the loop that created it has ended.
 _STALE_LOOP = re.compile(
     r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
@@ -71,6 +73,8 @@ def fingerprint(error: BaseException) -> str:
     location, in_project = "", False
     for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
         module = _GROUP.sub("", str(frame.f_globals.get("__name__", "")))
+        if module.startswith("distcron_app.platforms."):
+            break  # the same failure has the same fingerprint on every system
         in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
         if not (in_project and in_library):
             location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library
@@ -79,7 +83,7 @@ def fingerprint(error: BaseException) -> str:
 
 def is_library(path: str) -> bool:
     """Return whether the path belongs to the standard library or an installed package."""
-    return _LIBRARY.search(path) is not None
+    return _LIBRARY.search(path) is not None or (path + os.sep).startswith(_STANDARD_LIBRARY)
 
 
 def error_line(error: BaseException, mask: Callable[[str], str]) -> str:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
+
+from distcron_app.platforms import native
 
 _MB = 1024 * 1024
 
@@ -39,18 +38,5 @@ def limited(limit_mb: int | None) -> Iterator[None]:
 
 def resident_mb(pid: int) -> float | None:
     """Return the resident set size of a process, or None if it is unavailable."""
-    if sys.platform != "linux":
-        return _resident_mb_from_ps(pid)
-    try:
-        pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    except (OSError, ValueError, IndexError):
-        return None
-    return pages * os.sysconf("SC_PAGE_SIZE") / _MB
-
-
-def _resident_mb_from_ps(pid: int) -> float | None:
-    command = ["/bin/ps", "-o", "rss=", "-p", str(pid)]
-    try:
-        return int(subprocess.check_output(command, timeout=1)) / 1024  # noqa: S603
-    except (OSError, ValueError, subprocess.SubprocessError):
-        return None
+    size = native.resident_bytes(pid)
+    return None if size is None else size / _MB

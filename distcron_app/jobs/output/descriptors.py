@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import io
 import os
-import select
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+
+from distcron_app.platforms import native
 
 # The reader needs the GIL, so a C function that holds it can write this much before it blocks.
 PIPE_BYTES = 1024 * 1024
@@ -35,14 +35,12 @@ class DescriptorCapture:
         self.target: Callable[[str], None] | None = None
         # Reentrant, because a job's signal handler may print.
         self._lock = threading.RLock()
-        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        self._decoder = native.output_decoder()
         # Kept, because discarding a running Popen gives a ResourceWarning.
         self._sink: subprocess.Popen[bytes] | None = None
         self._copies: list[io.StringIO] = []
         self._stderr = os.dup(2)
-        self._pipe, write_end = os.pipe()
-        os.set_blocking(self._pipe, False)
-        enlarge_pipe(self._pipe)
+        self._pipe, write_end = native.open_pipe(PIPE_BYTES)
         os.dup2(write_end, 1)
         os.dup2(write_end, 2)
         os.close(write_end)
@@ -54,7 +52,7 @@ class DescriptorCapture:
         """Forward everything in the pipe. Return False once all writers have closed it."""
         with self._lock, contextlib.suppress(OSError):
             for _ in range(PIPE_BYTES // _READ_BYTES):
-                data = os.read(self._pipe, _READ_BYTES)
+                data = native.read_pipe(self._pipe, _READ_BYTES)
                 if not data:
                     return False
                 if target := self.target:
@@ -94,7 +92,7 @@ class DescriptorCapture:
 
     def _read_forever(self) -> None:
         while self.drain():
-            select.select([self._pipe], [], [])
+            native.wait_for_pipe(self._pipe)
 
 
 def detach_standard_streams() -> None:
@@ -107,11 +105,3 @@ def detach_standard_streams() -> None:
             stream.flush()
             raw = getattr(stream.buffer, "raw", stream.buffer)
             io.FileIO.__init__(raw, os.dup(raw.fileno()), "w", closefd=False)  # type: ignore[arg-type]
-
-
-def enlarge_pipe(pipe: int) -> None:
-    if sys.platform == "linux":
-        import fcntl
-
-        with contextlib.suppress(OSError):  # beyond the user's quota
-            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, PIPE_BYTES)

@@ -6,6 +6,8 @@ from collections.abc import Collection
 
 from django.utils.translation import gettext as _
 
+from distcron_app.platforms import IS_POSIX
+
 # How long a process that a successful job has just started gets to enter its own session.
 DETACH_SECONDS = 1.0
 _LISTED_NAMES = 5
@@ -17,4 +19,6 @@ def kill_note(names: Collection[str] = ()) -> str:
     if names:
         note += f" ({', '.join(sorted(names)[:_LISTED_NAMES])})"
     remedy = _("A process outlives a run only if it has its own session and the run succeeds.")
+    if not IS_POSIX:
+        remedy = _("On Windows, no process outlives its run.")
     return f"[{note}. {remedy}]\n"

@@ -40,7 +40,7 @@ from distcron_app.locks import (
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.width import encodable
-from distcron_app.management.parent import lifeline
+from distcron_app.management.parent import system
 from distcron_app.models import Schedule
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
@@ -141,7 +141,7 @@ def _run_loop(
     try:
         limit_connections()
         if options.get("parent_pipe") is not None:
-            lifeline.stop_when_closed(options["parent_pipe"])
+            system.stop_with_parent(options["parent_pipe"])
         if options.get("reload"):
             sync_after_migrate(
                 using=DEFAULT_DB_ALIAS, verbosity=1, stdout=sys.stderr, actor="runscheduler"

@@ -17,7 +17,6 @@ from django.core.management.base import BaseCommand, CommandParser, DjangoHelpFo
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import Held, NamedLock, lock
 from distcron_app.management.cli.arguments import duration
@@ -30,6 +29,7 @@ from distcron_app.management.cli.exits import (
     errors_as_exits,
 )
 from distcron_app.management.cli.watchdog import CommandWatchdog
+from distcron_app.platforms import IS_POSIX
 from distcron_app.stop_signals import STOP_SIGNALS, StopCounter
 
 # Shell conventions: exit codes for a command that cannot start, and the offset for signals.

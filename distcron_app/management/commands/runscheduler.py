@@ -7,6 +7,7 @@ import atexit
 import contextlib
 import dataclasses
 import io
+import signal
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, TextIO, cast
@@ -15,24 +16,24 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, clean_queues, consistency_errors, get_config
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
+from distcron_app.platforms import IS_POSIX, native, signals_named
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import run_if_worker
+from distcron_app.scheduler.workers.worker_signals import do_nothing
 from distcron_app.stop_signals import exit_on_stop_signals
 
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:
     from distcron_app.management.cli import arguments, node
-    from distcron_app.management.parent import launch, lifeline, posix, sources
+    from distcron_app.management.parent import launch, lifeline, sources
 else:
     arguments = deferred("distcron_app.management.cli.arguments")
     node = deferred("distcron_app.management.cli.node")
     launch = deferred("distcron_app.management.parent.launch")
     lifeline = deferred("distcron_app.management.parent.lifeline")
-    posix = deferred("distcron_app.management.parent.posix")
     sources = deferred("distcron_app.management.parent.sources")
 
 EXIT_USAGE = 2
@@ -61,6 +62,7 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Start a node, or a worker: spawned workers repeat their node's command line."""
         run_if_worker()
+        native.use_utf8_output()
         self._from_command_line = True
         super().run_from_argv(argv)
 
@@ -144,7 +146,9 @@ class Command(BaseCommand):
             options["skip_checks"] = True
             return super().execute(*args, **options)
         if options.get("servers"):
-            posix.ignore_hangups()  # SIGHUP is for the server, even if every process gets it.
+            # It is for the server, even if every process gets it.
+            for signum in signals_named("SIGHUP"):
+                signal.signal(signum, do_nothing)
         self._is_quiet = node.is_quiet(options)
         if IS_POSIX and self._writes_to_standard_streams(options):
             with self._relayed_log(options):
@@ -164,9 +168,6 @@ class Command(BaseCommand):
             self.stderr = stderr
 
     def handle(self, *args: Any, **options: Any) -> None:
-        if not IS_POSIX:
-            message = _("%s is not supported on Windows. Use Linux, macOS or WSL.")
-            raise CommandError(message % "runscheduler")
         if _is_parent(options):
             code = self._run_site(options) if options.get("servers") else self._run_reloader()
             raise SystemExit(code)
@@ -290,7 +291,7 @@ def _config(options: dict[str, Any]) -> Config:
         "node_name": options["name"],
         "drain_seconds": options["drain_seconds"],
         "queues": options["queues"],
-        "worker_start_method": "fresh" if options.get("fresh") else None,
+        "worker_start_method": "fresh" if options.get("fresh") or not IS_POSIX else None,
     }
     if options.get("reload") and options["drain_seconds"] is None:
         overrides["drain_seconds"] = _RELOAD_DRAIN_SECONDS

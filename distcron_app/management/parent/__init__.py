@@ -1,4 +1,16 @@
 """The parent process of ``runscheduler --reload`` and ``--with``, whose child is the node.
 
-Only ``launch`` and ``sources`` may import Django; see ``slim``.
+Only ``launch`` and ``sources`` may import Django; see ``slim``. ``system`` has the calls that
+differ between POSIX and Windows.
 """
+
+from typing import TYPE_CHECKING
+
+from distcron_app.platforms import IS_POSIX
+
+if TYPE_CHECKING or IS_POSIX:
+    from distcron_app.management.parent import posix as system
+else:
+    from distcron_app.management.parent import windows as system
+
+__all__ = ["system"]

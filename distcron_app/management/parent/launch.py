@@ -6,7 +6,6 @@ import dataclasses
 import json
 import os
 import re
-import shlex
 import shutil
 import sys
 from collections.abc import Sequence
@@ -19,6 +18,7 @@ from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
 from distcron_app.management.parent.site_loop import SiteParent
 from distcron_app.management.parent.sources import SourceWatcher
+from distcron_app.platforms import IS_POSIX, native
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
@@ -27,14 +27,14 @@ _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
 def parse_server(commands: Sequence[str]) -> list[str]:
     """Return the server's arguments. Raise ValueError unless there is one command that can run."""
     try:
-        words = shlex.split(commands[0])
+        words = native.split_command(commands[0])
     except ValueError:
         raise ValueError(_("the command has an unclosed quote or ends in a backslash.")) from None
     if len(commands) > 1 or not words:
         raise ValueError(_('give one command, such as "gunicorn mysite.wsgi".'))
     if syntax := _SHELL_SYNTAX.search(_QUOTED.sub(" ", commands[0].strip())):
-        message = _("%r needs a shell. Use \"sh -c '...'\", or quote it to pass it as text.")
-        raise ValueError(message % syntax[0])
+        message = _('%(text)r needs a shell. Use "%(shell)s", or quote it to pass it as text.')
+        raise ValueError(message % {"text": syntax[0], "shell": native.SHELL_EXAMPLE})
     if not shutil.which(words[0]):
         message = _("%r was not found or is not executable. Install it, or give its full path.")
         if words[0] in ("manage.py", "runserver"):
@@ -54,7 +54,7 @@ def run_site(
     """Be the parent of a node and a server. Without ``sources``, this replaces the process."""
     connections.close_all()
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=node_name)
-    if sources:
+    if sources or not IS_POSIX:  # Windows cannot replace a process
         return SiteParent(_node_command(), server, log=log, sources=sources).run()
     request = json.dumps({"server": server, "log": dataclasses.asdict(log)})
     python, *arguments = _node_command()

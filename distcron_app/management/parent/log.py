@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import sys
 
 from distcron_app.clock import Clock
-from distcron_app.management.parent import posix
+from distcron_app.management.parent import system
 
 _SYMBOLS = {"warning": "⚠", "error": "✖"}
 
@@ -30,4 +29,4 @@ class ParentLog:
             # Django has put TIME_ZONE in the environment.
             at = now.astimezone().replace(tzinfo=None).isoformat(" ", "milliseconds")
             line = f"{at} {level.upper():<7} {_SYMBOLS[level]} {self.messages[event] % fields}"
-        posix.write_if_possible(1, f"{line}\n".encode(sys.stdout.encoding, "replace"))
+        system.print_if_possible(line)

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
-import os
 import queue
 import signal
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from distcron_app.clock import Clock
-from distcron_app.management.parent import lifeline, posix
+from distcron_app.management.parent import system
 
 if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher
@@ -26,10 +24,9 @@ class Parent:
         self._node_command = node_command
         self._sources = sources
         self._clock = Clock()
-        self._pipe = lifeline.create()
         # Unlike an Event, it is safe to use in a signal handler.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self._node: posix.Child | None = None
+        self._node: system.Child | None = None
         self._node_code = 0
         self._start_at = self._clock.monotonic()
         self._is_node_draining = False
@@ -37,10 +34,9 @@ class Parent:
 
     def run(self) -> int:
         """Run until the children have stopped for good, and return the exit code."""
-        with posix.handling(self._handlers()):
+        with system.handling(self._handlers()):
             while self._step():
-                with contextlib.suppress(queue.Empty):
-                    self._wakeups.get(timeout=_POLL_SECONDS)
+                system.wait(self._wakeups, _POLL_SECONDS)
         return self._exit_code()
 
     def _handlers(self) -> dict[str, Callable[[int, Any], None]]:
@@ -55,7 +51,7 @@ class Parent:
 
     def _step(self) -> bool:
         """Look after the children once, and return whether to continue."""
-        posix.reap(filter(None, [self._node]))
+        system.reap(filter(None, [self._node]))
         return self._tend_node()
 
     def _tend_node(self) -> bool:
@@ -80,8 +76,7 @@ class Parent:
             self._sources.reset()
         self._start_at = math.inf
         self._is_node_draining = False
-        environment = {**os.environ, lifeline.VARIABLE: str(self._pipe)}
-        self._node = posix.Child(self._node_command, env=environment, pass_fds=[self._pipe])
+        self._node = system.start_node(self._node_command)
 
     def _drain_node(self) -> None:
         if self._node and not self._is_node_draining:

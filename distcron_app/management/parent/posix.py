@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
+import queue
 import select
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
-from distcron_app.scheduler.workers.worker_signals import do_nothing, stop_signals
+from distcron_app.clock import Clock
+from distcron_app.management.cli.watchdog import CommandWatchdog
+from distcron_app.management.parent import lifeline
+from distcron_app.scheduler.workers.worker_signals import stop_signals
+
+# For processes that outlive the server, such as the child of a shell. gunicorn waits as long.
+_LEFTOVER_SECONDS = 30.0
 
 
 class Child:
@@ -51,6 +60,59 @@ class Child:
         self.send_to_group(signal.SIGKILL)
 
 
+class Server(Child):
+    """Keeps the parent's standard streams. A watchdog kills its processes if the parent dies."""
+
+    def __init__(self, command: Sequence[str]) -> None:
+        self._is_asked_to_stop = False
+        self._leftover_deadline: float | None = None
+        self._watchdog = CommandWatchdog()
+        try:
+            super().__init__(command, env=self._watchdog.environment)
+        except OSError:
+            self._watchdog.close()
+            raise
+        self._watchdog.watch(self.process.pid)
+
+    def stop(self) -> None:
+        """Ask the server, once, to finish its requests. It stops its own workers."""
+        if not self._is_asked_to_stop:
+            self._is_asked_to_stop = True
+            self.send(signal.SIGTERM)
+
+    def clean_up(self) -> bool:
+        """Stop what an exited server has left running; return whether all of it is gone."""
+        now = Clock().monotonic()
+        if self._leftover_deadline is None:
+            self._leftover_deadline = now + _LEFTOVER_SECONDS
+            self.send_to_group(signal.SIGTERM)
+        if now < self._leftover_deadline and self.send_to_group(0):
+            return False
+        self._watchdog.close()
+        return True
+
+
+def start_node(command: Sequence[str]) -> Child:
+    pipe = _lifeline_pipe()
+    return Child(command, env={**os.environ, lifeline.VARIABLE: str(pipe)}, pass_fds=[pipe])
+
+
+def stop_with_parent(pipe: int) -> None:
+    """Drain this node when its parent ends. This starts a thread, so fork the workers first."""
+
+    def watch() -> None:
+        os.read(pipe, 1)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=watch, name="parent", daemon=True).start()
+
+
+def wait(wakeups: queue.SimpleQueue[None], seconds: float) -> None:
+    """Wait for a wake-up. Signal handlers run meanwhile."""
+    with contextlib.suppress(queue.Empty):
+        wakeups.get(timeout=seconds)
+
+
 def reap(children: Iterable[Child]) -> None:
     """Collect the exit codes of the children, and discard those of adopted orphans."""
     processes = {child.process.pid: child.process for child in children if child.code is None}
@@ -79,10 +141,6 @@ def handling(handlers: Mapping[str, Callable[[int, Any], None]]) -> Iterator[Non
     signal.pthread_sigmask(signal.SIG_BLOCK, _held_signals())
 
 
-def ignore_hangups() -> None:
-    signal.signal(signal.SIGHUP, do_nothing)
-
-
 def is_under_nohup() -> bool:
     return signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
 
@@ -107,12 +165,19 @@ def terminal_restored() -> Iterator[None]:
             termios.tcsetattr(0, termios.TCSANOW, modes)
 
 
-def write_if_possible(descriptor: int, line: bytes) -> None:
-    """Write a short line, or drop it if the stream is full or closed."""
+def print_if_possible(line: str) -> None:
+    """Write a short line to standard output, or drop it if the stream is full or closed."""
     with contextlib.suppress(OSError):
-        _readable, writable, _broken = select.select([], [descriptor], [], 0)
+        _readable, writable, _broken = select.select([], [1], [], 0)
         if writable:
-            os.write(descriptor, line)
+            os.write(1, f"{line}\n".encode(sys.stdout.encoding, "replace"))
+
+
+@functools.cache
+def _lifeline_pipe() -> int:
+    """Return the end for the nodes. The other end stays open for as long as this process lives."""
+    pipe, _write_end = os.pipe()
+    return pipe
 
 
 def _held_signals() -> set[signal.Signals]:

@@ -7,10 +7,9 @@ import signal
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from distcron_app.management.parent import posix
+from distcron_app.management.parent import system
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
-from distcron_app.management.parent.server import Server
 from distcron_app.scheduler.workers.processes import adopt_orphans
 from distcron_app.stop_signals import (
     EXIT_DRAIN_TIMEOUT,
@@ -49,25 +48,25 @@ class SiteParent(Parent):
         super().__init__(node_command, sources)
         self._server_command = server_command
         self._log = log
-        self._server: Server | None = None
+        self._server: system.Server | None = None
         self._server_code = 0
         self._stops = StopCounter()
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self._node_started_at = 0.0
-        self._is_under_nohup = posix.is_under_nohup()
+        self._is_under_nohup = system.is_under_nohup()
         self._terminal_seen_at = -math.inf
         self._hangup_at = math.inf
 
     def run(self) -> int:
         adopt_orphans()
-        with posix.terminal_restored():
+        with system.terminal_restored():
             return super().run()
 
     def _handlers(self) -> dict[str, Callable[[int, Any], None]]:
         return {**super()._handlers(), "SIGHUP": self._on_hangup}
 
     def _step(self) -> bool:
-        posix.reap(filter(None, [self._node, self._server]))
+        system.reap(filter(None, [self._node, self._server]))
         self._stop_if_terminal_closed()
         if self._server:
             self._tend_server(self._server)
@@ -78,12 +77,12 @@ class SiteParent(Parent):
     def _stop_if_terminal_closed(self) -> None:
         if self._is_under_nohup or self._is_stopping:
             return
-        if posix.has_terminal():
+        if system.has_terminal():
             self._terminal_seen_at = self._clock.monotonic()
         elif abs(self._hangup_at - self._terminal_seen_at) < _HANGUP_SECONDS:
             self._on_stop_signal(signal.SIGTERM, None)
 
-    def _tend_server(self, server: Server) -> None:
+    def _tend_server(self, server: system.Server) -> None:
         if self._is_stopping:
             server.stop()
         if server.code is None:
@@ -100,7 +99,7 @@ class SiteParent(Parent):
 
     def _start_server(self) -> None:
         try:
-            self._server = Server(self._server_command)
+            self._server = system.Server(self._server_command)
         except OSError as error:
             self._log("error", "server_not_started", cause=str(error))
             self._server_code = _EXIT_USAGE

@@ -16,7 +16,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distcron_app.jobs.output.descriptors import PIPE_BYTES, enlarge_pipe
+from distcron_app.jobs.output.descriptors import PIPE_BYTES
+from distcron_app.platforms import native
 from distcron_app.scheduler.logging import log_records
 from distcron_app.scheduler.logging.log_writer import LogWriter
 
@@ -128,9 +129,7 @@ class Source:
         self._unfinished = b""
         self._traceback: list[str] = []
         self._is_open = True
-        self.pipe, write_end = os.pipe()
-        os.set_blocking(self.pipe, False)
-        enlarge_pipe(self.pipe)
+        self.pipe, write_end = native.open_pipe(PIPE_BYTES)
         os.dup2(write_end, descriptor)
         os.close(write_end)
 

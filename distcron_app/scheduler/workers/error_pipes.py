@@ -9,7 +9,7 @@ import contextlib
 import os
 from collections.abc import Iterable
 
-_TAIL_BYTES = 32_768
+TAIL_BYTES = 32_768
 # Enough to empty a pipe with one read.
 _READ_BYTES = 1024 * 1024
 
@@ -40,15 +40,18 @@ class ErrorPipes:
                     del self.workers[pipe]
                     os.close(pipe)
                 elif pid in self._tails:
-                    self._tails[pid] = (self._tails[pid] + data)[-_TAIL_BYTES:]
+                    self._tails[pid] = (self._tails[pid] + data)[-TAIL_BYTES:]
                 while data:
                     data = data[os.write(2, data) :]
 
     def take_tail(self, pid: int) -> str:
         """Return the last lines of a worker that has exited."""
         self.relay(self.workers)
-        tail = self._tails.pop(pid, b"")
-        if len(tail) == _TAIL_BYTES:
-            # Half a line could show half a secret, which masking would not find.
-            tail = tail.partition(b"\n")[2]
-        return tail.decode(errors="replace")
+        return tail_text(self._tails.pop(pid, b""))
+
+
+def tail_text(tail: bytes) -> str:
+    if len(tail) == TAIL_BYTES:
+        # Half a line could show half a secret, which masking would not find.
+        tail = tail.partition(b"\n")[2]
+    return tail.decode(errors="replace")

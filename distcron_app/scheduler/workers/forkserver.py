@@ -9,7 +9,7 @@ import socket
 import sys
 import threading
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
@@ -27,8 +27,8 @@ for name in "distcron_app", {__package__!r}:
 """
 
 
-def fork_server(main: WorkerMain) -> tuple[int, socket.socket]:
-    """Fork a fork server whose workers call ``main``; return its pid and the control socket.
+def fork_server(main: WorkerMain) -> ForkServerClient:
+    """Fork a fork server whose workers call ``main``.
 
     Raise UnsafeToFork if it exits before it is ready.
     """
@@ -57,7 +57,7 @@ def fork_server(main: WorkerMain) -> tuple[int, socket.socket]:
         ours.close()
         os.waitpid(pid, 0)
         raise UnsafeToFork("a fork that exits at once")
-    return pid, ours
+    return ForkServerClient(pid, ours)
 
 
 def spawn_server(
@@ -66,8 +66,8 @@ def spawn_server(
     *,
     keeps_errors: bool = False,
     environment: Mapping[str, str] = os.environ,
-) -> tuple[int, socket.socket]:
-    """Start a fork server whose workers execute ``command``; return its pid and control socket.
+) -> ForkServerClient:
+    """Start a fork server whose workers execute ``command``.
 
     With ``keeps_errors``, it reports the end of a worker's standard error with its exit.
     """
@@ -76,7 +76,7 @@ def spawn_server(
         theirs.set_inheritable(True)
         request = json.dumps([theirs.fileno(), command, options, keeps_errors])
         arguments = [*python_command(Server.__module__, "serve_spawned", _EMPTY_PACKAGES), request]
-        return os.posix_spawn(arguments[0], arguments, environment), ours
+        return ForkServerClient(os.posix_spawn(arguments[0], arguments, environment), ours)
 
 
 def python_command(module: str, function: str, prelude: str = "") -> list[str]:
@@ -101,6 +101,20 @@ def _control_sockets() -> tuple[socket.socket, socket.socket]:
     for end in pair:
         end.setblocking(True)  # whatever socket.setdefaulttimeout() says
     return pair
+
+
+class Launcher(Protocol):
+    """Starts, signals and watches the workers of a pool; see ``ForkServerClient``."""
+
+    is_alive: bool
+
+    @property
+    def is_closed(self) -> bool: ...
+    def fileno(self) -> int: ...
+    def spawn(self, kind: WorkerKind) -> socket.socket: ...
+    def send_signal(self, pid: int, signum: int) -> None: ...
+    def receive(self) -> list[dict[str, Any]]: ...
+    def close(self) -> bool: ...
 
 
 class ForkServerClient:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,10 +15,12 @@ from distcron_app.jobs.execution.error_text import ERROR_LENGTH, exception_names
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED
+from distcron_app.platforms import IS_POSIX
 from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
 from distcron_app.scheduler.workers.pool import ProcessPool
+from distcron_app.scheduler.workers.windows import WindowsLauncher
 
 # The first line after the frames of a traceback. Exit handlers may write more after it.
 _EXCEPTION_LINE = re.compile(r'^  File ".*\n(?: .*\n)*(\S.*)', re.MULTILINE)
@@ -31,9 +34,9 @@ class FreshPool(ProcessPool):
 
     def start_spawned(self, command: Sequence[str]) -> None:
         options = self._options._replace(is_fresh=True).to_json()
-        environment = UNBUFFERED | os.environ
-        server = spawn_server(command, options, keeps_errors=True, environment=environment)
-        self._connect(*server, is_spawning=True)
+        launch = functools.partial(spawn_server, keeps_errors=True) if IS_POSIX else WindowsLauncher
+        server = launch(command, options, environment=UNBUFFERED | os.environ)
+        self._connect(server, is_spawning=True)
 
     @property
     def is_loading(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 
+from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
@@ -23,9 +24,16 @@ class FreshWorker(DedicatedWorker):
         if assignment.delivery == TRANSACTIONAL:
             resolve(self._options.transact)  # before the timeout begins
         super()._run_one(assignment)
-        # The node holds back the outcome until this process has exited.
-        join_threads()
-        forking.run_exit_handlers()
-        capture.drain()
-        self._events.send(["final_output", context.output()])
+        self._events.send(["final_output", final_output(context)])
         return False
+
+
+def final_output(context: JobContext) -> str:
+    """Take the interpreter's exit steps, and return the run's output with theirs.
+
+    The node holds back the outcome until this process has exited.
+    """
+    join_threads()
+    forking.run_exit_handlers()
+    capture.drain()
+    return context.output()

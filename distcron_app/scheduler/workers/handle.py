@@ -15,6 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.context import SHUTDOWN, TIMEOUT, WORKER_DIED
 from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.platforms import SIGKILL, native
 from distcron_app.scheduler.workers.children import with_kill_note
 from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
 from distcron_app.scheduler.workers.ipc import WorkerConnection
@@ -189,9 +190,9 @@ class WorkerHandle:
             if self.killed_programs:
                 how += f"; its processes were killed ({', '.join(self.killed_programs)})"
             return [Died(tuple(sorted(self.running)), how, is_crash=self.is_ready)]
-        if self._killed_at is not None and exit_code == -signal.SIGKILL:
+        if self._killed_at is not None and exit_code == -SIGKILL:
             seconds = self._killed_at - self.stop.requested_at
-            how = f"killed by signal 9 (SIGKILL) after {seconds:.0f} s"
+            how = f"{native.KILLED} after {seconds:.0f} s"
         elif exit_code == -signal.SIGTERM:
             how = "stopped by SIGTERM"
         else:
@@ -207,7 +208,7 @@ class WorkerHandle:
         if exit_code >= 0:
             return f"{process} ended with exit code {exit_code}"
         name = {each.value: each.name for each in signal.Signals}.get(-exit_code, "unnamed")
-        hint = ", possibly out of memory" if -exit_code == signal.SIGKILL else ""
+        hint = ", possibly out of memory" if -exit_code == SIGKILL else ""
         for assignment in self.running.values():
             if self.kind == "own" and assignment.memory_limit_mb is not None:
                 hint = f", possibly out of memory: its limit is {assignment.memory_limit_mb} MB"

@@ -1,7 +1,7 @@
 """Both ends of the link between a node and a worker: length-prefixed frames of JSON values.
 
 They are encoded with ``marshal``, which is much faster than JSON. That is safe because both ends
-run the same interpreter, and no other process can connect to the unnamed socket.
+run the same interpreter, and no other process can connect to the socket pair.
 """
 
 from __future__ import annotations

@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import selectors
 import signal
-import socket
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -25,6 +23,7 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
+from distcron_app.platforms import SIGKILL, native
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
@@ -38,7 +37,7 @@ from distcron_app.scheduler.workers.events import (
     decode_event,
 )
 from distcron_app.scheduler.workers.forking import unsafe_to_fork
-from distcron_app.scheduler.workers.forkserver import ForkServerClient, fork_server, spawn_server
+from distcron_app.scheduler.workers.forkserver import Launcher, fork_server, spawn_server
 from distcron_app.scheduler.workers.handle import SHARED_KINDS, StopRequest, WorkerHandle
 from distcron_app.scheduler.workers.loop_handle import LoopHandle
 from distcron_app.scheduler.workers.process_queue import ProcessQueue
@@ -134,7 +133,7 @@ class ProcessPool:
         if shared:
             raise UnsafeToFork(f"The workers would share {', '.join(shared)}. Close it first.")
         main = functools.partial(run_worker, options=self._options)
-        self._connect(*fork_server(main), is_spawning=False)
+        self._connect(fork_server(main), is_spawning=False)
 
     @_synchronized
     def start_spawned(self, command: Sequence[str]) -> None:
@@ -142,7 +141,7 @@ class ProcessPool:
 
         Raise PoolBroken if they are not; the pool can then be started again.
         """
-        self._connect(*spawn_server(command, self._options.to_json()), is_spawning=True)
+        self._connect(spawn_server(command, self._options.to_json()), is_spawning=True)
         deadline = self._clock.monotonic() + START_SECONDS
         try:
             while sum(worker.is_ready for worker in self._workers) < self._processes:
@@ -187,8 +186,7 @@ class ProcessPool:
 
     def wake(self) -> None:
         """Interrupt a waiting ``poll``. Safe from any thread and from signal handlers."""
-        with contextlib.suppress(BlockingIOError):
-            os.write(self._wake_write, b"w")
+        self._wakeup.set()
 
     @_synchronized
     def submit(self, assignments: Iterable[Assignment]) -> None:
@@ -347,19 +345,17 @@ class ProcessPool:
 
     # Starting and stopping
 
-    def _connect(self, server_pid: int, control: socket.socket, *, is_spawning: bool) -> None:
+    def _connect(self, server: Launcher, *, is_spawning: bool) -> None:
         self._is_spawning = is_spawning
         self._max_starting = min(MAX_STARTING, loading_limit()) if is_spawning else MAX_STARTING
-        self._server = ForkServerClient(server_pid, control)
+        self._server = server
         self._timeouts = TimeoutEnforcer(
             self._clock, find_worker=self._worker_by_run.get, send_signal=self._server.send_signal
         )
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._server, selectors.EVENT_READ)
-        self._wake_read, self._wake_write = os.pipe()
-        os.set_blocking(self._wake_read, False)
-        os.set_blocking(self._wake_write, False)
-        self._selector.register(self._wake_read, selectors.EVENT_READ)
+        self._wakeup = native.Wakeup()
+        self._selector.register(self._wakeup, selectors.EVENT_READ)
         self._ensure_shared_workers()
 
     def _disconnect(self) -> None:
@@ -371,11 +367,7 @@ class ProcessPool:
         self._workers.clear()
         self._terminated.clear()
         self._selector.close()
-        os.close(self._wake_read)
-        # wake() may still be called, so the descriptor must not be reused for a new connection.
-        devnull = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(devnull, self._wake_write, inheritable=False)
-        os.close(devnull)
+        self._wakeup.close()
 
     def _stop_workers(self, seconds: float) -> list[WorkerEvent]:
         events: list[WorkerEvent] = []
@@ -419,7 +411,7 @@ class ProcessPool:
                 worker.retire()
         for worker in self._workers:
             if worker.is_hung:
-                self._server.send_signal(worker.pid, signal.SIGKILL)
+                self._server.send_signal(worker.pid, SIGKILL)
         if self._max_memory_mb:
             shared = self._workers.accepting("shared") + self._workers.accepting("loop")
             for worker in shared + self._workers.idle("dedicated"):
@@ -538,8 +530,8 @@ class ProcessPool:
         for key, mask in ready:
             if key.fileobj is self._server:
                 events += self._read_server()
-            elif key.fileobj == self._wake_read:
-                os.read(self._wake_read, 4096)
+            elif key.fileobj is self._wakeup:
+                self._wakeup.clear()
                 is_woken = True
             elif key.data in self._workers:  # its exit may have been handled in this loop
                 if mask & selectors.EVENT_WRITE:

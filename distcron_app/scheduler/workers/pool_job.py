@@ -11,9 +11,9 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-from distcron_app.conf.platforms import IS_POSIX
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext
+from distcron_app.platforms import IS_POSIX
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all, thread_children
 

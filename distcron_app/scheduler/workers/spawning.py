@@ -12,6 +12,7 @@ import django
 from django.conf import settings
 
 from distcron_app.lazy import preload
+from distcron_app.platforms import IS_POSIX, native
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
 from distcron_app.scheduler.workers.forkserver import python_command
 from distcron_app.scheduler.workers.fresh_worker import FreshWorker
@@ -45,19 +46,24 @@ def run_if_worker() -> None:
         return
     kind, descriptor, values = json.loads(request)
     options = WorkerOptions.from_json(values)
-    os.set_inheritable(descriptor, False)
+    link = native.take_socket(descriptor)
+    link.set_inheritable(False)
     if urlconf := getattr(settings, "ROOT_URLCONF", None):
         # The system checks of a command import it, and with it views and signal receivers.
         importlib.import_module(urlconf)
     if not options.is_fresh:
         preload()
-    run_worker(kind, socket.socket(fileno=descriptor), options)
+    run_worker(kind, link, options)
     raise SystemExit
 
 
 def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) -> None:
     """Serve the node on ``link`` until it asks the worker to stop."""
-    if kind == "shared":
+    if not IS_POSIX:
+        from distcron_app.scheduler.workers.windows import WindowsWorker
+
+        WindowsWorker(link, options).run()
+    elif kind == "shared":
         SharedWorker(link, options).run()
     elif kind == "loop":
         LoopWorker(link, options).run()

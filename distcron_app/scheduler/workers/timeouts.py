@@ -12,6 +12,7 @@ from typing import Literal
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.context import TIMEOUT
+from distcron_app.platforms import SIGKILL
 from distcron_app.scheduler.workers.events import OverLimit, Stuck, WorkerEvent
 from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
 from distcron_app.scheduler.workers.loop_handle import LoopHandle
@@ -114,7 +115,7 @@ class TimeoutEnforcer:
             self._send_signal(worker.pid, signal.SIGTERM)
         else:
             worker.mark_killed()
-            self._send_signal(worker.pid, signal.SIGKILL)
+            self._send_signal(worker.pid, SIGKILL)
             if worker.stop and worker.stop.reason == TIMEOUT and worker.outcome is None:
                 return [Stuck(run_id, is_replaced=True)]
         return []
@@ -144,7 +145,7 @@ class TimeoutEnforcer:
         is_new = worker.mark_stuck(run_id)
         if worker.should_be_killed:
             worker.mark_killed()
-            self._send_signal(worker.pid, signal.SIGKILL)
+            self._send_signal(worker.pid, SIGKILL)
         else:
             worker.connection.send("interrupt", [run_id])
             self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import FrameType
+
+from distcron_app.platforms import after_fork, native, signals_named
 
 
 def stop_signals() -> set[signal.Signals]:
     """Return the signals that process managers and terminals use to stop a process."""
-    return {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+    return signals_named("SIGTERM", "SIGINT", "SIGHUP")
 
 
 def do_nothing(signum: int, frame: FrameType | None) -> None:
@@ -25,14 +26,9 @@ def ignore_stop_signals() -> None:
         signal.signal(signum, do_nothing)
 
 
-@contextlib.contextmanager
-def blocked() -> Iterator[None]:
+def blocked() -> contextlib.AbstractContextManager[None]:
     """Start threads in this block to keep the kernel from delivering signals to them."""
-    previous = signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals() | {signal.SIGALRM})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+    return native.signals_blocked(stop_signals() | signals_named("SIGALRM"))
 
 
 def reset_after_fork(clean_up: Callable[[], None]) -> None:
@@ -59,4 +55,4 @@ def reset_after_fork(clean_up: Callable[[], None]) -> None:
         unblock()
         clean_up()
 
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
+    after_fork(reset, before=block, after_in_parent=unblock)

@@ -1,4 +1,4 @@
-"""Makes Linux look like the platform in SIMULATED_PLATFORM to the modules of distcron_app.
+"""Makes Linux look like macOS to the modules of distcron_app.
 
 Put this directory on PYTHONPATH. The app then imports views of the standard library without the
 names that the platform lacks, and cannot read /proc or call prctl(). Django and other libraries
@@ -6,11 +6,10 @@ still see Linux, so this finds unportable calls in the app and nothing else.
 """
 
 import builtins
-import os
 import re
 import sys
 
-PLATFORM = os.environ["SIMULATED_PLATFORM"]
+PLATFORM = "darwin"
 
 # Regular expressions for missing attributes, by module.
 LINUX_ONLY = {
@@ -24,24 +23,10 @@ LINUX_ONLY = {
     "resource": r"prlimit|RUSAGE_THREAD",
     "fcntl": r"F_[GS]ETPIPE_SZ",
 }
-POSIX_ONLY = {
-    "os": r"fork\w*|register_at_fork|[gs]et(e?[ug]id|groups|pgid|pgrp|sid|loadavg)|killpg|uname|"
-    r"sysconf|f?statvfs|pread|pwrite|fchmod|f?chown|nice|posix_spawnp?|POSIX_\w+|W[A-Z]+|"
-    r"wait[34]?|P_(PID|ALL)|O_(CLOEXEC|NOFOLLOW|NONBLOCK|DIRECTORY)|[gs]et_blocking",
-    "time": r"clock_\w+|CLOCK_\w+|tzset",
-    "select": r"poll|POLL\w+|PIPE_BUF",
-    "selectors": r"PollSelector",
-    "signal": r"SIG(?!(ABRT|FPE|ILL|INT|SEGV|TERM|_DFL|_IGN)$)\w+|pthread_\w+|alarm|[gs]etitimer|"
-    r"ITIMER_\w+|sigwait|siginterrupt",
-    "socket": r"AF_UNIX|MSG_DONTWAIT|SCM_RIGHTS|CMSG_\w+|send_fds|recv_fds",
-}
-POSIX_MODULES = {"fcntl", "grp", "pty", "pwd", "resource", "syslog", "termios", "tty"}
-MISSING = {"darwin": [LINUX_ONLY], "win32": [LINUX_ONLY, POSIX_ONLY]}[PLATFORM]
 
 
 def view_of(module):
-    patterns = [table[module.__name__] for table in MISSING if module.__name__ in table]
-    is_missing = re.compile("|".join(patterns)).fullmatch
+    is_missing = re.compile(LINUX_ONLY.get(module.__name__, "")).fullmatch
 
     class View:
         def __getattr__(self, name):
@@ -63,8 +48,6 @@ def simulated_import(name, globals=None, locals=None, fromlist=(), level=0):
     module = real_import(name, globals, locals, fromlist, level)
     if not is_app(globals or {}):
         return module
-    if PLATFORM == "win32" and name in POSIX_MODULES:
-        raise ModuleNotFoundError(f"No module named {name!r}", name=name)
     return view_of(module) if name in LINUX_ONLY or name == "sys" else module
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import subprocess
 import sys
 import tempfile
@@ -40,6 +39,7 @@ from distcron_app.management.cli.schedule_fields import (
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.operations.actor import Actor
+from distcron_app.platforms import native
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -153,7 +153,7 @@ def _edit_interactively(
 
 
 def _run_editor(path: Path) -> None:
-    command = shlex.split(os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi")
+    command = native.split_command(os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi")
     try:
         # Runs the user's own editor, as crontab -e does.
         code = subprocess.run([*command, str(path)], check=False).returncode  # noqa: S603

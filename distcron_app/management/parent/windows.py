@@ -1,0 +1,97 @@
+"""The parent's system calls on Windows, with the names of ``posix``.
+
+The only stop request is Ctrl-C. The server gets it from the console, and the node from its parent.
+Both are killed if the parent dies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import queue
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from distcron_app.management.parent import lifeline
+from distcron_app.platforms import signals_named
+from distcron_app.platforms.windows import Interrupt, ProcessTree
+from distcron_app.stop_signals import EXIT_INTERRUPTED
+
+_STATUS_CONTROL_C_EXIT = 0xC000013A
+
+
+class Child(ProcessTree):
+    has_died_of_hangup = False
+
+    @property
+    def code(self) -> int | None:
+        code: int | None = self.process.returncode
+        return EXIT_INTERRUPTED if code == _STATUS_CONTROL_C_EXIT else code
+
+
+class Server(Child):
+    def __init__(self, command: Sequence[str]) -> None:
+        # Windows would look beside the base interpreter first, and so leave the virtualenv.
+        program = shutil.which(command[0]) or command[0]
+        super().__init__([program, *command[1:]], gets_ctrl_c=True, stdout=1, stderr=2)
+
+    def stop(self) -> None:
+        """Do nothing: it has had the same Ctrl-C."""
+
+    def clean_up(self) -> bool:
+        self.kill_group()
+        return True
+
+
+class _Node(Child):
+    def __init__(self, command: Sequence[str]) -> None:
+        self._interrupt = Interrupt()
+        env = {**os.environ, lifeline.VARIABLE: str(self._interrupt.handle)}
+        super().__init__(
+            command, handles=[self._interrupt.handle], env=env, stdin=subprocess.DEVNULL
+        )
+
+    def send(self, signum: int) -> None:
+        self._interrupt.send()
+
+
+start_node = _Node
+stop_with_parent = Interrupt.listen
+terminal_restored = contextlib.nullcontext
+
+
+def wait(wakeups: queue.SimpleQueue[None], seconds: float) -> None:
+    time.sleep(seconds)  # a wait on a queue would delay the handler of Ctrl-C
+
+
+def reap(children: Iterable[Child]) -> None:
+    for child in children:
+        child.process.poll()
+
+
+@contextlib.contextmanager
+def handling(handlers: Mapping[str, Callable[[int, Any], None]]) -> Iterator[None]:
+    for signum in signals_named(*handlers):
+        signal.signal(signum, handlers[signum.name])
+    yield
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+
+
+def is_under_nohup() -> bool:
+    return False
+
+
+def has_terminal() -> bool:
+    """Windows ends the processes of a console that closes, so there is nothing to watch."""
+    return True
+
+
+def print_if_possible(line: str) -> None:
+    with contextlib.suppress(OSError):
+        sys.stdout.write(f"{line}\n")
+        sys.stdout.flush()

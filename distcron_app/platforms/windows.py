@@ -1,0 +1,314 @@
+"""Processes, pipes and wake-ups on Windows, with the names of ``posix``.
+
+A job object takes the place of a process group, and an event that of a stop signal.
+"""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import importlib
+import io
+import ntpath
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from distcron_app.clock import Clock
+from distcron_app.lazy import Deferred
+
+KILLED = "killed"
+SHELL_EXAMPLE = "cmd /c '...'"
+# Python would write to a pipe in the ANSI code page, and fail on any other character.
+UTF8_OUTPUT = {"PYTHONIOENCODING": "utf-8"}
+
+_POLL_SECONDS = 0.02
+_KILL_WAIT_SECONDS = 2.0
+# Windows ignores dots and spaces at the end of a file name.
+_BATCH_FILE = re.compile(r"\.(bat|cmd)[. ]*$", re.IGNORECASE)
+_PLAIN_ARGUMENT = re.compile(r"[\w.:/\\-]+", re.ASCII)
+
+
+def library(name: str) -> Any:
+    """Import a module on first use: only Windows has these, and a web process needs none."""
+    return Deferred(lambda: importlib.import_module(name))
+
+
+msvcrt, psutil, win32api, win32con = map(library, ["msvcrt", "psutil", "win32api", "win32con"])
+win32event, win32job, win32pipe = map(library, ["win32event", "win32job", "win32pipe"])
+win32process = library("win32process")
+
+
+class ProcessTree:
+    """A child and its descendants, which die when this object or this process does.
+
+    In a virtualenv, the child is a launcher that passes ``handles`` on to the interpreter.
+    """
+
+    def __init__(
+        self,
+        argv: Sequence[str],
+        *,
+        handles: Sequence[int] = (),
+        gets_ctrl_c: bool = False,
+        **options: Any,
+    ) -> None:
+        self._job = win32job.CreateJobObject(None, "")
+        kind = win32job.JobObjectExtendedLimitInformation
+        limits = win32job.QueryInformationJobObject(self._job, kind)
+        limits["BasicLimitInformation"]["LimitFlags"] = win32job.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
+        win32job.SetInformationJobObject(self._job, kind, limits)
+        startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": list(handles)})
+        # Suspended, so that it starts no process before it is in the job object.
+        flags = win32con.CREATE_SUSPENDED
+        if not gets_ctrl_c:
+            flags |= win32con.CREATE_NEW_PROCESS_GROUP
+        for handle in handles:
+            os.set_handle_inheritable(handle, True)
+        self.process = subprocess.Popen(argv, creationflags=flags, startupinfo=startup, **options)  # noqa: S603
+        self.pid = self.process.pid
+        try:
+            for handle in handles:
+                os.set_handle_inheritable(handle, False)
+            access = win32con.PROCESS_SET_QUOTA | win32con.PROCESS_TERMINATE
+            process = win32api.OpenProcess(access, False, self.pid)
+            win32job.AssignProcessToJobObject(self._job, process)
+            psutil.Process(self.pid).resume()  # Popen has closed the handle of its thread
+        except BaseException:
+            self.process.kill()
+            raise
+
+    def has_exited(self) -> bool:
+        return self.process.poll() is not None
+
+    def wait(self) -> int:
+        return self.process.wait()
+
+    def has_members(self) -> bool:
+        return not self.has_exited() or bool(self._descendants())
+
+    def descendant_names(self) -> set[str]:
+        names, access = set(), win32con.PROCESS_QUERY_INFORMATION | win32con.PROCESS_VM_READ
+        for pid in self._descendants():
+            with contextlib.suppress(win32api.error):
+                process = win32api.OpenProcess(access, False, pid)
+                names.add(ntpath.basename(win32process.GetModuleFileNameEx(process, 0)))
+        return names - {"conhost.exe"}  # Windows starts one for each new console
+
+    def terminate_group(self) -> None:
+        """Begin to kill the processes. Windows has no general way to ask a program to exit."""
+        win32job.TerminateJobObject(self._job, 1)
+
+    def kill_group(self) -> None:
+        self.terminate_group()
+        clock = Clock()
+        deadline = clock.monotonic() + _KILL_WAIT_SECONDS
+        while self.has_members() and clock.monotonic() < deadline:
+            clock.wait(threading.Event(), _POLL_SECONDS)
+
+    def _descendants(self) -> set[int]:
+        kind = win32job.JobObjectBasicProcessIdList
+        return set(win32job.QueryInformationJobObject(self._job, kind)) - {self.pid}
+
+
+class Program(ProcessTree):
+    def __init__(
+        self, argv: Sequence[str], env: Mapping[str, str], cwd: str | None, output: int
+    ) -> None:
+        # Names are case-insensitive, so a schedule's Path must replace the node's PATH.
+        env = UTF8_OUTPUT | {name.upper(): value for name, value in env.items()}
+        argv = [ntpath.normpath(argv[0]), *argv[1:]]  # cmd.exe takes a slash for an option
+        try:
+            super().__init__(
+                argv, env=env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+            )
+        except OSError as error:
+            error.filename = cwd if isinstance(error, NotADirectoryError) else argv[0]
+            raise
+
+
+class Interrupt:
+    """Raises SIGINT in a child that has inherited ``handle`` and passed it to ``listen``.
+
+    A console event would reach a whole group of processes, and only if they have a console.
+    """
+
+    def __init__(self) -> None:
+        self._event = win32event.CreateEvent(None, False, False, None)
+        self.handle = int(self._event)
+
+    def send(self) -> None:
+        win32event.SetEvent(self._event)
+
+    @staticmethod
+    def listen(handle: int, then: Callable[[], None] = lambda: None) -> None:
+        def watch() -> None:
+            while True:
+                win32event.WaitForSingleObject(handle, win32event.INFINITE)
+                signal.raise_signal(signal.SIGINT)  # the only signal that ends time.sleep()
+                then()
+
+        os.set_handle_inheritable(handle, False)
+        threading.Thread(target=watch, name="signals", daemon=True).start()
+
+
+class SocketOffer:
+    """Gives a socket to the process that has inherited ``handles`` and passes them to ``take``.
+
+    A socket cannot be inherited reliably. It can be shared with a pid, but in a virtualenv that is
+    not the pid of the child, so the process first sends its own.
+    """
+
+    def __init__(self) -> None:
+        (self._pids, their_output), (their_input, self._answers) = os.pipe(), os.pipe()
+        self._their_ends = their_output, their_input
+        self.handles: list[int] = [msvcrt.get_osfhandle(end) for end in self._their_ends]
+
+    def give(self, sock: socket.socket) -> None:
+        """Wait until the process asks for the socket, or exits."""
+        for end in self._their_ends:
+            os.close(end)
+        with (
+            contextlib.suppress(OSError, ValueError),
+            open(self._pids, "rb") as pids,
+            open(self._answers, "wb") as answers,
+        ):
+            answers.write(sock.share(int(pids.readline())))
+
+    @staticmethod
+    def take(handles: Sequence[int]) -> socket.socket:
+        with open(msvcrt.open_osfhandle(handles[0], os.O_WRONLY), "wb") as pids:
+            pids.write(b"%d\n" % os.getpid())
+        with open(msvcrt.open_osfhandle(handles[1], os.O_RDONLY), "rb") as answers:
+            sock: socket.socket = socket.fromshare(answers.read())
+        return sock
+
+
+class Wakeup:
+    """``select()`` takes only sockets."""
+
+    def __init__(self) -> None:
+        self._reader, self._writer = socket_pair()
+        self._writer.setblocking(False)
+        self._lock = threading.RLock()
+
+    def fileno(self) -> int:
+        return self._reader.fileno()
+
+    def set(self) -> None:
+        with self._lock, contextlib.suppress(OSError):  # full or closed
+            self._writer.send(b"w")
+
+    def clear(self) -> None:
+        self._reader.recv(4096)
+
+    def close(self) -> None:
+        with self._lock:
+            self._writer.close()
+            self._reader.close()
+
+
+def socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return the ends of a loopback TCP connection, after checking that they lead to each other.
+
+    Before 3.11.10 and 3.12.5, Python accepts any local process that connects first.
+    """
+    first, second = socket.socketpair()
+    if first.getpeername() != second.getsockname() or second.getpeername() != first.getsockname():
+        first.close()
+        second.close()
+        raise ConnectionError("Another process connected to a private socket.")
+    for end in (first, second):
+        end.setblocking(True)
+        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return first, second
+
+
+take_socket = SocketOffer.take
+
+
+def open_pipe(size: int = 0) -> tuple[int, int]:
+    # The default size is 4 KB, which would be all that a program can write between two polls.
+    reader, writer = win32pipe.CreatePipe(None, size or 1024 * 1024)
+    return (
+        msvcrt.open_osfhandle(reader.Detach(), os.O_RDONLY | os.O_NOINHERIT),
+        msvcrt.open_osfhandle(writer.Detach(), os.O_WRONLY | os.O_NOINHERIT),
+    )
+
+
+def read_pipe(pipe: int, size: int) -> bytes:
+    if not _is_readable(pipe):
+        raise BlockingIOError
+    return os.read(pipe, size)
+
+
+def wait_for_pipe(pipe: int, seconds: float | None = None) -> None:
+    if not _is_readable(pipe):  # an anonymous pipe cannot be waited for
+        Clock().wait(threading.Event(), _POLL_SECONDS)
+
+
+def output_decoder() -> codecs.IncrementalDecoder:
+    return _OutputDecoder()
+
+
+def use_utf8_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            encoding = None if os.environ.get("PYTHONIOENCODING") else "utf-8"
+            stream.reconfigure(encoding=encoding, errors="backslashreplace")
+
+
+def split_command(line: str) -> list[str]:
+    words = shlex.shlex(line, posix=True)
+    words.whitespace_split, words.commenters, words.escape = True, "", ""
+    return list(words)
+
+
+def keeps_arguments(argv: Sequence[str]) -> bool:
+    """``cmd.exe`` parses the arguments of a batch file, and again wherever the file uses them."""
+    is_batch = _BATCH_FILE.search(ntpath.normpath(argv[0]))
+    return not is_batch or all(map(_PLAIN_ARGUMENT.fullmatch, argv[1:]))
+
+
+def signals_blocked(signals: Iterable[int]) -> contextlib.AbstractContextManager[None]:
+    return contextlib.nullcontext()
+
+
+def resident_bytes(pid: int) -> int | None:
+    with contextlib.suppress(psutil.Error, OSError):
+        return int(psutil.Process(pid).memory_info().rss)
+    return None
+
+
+def _is_readable(pipe: int) -> bool:
+    try:
+        return bool(win32pipe.PeekNamedPipe(msvcrt.get_osfhandle(pipe), 0)[1])
+    except win32api.error:  # all writers have closed it
+        return True
+
+
+class _OutputDecoder(codecs.IncrementalDecoder):
+    """Reads each line as UTF-8, or else in the code page of console programs. CRLF becomes LF."""
+
+    _pending = b""
+
+    def decode(self, input: Any, final: bool = False) -> str:
+        lines, self._pending, parts = (self._pending + input).splitlines(keepends=True), b"", []
+        for line in lines:
+            try:
+                text, used = codecs.utf_8_decode(line, "strict", final)
+            except UnicodeDecodeError:
+                text, used = line.decode("oem", "replace"), len(line)
+            parts.append(text)
+            self._pending = line[used:]
+        text = "".join(parts).replace("\r\n", "\n")
+        if text.endswith("\r") and not final:
+            text, self._pending = text[:-1], b"\r" + self._pending
+        return text

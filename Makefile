@@ -66,7 +66,7 @@ demo-clean: ## stop the demo and remove .demo
 	$(DEMO) --clean
 
 ##@ Tests, one target for each tier in tests/tiers.py
-TIERS := ci matrix system hosts browser storm scale
+TIERS := ci matrix system hosts browser windows storm scale
 .PHONY: test test-all $(TIERS:%=test-%)
 test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the order
 	$(PYTEST) $(QUICK)
@@ -90,6 +90,9 @@ test-hosts: $(VENV)/.deployment mysql ## the wheel in other projects, and the fi
 
 test-browser: $(VENV)/.browser ## the dashboard and the admin in Chromium
 	$(PYTEST) -n auto --tier browser
+
+test-windows: $(VENV)/.installed ## the wheel on Windows CPython under Wine; installs both
+	$(PYTEST) --tier windows
 
 test-storm: $(VENV)/.installed mysql ## 500 random faults under load
 	$(PYTEST) -n 2 -rA --tier storm

@@ -1,4 +1,5 @@
 # What .ci/run does, as parallel jobs, with the quick tier on every supported Python and Django.
+# The cases of tests/windows/portable also run natively on Windows and macOS.
 name: CI
 
 on:
@@ -49,3 +50,31 @@ jobs:
     with:
       arguments: ${{ matrix.target }}
       programs: ci
+
+  native:
+    name: ${{ matrix.system }}
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-latest, macos-latest]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: bash
+    env:
+      PYTHON: ${{ startsWith(matrix.system, 'windows') && '../env/Scripts/python' || '../env/bin/python' }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - name: Install distcron in a virtualenv
+        run: |
+          python -m venv --upgrade-deps ../env
+          "$PYTHON" -m pip install --constraint constraints/django6.1.txt . --group portable
+      - name: Run the cases on SQLite
+        run: |
+          "$PYTHON" -P -m pytest -c tests/windows/portable/pytest.ini tests/windows/portable

@@ -23,6 +23,7 @@ jobs:
           - test-system
           - test-hosts
           - test-browser
+          - test-windows
           - test-storm
           - test-scale
     uses: ./.github/workflows/make.yml

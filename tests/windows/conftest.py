@@ -14,6 +14,8 @@ from tests.hosts.environments import GROUPS
 
 # Another pytest runs them.
 collect_ignore = ["portable"]
+# Wine 8 lacks CopyFile2(), which shutil.copy2() uses since Python 3.12.
+MAKE_VENV = "import shutil, sys, venv; shutil.copy2 = shutil.copy; venv.create(sys.argv[1])"
 # uv on Linux does not create the .exe file of a console script.
 MAKE_LAUNCHER = """
 import os, sys
@@ -60,7 +62,7 @@ def windows(request, installer, tmp_path_factory):  # noqa: F811
     run("wineserver", "--persistent", env=env)
     request.addfinalizer(lambda: run("wineserver", "--kill", env=env))  # only this prefix
     run("wine", "winecfg", "-v", "win10", env=env)
-    run("wine", f"{base}/python.exe", "-m", "venv", "--without-pip", f"Z:{venv}", env=env)
+    run("wine", f"{base}/python.exe", "-c", MAKE_VENV, f"Z:{venv}", env=env)
     run(
         *(find_uv_bin(), "pip", "install", "--python-platform=x86_64-pc-windows-msvc"),
         *(f"--python-version={version}", f"--target={venv}/Lib/site-packages"),

@@ -115,7 +115,9 @@ def test_reload_with_a_server(site, server):
             return response.status
 
     parent = site.start_node("--reload", "--with", server.format(address))
-    site.wait_for(lambda: status() == 200 and "is active" in parent.output)
+    site.wait_for(lambda: parent.poll() or "is active" in parent.output)
+    assert parent.poll() is None, parent.output
+    assert site.wait_for(status) == 200
     assert f"Watching for changes in {site.path}.\n" in parent.output
     site.append(
         "shop/jobs.py",

@@ -36,6 +36,7 @@ from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
+from distcron_app.models.policies import ALERT_AFTER_ERRORS
 
 if TYPE_CHECKING:
     from django.db import models
@@ -93,6 +94,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             "tags",
             "environments",
         ]
+        error_messages = {"alert_after": ALERT_AFTER_ERRORS}
         widgets = TimingForm.Meta.widgets | {
             **{
                 name: ExplainedSelect(label=_verbose_name(name), help_texts=CHOICE_HELP[name])

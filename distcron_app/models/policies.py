@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.db import models
+from django.utils.functional import lazy
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.conf import STANDARD, get_config
@@ -15,6 +16,13 @@ from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 DEFAULT_MAX_QUEUED = 100
 _MAX_ALERT_AFTER = 100
+
+
+def _alert_after_range() -> str:
+    return _("Enter a number from 1 to %d.") % _MAX_ALERT_AFTER
+
+
+ALERT_AFTER_ERRORS = dict.fromkeys(("min_value", "max_value"), lazy(_alert_after_range, str)())
 
 
 class Policies(PrimaryModel):
@@ -311,6 +319,8 @@ class Policies(PrimaryModel):
             "fails. Retries and manual runs do not count."
         ),
     )
+    # Django's messages name the column's range. As an argument, these would need a migration.
+    alert_after.error_messages.update(ALERT_AFTER_ERRORS)
 
     class Meta:
         abstract = True
@@ -347,7 +357,7 @@ class Policies(PrimaryModel):
             "notify_on": events_problem(self.notify_on),
         }
         if self.alert_after not in range(1, _MAX_ALERT_AFTER + 1):
-            problems["alert_after"] = _("Enter a number from 1 to %d.") % _MAX_ALERT_AFTER
+            problems["alert_after"] = _alert_after_range()
         return {name: [problem] for name, problem in problems.items() if problem}
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.hashing import stable_number
@@ -177,7 +178,11 @@ def _with_limits(advice: Advice, *, seconds: str = "0", year: str = "*") -> Advi
 
 
 def _interval(seconds: int) -> Advice:
-    message = _("This is a rate, not a five-field expression. Choose an interval of %d seconds.")
+    message = ngettext(
+        "This is a rate, not a five-field expression. Choose an interval of %d second.",
+        "This is a rate, not a five-field expression. Choose an interval of %d seconds.",
+        seconds,
+    )
     cron_only = _("This is a rate. Write five fields: minute hour day month weekday.")
     return Advice(message % seconds, cron_only=cron_only)
 

@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.dialects import advise
@@ -293,9 +294,12 @@ def _alias(text: str) -> str:
             "Cron expression %(token)r: not supported. Write five fields, or choose 'once'."
         )
     elif word == "@every":
-        message = _(
+        message = ngettext_lazy(
             "Cron expression %(token)r: not supported. Choose an interval: every "
-            "%(seconds)s seconds."
+            "%(seconds)s second.",
+            "Cron expression %(token)r: not supported. Choose an interval: every "
+            "%(seconds)s seconds.",
+            _seconds_of(text),
         )
     else:
         message = unknown

@@ -52,6 +52,8 @@ class Draft:
     initial: dict[str, Any] = dataclasses.field(default_factory=dict)
     notes: list[str] = dataclasses.field(default_factory=list)
     problem: str = ""
+    # Whether the problem is only that the entry has no work to do.
+    is_unneeded: bool = False
 
     @property
     def title(self) -> str:

@@ -50,6 +50,7 @@ def translate_task(draft: Draft, task: Mapping[str, Any], jobs: Mapping[str, str
     """Fill in the draft. ``task`` includes its interval, crontab or clocked row."""
     draft.definition = _definition(task)
     if draft.function == BACKEND_CLEANUP and not needs_backend_cleanup():
+        draft.is_unneeded = True
         raise UnsupportedRow(_("This task only cleans up Celery's result backend."))
     args, kwargs = _json(task, "args", list), _json(task, "kwargs", dict)
     app = project_app()

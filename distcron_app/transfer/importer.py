@@ -86,7 +86,7 @@ class ImportEntry:
     ``imported_from`` lets a later import find the schedule again. Entries of one ``group`` are
     imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
     ``is_exported`` marks an entry of an export, whose key need not be a slug. ``checked``
-    holds its values if a dry run has validated them.
+    holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip.
     """
 
     key: str
@@ -103,6 +103,7 @@ class ImportEntry:
     not_allowed: tuple[tuple[str, str], ...] = ()
     is_exported: bool = False
     checked: Checked | None = dataclasses.field(default=None, compare=False, repr=False)
+    is_unneeded: bool = False
 
 
 @compat.old_members

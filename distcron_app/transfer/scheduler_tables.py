@@ -187,7 +187,9 @@ class SchedulerSource:
     ) -> ImportEntry:
         title = draft.title
         if draft.problem:
-            return ImportEntry(key="", origin=title, problem=draft.problem)
+            return ImportEntry(
+                key="", origin=title, problem=draft.problem, is_unneeded=draft.is_unneeded
+            )
         columns = {"name": title[:200], **({} if stored else draft.initial), **draft.columns}
         if stored is not None and stored.interval_anchor is not None:
             # The source moves its anchor with every run.

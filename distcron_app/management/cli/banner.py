@@ -34,7 +34,13 @@ logger = logging.getLogger("distcron.sync")
 _MAX_INVALID_SHOWN = 5  # the banner also shows their total
 
 
-def print_banner(console: TextConsole | JsonConsole, config: Config, backend: LockBackend) -> None:
+def print_banner(
+    console: TextConsole | JsonConsole,
+    config: Config,
+    backend: LockBackend,
+    *,
+    reloads: bool = False,
+) -> None:
     """Print the startup banner. Raise CommandError if migrations are missing."""
     clock = Clock()
     try:
@@ -95,6 +101,9 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
         console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
     _print_problems(console, problems)
     _print_schedules(console)
+    if reloads:
+        hint = _("Job output is stored with each run. Read it with: %s")
+        console.write_line("  " + hint % "python manage.py schedulerctl tail")
     console.write_line(
         "  "
         + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")

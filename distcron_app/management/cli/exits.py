@@ -54,6 +54,10 @@ class Exit(CommandError):
         self.hint = hint
 
 
+class Notice(Exit):
+    """An exit whose message is not printed as an error."""
+
+
 @contextmanager
 def errors_as_exits() -> Iterator[None]:
     """Convert errors that the user can fix into Exit. Let bugs propagate."""

@@ -23,7 +23,7 @@ from distcron_app.management.cli.arguments import (
     named_value,
 )
 from distcron_app.management.cli.console import Console
-from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit
+from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit, Notice
 from distcron_app.management.cli.import_report import ImportSource, show_report
 from distcron_app.management.cli.lookup import actor_kwargs, actor_name, permitted_user
 from distcron_app.management.cli.progress import Progress, current_command_line, defer_interrupt
@@ -166,10 +166,13 @@ def apply_with_progress(
 
 
 def exit_if_skipped(entries: Sequence[ImportResult]) -> None:
-    skipped = len([item for item in entries if item.problems])
-    if skipped:
-        text = ngettext("%d entry was skipped.", "%d entries were skipped.", skipped)
-        raise Exit(PARTIAL, text % skipped)
+    skipped = [item.wanted for item in entries if item.problems]
+    if not skipped:
+        return
+    if all(entry.is_unneeded for entry in skipped):
+        raise Notice(PARTIAL, _("Only entries that are not needed were skipped."))
+    text = ngettext("%d entry was skipped.", "%d entries were skipped.", len(skipped))
+    raise Exit(PARTIAL, text % len(skipped))
 
 
 def add_scheduler_flags(parser: CommandParser) -> None:

@@ -147,7 +147,7 @@ def _run_loop(
                 using=DEFAULT_DB_ALIAS, verbosity=1, stdout=sys.stderr, actor="runscheduler"
             )
         banner = JsonConsole(io.StringIO()) if is_quiet(options) else console
-        print_banner(banner, config, get_backend(config))
+        print_banner(banner, config, get_backend(config), reloads=bool(options.get("reload")))
         if options.get("once") and not config.trigger_interval_seconds:
             console("no_trigger_interval")
         _check_lock_database(console, config)

@@ -20,7 +20,7 @@ from django.utils.translation import gettext as _
 import distcron_app
 from distcron_app.management.cli.arguments import add_output_flags, set_argparse_language
 from distcron_app.management.cli.console import Console, OutputOptions, Stream, wants_colour
-from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, errors_as_exits
+from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, Notice, errors_as_exits
 from distcron_app.management.cli.parser import add_subcommands
 from distcron_app.management.cli.registry import ALIASES, NAMES, load_subcommand
 from distcron_app.management.cli.suggestions import suggest_subcommands
@@ -63,9 +63,11 @@ class Command(BaseCommand):
         except CommandError as error:
             if options["traceback"]:
                 raise
-            _console(self.stdout, self.stderr, options).error(
-                str(error), getattr(error, "hint", "")
-            )
+            console = _console(self.stdout, self.stderr, options)
+            if isinstance(error, Notice):
+                console.info(str(error))
+            else:
+                console.error(str(error), getattr(error, "hint", ""))
             sys.exit(error.returncode)
         except KeyboardInterrupt:
             sys.exit(INTERRUPTED)

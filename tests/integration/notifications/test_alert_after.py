@@ -178,6 +178,15 @@ def test_an_invalid_limit_is_refused(value):
         schedule.full_clean()
 
 
+@pytest.mark.parametrize("value", [-1, 2**63])
+def test_an_error_names_the_range(admin_client, value):
+    page = f"/admin/distcron/schedule/{make_schedule('poll').pk}/change/"
+    with pytest.raises(ValidationError, match="from 1 to 100"):
+        schedules.update("poll", alert_after=value)
+    assert "from 1 to 100" in ctl("edit", "poll", "--set", f"alert_after={value}").error
+    assert "from 1 to 100" in admin_client.post(page, {"alert_after": value}).text
+
+
 def test_the_interfaces_read_and_write_it(admin_client, tmp_path):
     def exported():
         return json.loads(ctl("export", "--json").out)["schedules"][0].get("alert_after")

@@ -53,10 +53,10 @@ def doctor():
     return [(each.code, each.level, each.subject) for each in findings if each.level != "ok"]
 
 
-def banner(**options):
+def banner(reloads=False, **options):
     out = io.StringIO()
     console = TextConsole(out, time_zone="UTC", colour=False)
-    print_banner(console, Config(**options), MemoryLockBackend())
+    print_banner(console, Config(**options), MemoryLockBackend(), reloads=reloads)
     return out.getvalue()
 
 
@@ -159,3 +159,8 @@ def test_migrate_warns_if_a_new_key_may_undo_a_pause(code, migrate, is_paused):
 
     assert ("shop-close-ledgers" in migrate()) == is_paused
     assert migrate() == ""
+
+
+def test_the_banner_says_where_output_goes_during_development():
+    assert "schedulerctl tail" in banner(reloads=True)
+    assert "schedulerctl tail" not in banner()

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 import pytest
 from django.db import connection
 
+from distcron_app.management.commands import schedulerctl
 from distcron_app.models import Schedule
 from distcron_app.transfer import scheduler_tables
 from tests.factories import make_schedule
@@ -67,6 +68,18 @@ def test_statements_do_not_grow_with_the_rows(add_row):
     count(1)  # Later imports also read the schedules of this one.
     assert count(2) == count(6)
     assert Schedule.objects.filter(imported_from__enabled=False).count() == 18
+
+
+@pytest.mark.parametrize(("other", "is_error"), [(JOB, False), ("billing.unknown", True)])
+def test_an_unneeded_cleanup_task_is_not_an_error(add_task, capsys, other, is_error):
+    add_task("cleanup", task="celery.backend_cleanup")
+    add_task("other", task=other)
+
+    with pytest.raises(SystemExit) as raised:
+        schedulerctl.Command().run_from_argv(["", "schedulerctl", "import-celery-beat", "--yes"])
+
+    assert raised.value.code == 3
+    assert ("error:" in capsys.readouterr().err) is is_error
 
 
 def test_an_unknown_beat_task_is_reported_with_both_remedies(add_task):

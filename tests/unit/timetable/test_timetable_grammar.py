@@ -53,6 +53,8 @@ def test_canonical_text(text: str, expected: str) -> None:
         ("", ["empty", "five fields"]),
         ("* * * *", ["five fields", "got 4", "weekday missing"]),
         ("@reboot", ["'@reboot'", "not supported", "'once'"]),
+        ("@every 1s", ["every 1 second."]),
+        ("* * * * * ?", ["interval of 1 second."]),
         ("@every 5m", ["'@every'", "interval", "300 seconds"]),
         ("@every 1h30m10s", ["'@every'", "interval", "5410 seconds"]),
         ("@every fortnight", ["'@every'", "interval", "N seconds"]),

@@ -246,6 +246,10 @@ def _footprint(result: Result) -> str:
     return text
 
 
+def _idle_memory(system: str, result: Result) -> str:
+    return str(round(result["small_site"]["idle_mb"]["Small project"][system]))
+
+
 def _many_schedules(result: Result) -> str:
     cpu = result["cpu_ms"]
     sizes = list(next(iter(cpu.values())))
@@ -363,7 +367,13 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     "schedule_options": {"schedule-options": _schedule_options},
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
-    "footprint": {"footprint": _footprint},
+    "footprint": {
+        "footprint": _footprint,
+        "idle-node": partial(_idle_memory, "distcron"),
+        "idle-fresh": partial(_idle_memory, "distcron --fresh"),
+        "idle-beat": partial(_idle_memory, "django-celery-beat"),
+        "idle-q2": partial(_idle_memory, "django-q2"),
+    },
     "many_schedules": {"many-schedules": _many_schedules},
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},

@@ -127,3 +127,12 @@ def test_jobs_from_other_schedulers_keep_their_timing() -> None:
         archives = run_until(timedelta(days=1), only="billing-cron-archive")
     assert [run.state for run in reports] == ["succeeded"] * 5
     assert results(archives) == [30]
+
+
+def test_an_empty_setting_turns_the_schedule_off(monkeypatch, settings) -> None:
+    for value, state in [("@daily", "active"), ("", "paused"), ("@hourly", "active")]:
+        Code(monkeypatch)
+        settings.BACKUP_CRON = value
+        execute("# With a setting")
+        assert ctl("sync").code == 0
+        assert Schedule.objects.get(key="backup").state == state

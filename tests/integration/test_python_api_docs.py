@@ -1,13 +1,15 @@
 """Execute the guide "Managing schedules from Python". ``tests/hosts`` runs its customer model."""
 
 from datetime import UTC, datetime, timedelta
+from types import ModuleType
 
 import pytest
+from django.urls import path
 
 from distcron_app import schedules
-from distcron_app.testing import frozen_clock, run_until
+from distcron_app.testing import frozen_clock, run_due, run_until
 from tests.code import Code
-from tests.docs import example, schedulerctl_calls
+from tests.docs import code_blocks, example, schedulerctl_calls
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 
@@ -35,3 +37,23 @@ def test_tag_pauses_one_customer(db):
     (call,) = schedulerctl_calls(PAGE)
     assert ctl(*call, "--yes").code == 0
     assert [schedules.get(f"digest-{n}").state for n in (42, 420)] == ["paused", "active"]
+
+
+def test_status_page_shows_and_queues_runs(client, django_user_model, settings, tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/digest.html").write_text(code_blocks(PAGE, "django")[0])
+    settings.TEMPLATES = [settings.TEMPLATES[0] | {"DIRS": [tmp_path]}]
+    urls = ModuleType("urls")
+    exec(example(PAGE, "shop/views.py"), vars(urls))
+    urls.urlpatterns = [path("", urls.digest)]
+    settings.ROOT_URLCONF = urls
+    user = django_user_model.objects.create_user("customer")
+    client.force_login(user)
+
+    with frozen_clock(datetime(2027, 1, 4, 0, 0, 1, tzinfo=UTC)):
+        schedule = make_schedule(f"digest-{user.pk}")
+        assert "is queued" in client.post("/", follow=True).text
+        assert "already queued" in client.post("/", follow=True).text
+        (run,) = run_due(timedelta(0))
+    context = client.get("/").context
+    assert (context["last_run"], context["next_run_at"]) == (run, schedule.next_run_at)

@@ -92,7 +92,8 @@ def test_catch_all_route_does_not_hide_the_dashboard() -> None:
 def test_example_unit_tests_pass(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/logging.md", "settings.py")
-    append(project / "shop/settings.py", "docs/how-to/testing.md", "settings.py, for tests")
+    # The tests must leave out this schedule, which is due every ten seconds.
+    append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
     append(project / "billing/jobs.py", "docs/how-to/jobs.md", "billing/jobs.py, with progress")
     append(project / "billing/tests.py", "docs/how-to/testing.md", "billing/tests.py")
     # The Python API can be imported while the apps are still loading.

@@ -294,8 +294,8 @@ def test_the_footprint_is_relative_to_django_alone() -> None:
         "idle_mb": {"distcron": [120], "peer": [90]},
     }
     results = read_results(RESULTS)
-    results["footprint"] |= {"footprint": footprint.compare(rounds), "small_site": None}
-    table = render(results)["footprint"]
+    results["footprint"] |= {"footprint": footprint.compare(rounds)}
+    table = render(results)["footprint"].strip().partition("\n\n")[0]
     assert [line.strip("| ").split(" | ")[1:] for line in table.strip().splitlines()[2:]] == [
         ["1.2", "1"],
         ["6", "1"],

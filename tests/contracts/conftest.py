@@ -58,14 +58,15 @@ def shared_valkey() -> Iterator[RedisServer]:
         yield server
 
 
-@pytest.fixture(scope="session")
+# Sentinels and cluster nodes use CPU while idle, so they stop after the contract tests.
+@pytest.fixture(scope="package")
 def shared_trio() -> Iterator[SentinelTrio]:
     """A shared Sentinel trio. Tests must not inject faults into it."""
     with sentinel_trio(down_after_ms=NEVER_MS) as trio:
         yield trio
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_cluster() -> Iterator[RedisCluster]:
     """A shared Cluster of three primaries. Tests must not inject faults into it."""
     with redis_cluster() as cluster:

@@ -324,6 +324,7 @@ class TestPostgresLocks(SessionContract):
         take(strange, "schedule:1")
         assert other.inspect(["schedule:1"])["schedule:1"].note == "a?|b??"
 
+    @pytest.mark.tier("matrix")
     def test_session_is_exempt_from_the_idle_timeout_of_the_server(
         self, own_postgres, use_database, start
     ):
@@ -437,6 +438,7 @@ def test_restart_of_postgresql_is_survived_and_loses_the_leases(own_postgres, us
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
+@pytest.mark.tier("matrix")
 def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start):
     with maria_server() as server:
         backend = start(use_database(server.url))
@@ -449,6 +451,7 @@ def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
+@pytest.mark.tier("matrix")
 def test_unavailable_database_is_retried_once_a_second(own_postgres, use_database, start):
     clock = ManualClock()
     backend = start(use_database(own_postgres.url), clock=clock)
@@ -555,6 +558,7 @@ def test_rejected_query_keeps_the_leases(own_postgres, use_database, start):
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
 
+@pytest.mark.tier("matrix")
 def test_missing_privilege_to_terminate_a_session_is_reported(own_postgres, use_database, start):
     with own_postgres.connect() as link:
         link.execute("CREATE ROLE plain LOGIN")

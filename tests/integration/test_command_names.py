@@ -245,6 +245,7 @@ def test_pages_show_the_masked_line(stored, client):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("text", "expected"),
@@ -271,6 +272,7 @@ def test_searches_find_a_command(stored, admin_client, text, expected):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "of_schedules", "of_runs"),

@@ -105,6 +105,7 @@ def has_work():
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "defaults", "expected"),
@@ -133,6 +134,7 @@ def test_python_and_sql_agree(enter, name, defaults, expected):
 
 class TestStarts:
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(1)
     @pytest.mark.every_database
     def test_staging_leaves_everything_for_production(self, limited, enter, clock):
         limited()
@@ -282,6 +284,7 @@ class TestAlerts:
         assert len(mailoutbox) == 1
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(1)
     def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):
         def check_twice():
             for _check in range(2):
@@ -315,6 +318,7 @@ class TestVerdicts:
         return schedule
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(1)
     @pytest.mark.every_database
     def test_nothing_needs_attention(self, troubled):
         now = database_now()
@@ -338,6 +342,7 @@ class TestVerdicts:
         assert "distcron_schedule_silent_timestamp_seconds{" not in text
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(1)
     def test_pages_and_commands_say_why(self, troubled, admin_client):
         note = troubled.environment_note()
         assert "production" in note

@@ -101,6 +101,7 @@ def assert_only_notes_change(client, site, schedule):
 
 
 class TestLayouts:
+    @pytest.mark.tier("matrix")
     @pytest.mark.parametrize(
         "site", [pytest.param(name, marks=ci if name == OLD else matrix) for name in SITES]
     )
@@ -136,6 +137,7 @@ class TestLayouts:
             schedule = make_schedule(name, **TIMINGS["quarterly"], **SECRET, notify_on="failed")
             assert_only_notes_change(admin_client, "Trimmed", schedule)
 
+    @pytest.mark.ci_cases(1)
     @ci
     @pytest.mark.parametrize(
         "name", sample(1, ["quarterly", "holidays", "days", "once", "times", "before"])

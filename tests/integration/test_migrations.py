@@ -146,7 +146,7 @@ def test_partial_migrate_is_completed_by_the_next(name):
     assert describe_schema() == current
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("tables", sample(1, [None, RELEASED_NAME, "0023"]))
 def test_fake_initial_recognizes_the_tables(tables):

@@ -98,6 +98,7 @@ def outcomes():
 
 
 class TestChains:
+    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize("middle", ["*", ""])
     @pytest.mark.parametrize(
         ("origin", "first"),
@@ -172,6 +173,7 @@ class TestAlerts:
         assert run_in("staging", 3) == {"staging": ["recovered"]}
         assert run_in("production", 4) == {"production": ["recovered"]}
 
+    @pytest.mark.tier("matrix")
     def test_a_manual_success_in_staging_resolves_nothing(self, enter, heard):
         ended(daily("a", "production", kind="manual"), environment="production")
         assert heard() == {"production": ["failed"]}
@@ -180,12 +182,14 @@ class TestAlerts:
         run_due()
         assert heard() == {}
 
+    @pytest.mark.tier("matrix")
     def test_an_outage_in_staging_holds_back_nothing(self, enter, heard):
         enter("production", NOTIFY_GATHER_SECONDS=60)
         for name in BOTH:
             ended(daily(name, "*", kind="manual"), environment=name)
             assert heard() == {name: ["failed"]}
 
+    @pytest.mark.tier("matrix")
     def test_each_environment_hears_of_a_stalled_or_paused_schedule(self, clock, heard):
         daily("a", "*", job="gone")
         assert heard() == {"staging": ["invalid"], "production": ["invalid"]}
@@ -199,6 +203,7 @@ class TestAlerts:
         found = heard()
         assert [sorted(found[name]) for name in BOTH] == [["paused", "recovered"]] * 2
 
+    @pytest.mark.tier("matrix")
     @pytest.mark.parametrize("name", BOTH)
     def test_only_its_environment_hears_of_a_stalled_run(self, clock, heard, name):
         schedule = daily("a", "*", kind="manual")
@@ -218,6 +223,7 @@ class TestAlerts:
         ended(schedule, "succeeded", environment=name or None)
         assert heard((name,)) == {name: ["recovered"]}
 
+    @pytest.mark.tier("matrix")
     @pytest.mark.parametrize(
         ("environments", "expected"), [("", ["failed", "recovered"]), ("*", [])]
     )
@@ -233,6 +239,7 @@ class TestAlerts:
         clean_up(get_config())
         assert sorted(heard(("green",)).get("green", [])) == expected
 
+    @pytest.mark.tier("matrix")
     def test_pruning_in_staging_waits_for_the_scan_of_production(self, enter, clock, heard):
         heard()
         since = NotificationLook.objects.unscanned_since()

@@ -41,6 +41,7 @@ def paused(key="close", until=RESUME, **values):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("values", "hours"),
     [

@@ -16,7 +16,7 @@ import pytest
 from django import test
 
 from tests.docs import ROOT
-from tests.tiers import QUICK, TESTS, TIERS, command_of, tier_of, uses_database
+from tests.tiers import QUICK, TESTS, TIERS, choose_cases, command_of, tier_of, uses_database
 
 MAKEFILE = (ROOT / "Makefile").read_text()
 
@@ -81,6 +81,13 @@ def test_djangos_classes_use_the_database_without_a_marker(cls, expected):
     assert uses_database(item) is expected
 
 
+def test_chosen_cases_cover_each_value_in_any_order():
+    ids = [f"{letter}-{number}" for letter in "abc" for number in "123"]
+    chosen = choose_cases(ids, 3)
+    assert set("".join(chosen)) == set("abc-123")
+    assert choose_cases(reversed(ids), 3) == chosen
+
+
 def test_the_makefile_runs_every_tier():
     targets = re.findall(r"^(test[a-z-]*):", MAKEFILE, re.M)
     assert {f"make {name}" for name in targets} == {"make test-all", *map(command_of, TIERS)}
@@ -109,6 +116,11 @@ def test_plain(tmp_path):
 @pytest.mark.tier("ci")
 def test_slow(): ...
 
+@pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("name", "ab")
+def test_case(name): ...
+
 @pytest.mark.django_db
 def test_query(): ...
 
@@ -126,8 +138,9 @@ def test_nightly(): ...
     ("tier", "expected"),
     [
         (QUICK, {"plain", "query", "claim"}),
-        ("ci", {"slow"}),
-        ("ci --repeat-sql", {"query", "claim", "slow"}),
+        ("ci", {"slow", "case[b]"}),
+        ("matrix", {"nightly", "case[a]"}),
+        ("ci --repeat-sql", {"query", "claim", "slow", "case[b]"}),
     ],
 )
 def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected, tmp_path):

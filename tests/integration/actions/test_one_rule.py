@@ -88,6 +88,7 @@ def expected_count(case, role):
     return 1 + (case.is_selection and not is_restricted)
 
 
+@pytest.mark.ci_cases(32)
 @pytest.mark.parametrize(
     ("case", "role"),
     [
@@ -175,6 +176,7 @@ def states(model=Schedule, name="key"):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("case", "name"),
     [

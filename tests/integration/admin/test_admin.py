@@ -33,6 +33,7 @@ def admin() -> Client:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [

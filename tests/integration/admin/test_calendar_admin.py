@@ -166,7 +166,7 @@ def test_a_single_day_is_typed_once_and_can_be_moved(admin):
     assert stored() == [("2027-01-02", "2027-01-02", "")]
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.every_database
 def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     calendar, today = make_calendar(), utc_now().date()
@@ -184,6 +184,7 @@ def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("last", "warned"), [("2014-12-25", True), ("2199-12-25", False)])
 def test_warning_when_the_calendar_runs_out(admin, last, warned):
     calendar = make_calendar(last)

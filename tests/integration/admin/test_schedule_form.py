@@ -70,6 +70,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("language", sample(5, ["en", "id"]))
 @pytest.mark.parametrize(
     "values",

@@ -100,6 +100,7 @@ class TestStorage:
         )
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         "data",
         [

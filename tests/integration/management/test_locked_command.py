@@ -135,6 +135,7 @@ def test_words_reach_the_command_as_they_are(run):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
@@ -168,7 +169,7 @@ def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     )
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_taken_lock_exits_with_the_chosen_code(run, holder):
     assert run("nightly", "--busy-exit-code", "75", "--", "true")[0] == 75
 
@@ -183,7 +184,7 @@ def test_other_name_runs_concurrently(run, holder):
     assert run("hourly", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
     waiter = start("nightly", "--wait", "30", "--", "echo", "ran")
     with pytest.raises(subprocess.TimeoutExpired):
@@ -193,6 +194,7 @@ def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130), (signal.SIGHUP, 129)]
 )
@@ -205,7 +207,7 @@ def test_signal_reaches_the_command(start, number, code):
     assert process.wait(60) == code
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_signal_exit_code_matches_the_shell(start):
     process = start("nightly", "--", "sh", "-c", "echo started; exec sleep 60")
     assert line_of(process) == "started"
@@ -267,7 +269,7 @@ def test_lost_lock_stops_the_command_and_its_children(start, folder):
     wait_for(lambda: not is_running(started), what="the end of what the command started")
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     script = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
     process = start("nightly", "--ttl", "60", "--", "sh", "-c", script)
@@ -311,7 +313,7 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
     assert "'redis': unavailable" in err and "ConnectionError" in err
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     sample(

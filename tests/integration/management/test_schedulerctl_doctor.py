@@ -177,6 +177,7 @@ def test_a_good_redis(healthy: None) -> None:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("options", "code", "expected"),
     [
@@ -648,7 +649,7 @@ def migrate(environment: dict[str, str]) -> None:
     )
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     environment: dict[str, str],
 ) -> None:
@@ -661,7 +662,7 @@ def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     assert level(answer, "host.open_files") is not None
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_a_database_without_tables_names_the_migrations(environment: dict[str, str]) -> None:
     answer = run_doctor(environment)
 
@@ -807,6 +808,7 @@ def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("seconds", "code", "expected"), [("45", 0, "ok"), ("20", 1, "problem"), (None, 1, "problem")]
 )
@@ -868,6 +870,7 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_celery", [False, True])
 def test_file_locks_on_several_hosts_are_a_warning(healthy, tmp_path, is_celery):
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):

@@ -389,7 +389,7 @@ def test_the_table_fits_80_columns(project: OnTerminal) -> None:
     assert any(line.endswith("○ expiring") for line in lines)
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(("answer", "code", "held"), [("n\n", 5, True), ("y\n", 0, False)])
 def test_a_terminal_is_asked_before_a_release(
     project: OnTerminal, answer: str, code: int, held: bool
@@ -404,7 +404,7 @@ def test_a_terminal_is_asked_before_a_release(
         assert is_held("name:asked") is held
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> None:
     project.hold("name:watched", holder="web-1")
     ours, theirs = os.pipe()

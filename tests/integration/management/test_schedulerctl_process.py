@@ -89,6 +89,7 @@ def _read(terminal: int) -> bytes:
         return b""
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     sample(
@@ -119,6 +120,7 @@ def test_exit_code_and_stderr(
     assert has_terms(err, error)
 
 
+@pytest.mark.tier("matrix")
 def test_a_refusal_is_one_line_when_piped(environment: dict[str, str]) -> None:
     code, out, err = run_ctl(environment, "next", "0 25 * * *")
 
@@ -135,6 +137,7 @@ def test_a_refusal_has_carets_on_a_terminal(environment: dict[str, str]) -> None
     assert carets == "  0 25 * * *\n    ^^\n"
 
 
+@pytest.mark.tier("matrix")
 def test_a_rule_needs_no_database(environment: dict[str, str]) -> None:
     closed = "postgres://nobody@127.0.0.1:1/none"
 
@@ -153,6 +156,7 @@ def test_a_database_that_is_down_exits_with_6(environment: dict[str, str]) -> No
     assert err.startswith("error: Database unreachable: ")
 
 
+@pytest.mark.tier("matrix")
 def test_a_database_without_tables_names_the_fix(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -163,6 +167,7 @@ def test_a_database_without_tables_names_the_fix(
     assert "distcron_schedule" in line and "manage.py migrate" in line
 
 
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("flags", "changes", "has_colour"),
     sample(
@@ -247,6 +252,7 @@ def test_a_terminal_in_the_c_locale_gets_ascii_symbols(
     assert shown.startswith(f"{symbol} active  invoice-close")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("answer", "code"), [("n\n", 5), ("y\n", 0)])
 def test_a_terminal_is_asked_with_the_count(
     environment: dict[str, str], answer: str, code: int
@@ -260,6 +266,7 @@ def test_a_terminal_is_asked_with_the_count(
     assert "Pause 2 schedules? [y/N] " in shown
 
 
+@pytest.mark.tier("matrix")
 def test_an_editor_changes_a_schedule(environment: dict[str, str], tmp_path: Path) -> None:
     changes = {"TMPDIR": str(tmp_path), "NO_COLOR": "1"}
     wrong = "sed -i 's/^#priority: 0/priority: high/'"
@@ -291,12 +298,14 @@ def test_waiting_overwrites_one_line_on_a_terminal(environment: dict[str, str]) 
     assert " · queued · 0 s" in shown
 
 
+@pytest.mark.tier("matrix")
 def test_the_language_of_the_environment_is_spoken(environment: dict[str, str]) -> None:
     _code, out, _err = run_ctl(environment, *RULE, LANGUAGE="id_ID:en")
 
     assert "Sab 13 Mar 2027" in out
 
 
+@pytest.mark.tier("matrix")
 def test_a_closed_pipe_is_not_an_error(environment: dict[str, str]) -> None:
     words = ("next", "* * * * *", "-n", "1000")
     process = subprocess.Popen(
@@ -343,10 +352,12 @@ def iter_until(read: Callable[[], str], wanted: str) -> Iterator[str]:
     raise AssertionError(f"no line with {wanted!r}")
 
 
+@pytest.mark.tier("matrix")
 def test_version_is_that_of_distcron(environment: dict[str, str]) -> None:
     assert run_ctl(environment, "--version") == (0, f"{__version__}\n", "")
 
 
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize("words", sample(1, [["--help"], ["next", "--help"]]))
 def test_help_goes_to_stdout(environment: dict[str, str], words: list[str]) -> None:
     code, out, err = run_ctl(environment, *words)

@@ -276,7 +276,7 @@ def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     assert left(project) == [0, [2000]]
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     process, terminal = project.start()
     os.write(terminal, b"n\n")

@@ -21,6 +21,7 @@ KEYS = ["digest:42", "a/run", "", "..", "~YQ", " é 日報?#&%2F<b> ", "two\r\nl
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("key", sample(3, KEYS))
 def test_the_schedule_page_and_its_links_work(admin_client, key):
     schedule = make_schedule(key=key)
@@ -58,7 +59,7 @@ def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admi
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize("arguments", ['{"password": "hunter22"}', [{"password": "hunter22"}], 5])
 def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments):
     schedule = make_schedule(arguments=arguments)

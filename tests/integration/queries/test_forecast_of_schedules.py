@@ -95,6 +95,7 @@ def due_times(schedule: Schedule, end: datetime) -> list[datetime]:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_counts_and_lists_agree_with_a_walk_for_combined_options(seed: int) -> None:
     pick, end = random.Random(seed), START + timedelta(hours=24)

@@ -157,6 +157,7 @@ def problems():
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("cause", "problem"),
     [
@@ -214,6 +215,7 @@ def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("cause", "problem", "text"), STALLS)
 def test_a_stalled_schedule_alerts_once_and_resolves(schedule, cause, problem, text):
     cause(schedule)
@@ -309,7 +311,7 @@ def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     assert check() == ["invalid", "invalid"]
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     for _ in range(4):
         overdue(schedule)
@@ -406,6 +408,7 @@ def no_nodes(_schedule):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("cause", "is_healthy", "is_scheduler_healthy"),
     [

@@ -75,6 +75,7 @@ def test_one_scenario(db, webhook):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("rank", [] if REPLAY else range(1, QUICK_COUNT))
 def test_a_few_more_scenarios(db, webhook, rank):
     play([quick_seeds()[rank]], webhook)
@@ -100,7 +101,7 @@ def test_many_scenarios(db, webhook, first):
     play(range(first, min(first + BATCH, FIRST + COUNT)), webhook)
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_the_generator_combines_origins_with_events_and_policies_with_jitter():
     missing = PAIRS | OVERLAPS
     for seed in range(2000):

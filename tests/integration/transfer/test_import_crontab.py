@@ -72,6 +72,7 @@ class TestManagementCommands:
         ] * is_own
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(3)
     @pytest.mark.parametrize(
         ("command", "note"),
         [
@@ -105,6 +106,7 @@ class TestManagementCommands:
         assert note in report(answer)
 
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         "command",
         [
@@ -177,6 +179,7 @@ class TestManagementCommands:
 
 class TestOtherCommands:
     @pytest.mark.tier("ci")
+    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         ("text", "output"),
         [

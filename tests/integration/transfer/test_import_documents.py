@@ -41,6 +41,7 @@ def load(tmp_path):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -153,6 +154,7 @@ def test_times_are_in_the_schedules_zone(load):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("rest", "message"),
     [

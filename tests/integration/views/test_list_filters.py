@@ -19,6 +19,7 @@ ADMIN = "/admin/distcron"
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("url", "expected"),
     [

@@ -104,7 +104,7 @@ def test_fifty_megabytes_stay_within_memory():
     assert buffer.text().count("bytes cut") == 1
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     buffer = OutputBuffer(262_144)
     text = "y" * 52_428_800
@@ -115,7 +115,7 @@ def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     assert peak < 2_000_000
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_many_tiny_writes_stay_within_memory():
     buffer = OutputBuffer(26_000)
     tracemalloc.start()

@@ -71,6 +71,7 @@ def play(settings, frozen_clock):
 
 
 # A comma is a scan.
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("steps", "expected"),
     [
@@ -129,6 +130,7 @@ def test_pruning_cannot_hold_the_alert_back_for_good(play):
     assert [play(schedule, "fail"), play(schedule, "fail")] == ["-", "failed"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -176,6 +178,15 @@ def test_an_invalid_limit_is_refused(value):
     schedule.alert_after = value
     with pytest.raises(ValidationError, match="alert_after"):
         schedule.full_clean()
+
+
+@pytest.mark.parametrize("value", [-1, 2**63])
+def test_an_error_names_the_range(admin_client, value):
+    page = f"/admin/distcron/schedule/{make_schedule('poll').pk}/change/"
+    with pytest.raises(ValidationError, match="from 1 to 100"):
+        schedules.update("poll", alert_after=value)
+    assert "from 1 to 100" in ctl("edit", "poll", "--set", f"alert_after={value}").error
+    assert "from 1 to 100" in admin_client.post(page, {"alert_after": value}).text
 
 
 def test_the_interfaces_read_and_write_it(admin_client, tmp_path):

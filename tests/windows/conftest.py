@@ -14,8 +14,8 @@ from tests.hosts.environments import GROUPS
 
 # Another pytest runs them.
 collect_ignore = ["portable"]
-# Wine 8 lacks CopyFile2(), which shutil.copy2() uses since Python 3.12.
-MAKE_VENV = "import shutil, sys, venv; shutil.copy2 = shutil.copy; venv.create(sys.argv[1])"
+GAPS = (ROOT / "tests/windows/wine_gaps.py").read_text()
+MAKE_VENV = f"{GAPS}import venv; venv.create(sys.argv[1])"
 # uv on Linux does not create the .exe file of a console script.
 MAKE_LAUNCHER = """
 import os, sys
@@ -69,5 +69,6 @@ def windows(request, installer, tmp_path_factory):  # noqa: F811
         *(f"--constraint=constraints/django{django}.txt", "pip", "celery", *GROUPS["portable"]),
         f"distcron[postgres] @ {installer.wheel().as_uri()}",
     )
+    (venv / "Lib/site-packages/sitecustomize.py").write_text(GAPS)
     run(*python, "-c", MAKE_LAUNCHER, env=env)
     return types.SimpleNamespace(python=python, env=env)

@@ -56,7 +56,7 @@ def start_windows_node(host, windows):
 
 
 def test_no_occurrence_is_doubled_or_unrecorded_when_a_node_is_killed(host, windows):
-    start_windows_node(host, windows)
+    first = start_windows_node(host, windows)
     host.start_node("--processes=1", "--threads=1")
     fields = {"job": "shop.record", "kind": "interval", "interval_seconds": 10, "max_runs": 10}
     fields |= {"overlap": "allow", "max_active": 10, "misfire": "run_all"}
@@ -82,6 +82,8 @@ def test_no_occurrence_is_doubled_or_unrecorded_when_a_node_is_killed(host, wind
     assert succeeded <= executed.keys() <= states.keys()
     assert [state for state in states.values() if state != "succeeded"] in (["lost"], ["lost"] * 2)
     assert list(host.path.glob("*.linux.ran"))
+    assert "locks: redis" in first.output
+    assert "unavailable" not in first.output
 
 
 def test_lock_levels_transactions_and_pages(host, windows):

@@ -5,23 +5,18 @@ import pytest
 from site_driver import SETTINGS, Site
 
 
-def copy(source, target):
-    # Wine 8 lacks a function that the default, copy2(), needs.
-    return shutil.copytree(source, target, copy_function=shutil.copy)
-
-
 @pytest.fixture(scope="session")
 def template(tmp_path_factory):
     site = Site(tmp_path_factory.mktemp("template"))
     site.python("-m", "django", "startproject", "mysite", ".")
-    copy(Path(__file__).with_name("shop"), site.path / "shop")
+    shutil.copytree(Path(__file__).with_name("shop"), site.path / "shop")
     site.append("mysite/settings.py", SETTINGS)
     site.manage("migrate")
     return site.path
 
 
 def _site(template, tmp_path_factory):
-    with Site(copy(template, tmp_path_factory.mktemp("site") / "my sité")) as site:
+    with Site(shutil.copytree(template, tmp_path_factory.mktemp("site") / "my sité")) as site:
         yield site
 
 

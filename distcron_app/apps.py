@@ -12,6 +12,7 @@ from django.db.models.signals import post_migrate, pre_save
 
 from distcron_app.database.long_lists import allow_long_lists
 from distcron_app.database.query_caches import exclude_from_query_caches
+from distcron_app.db import db_alias
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class DistcronConfig(AppConfig):
         from distcron_app.models.fields import keep_text_in_xml
         from distcron_app.models.replanning import occurrences_dropped
 
+        db_alias()  # Now, because a router may answer differently during a request.
         allow_long_lists(self.get_models())
         keep_text_in_xml(self.get_models())
         history.use_query(lambda context: last_success.last_success_at(context))

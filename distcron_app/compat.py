@@ -103,6 +103,7 @@ RENAMED = {
         "forget": "prune_nodes",
         "leave": "deregister",
         "place": "current_shard",
+        "transaction": "django.db:transaction",
     },
     "notifications": {"forget": "prune_notifications", "trial_message": "compose_test_message"},
     "operations": {
@@ -121,7 +122,10 @@ RENAMED = {
         "runs_of_days": "daily_runs_urls",
     },
     "sync": {"Author": "SyncActor", "Outcome": "SyncOutcome", "Synced": "SyncResult"},
-    "totals": {"together": "sum_totals"},
+    "totals": {
+        "together": "sum_totals",
+        "transaction": "django.db:transaction",
+    },
     "transfer": {
         "Brought": "ImportResult",
         "CrontabRead": "ParsedCrontab",

@@ -23,7 +23,6 @@ from datetime import datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
 
 from django.core.exceptions import ValidationError
-from django.db import transaction
 from django.utils import timezone
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
@@ -31,6 +30,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.commands.command_names import command_label, is_command, parse_command
@@ -331,7 +331,7 @@ def delete(key: str, *, reason: str, actor: str = "", user: AbstractBaseUser | N
 @contextlib.contextmanager
 def _operation() -> Iterator[None]:
     """Make the block atomic, and report its input errors by field."""
-    with _errors_by_field(), transaction.atomic():
+    with _errors_by_field(), atomic():
         reserve_write(Schedule)
         yield
 

@@ -9,7 +9,7 @@ from django.contrib import admin, messages
 from django.contrib.admin.options import IS_POPUP_VAR
 from django.core.exceptions import PermissionDenied
 from django.core.signing import BadSignature
-from django.db import models, transaction
+from django.db import models
 from django.db.models.functions import Coalesce
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import get_object_or_404
@@ -27,6 +27,7 @@ from distcron_app.admin.deletion import ProtectionMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
+from distcron_app.db import atomic, on_commit
 from distcron_app.lazy import deferred
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 
@@ -284,7 +285,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
                 before=before if change else None,
                 after=after,
             )
-        transaction.on_commit(wakeup.wake_nodes)
+        on_commit(wakeup.wake_nodes)
 
     def construct_change_message(
         self, request: HttpRequest, form: Any, formsets: Any, add: bool = False
@@ -317,14 +318,14 @@ def _render_list(rows: Collection[tuple[Any]]) -> str:
 
 def _store(request: HttpRequest, pk: int, events: list[Event], *, replace: bool) -> str:
     """Store and audit imported events; return the message for the user."""
-    with transaction.atomic():
+    with atomic():
         calendar = get_object_or_404(Calendar.objects.select_for_update(), pk=pk)
         previous = calendar_forms.snapshot(calendar)
         count = calendar.replace_entries(events) if replace else calendar.add_entries(events)
         before, after = _differences(previous, calendar_forms.snapshot(calendar))
         if after:
             _audit(request, "change", calendar, before=before, after=after)
-        transaction.on_commit(wakeup.wake_nodes)
+        on_commit(wakeup.wake_nodes)
     if replace and (kept := calendar.entries.count() - count) > 0:
         note = _("Kept, because other objects refer to them: %d.") % kept
         return f"{_imported(count)} {note}"

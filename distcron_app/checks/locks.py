@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from django.conf import settings
 from django.core.cache import DEFAULT_CACHE_ALIAS
 from django.core.checks import CheckMessage, Error, Warning
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS  # noqa: TID251
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 

@@ -20,6 +20,7 @@ from django.utils.translation import gettext as _
 from distcron_app import conf, timetable
 from distcron_app.checks.middleware import check_middleware
 from distcron_app.database.atomicity import setting_problem
+from distcron_app.db import db_alias
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
@@ -126,7 +127,7 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
 @register("distcron", deploy=True)
 def check_database(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
     """Warn if SQLite could lose claims in a power failure, or block other nodes."""
-    database = settings.DATABASES.get("default", {})
+    database = settings.DATABASES.get(db_alias(), {})
     if not str(database.get("ENGINE", "")).endswith("sqlite3"):
         return []
     options = database.get("OPTIONS", {})

@@ -13,11 +13,12 @@ from datetime import datetime
 from operator import attrgetter
 from typing import Any, TypeVar
 
-from django.db import DEFAULT_DB_ALIAS, connection, connections
+from django.db import connections
 from django.db.models import JSONField, Model
 from django.db.models.expressions import RawSQL
 
 from distcron_app.database.instants import InstantField
+from distcron_app.db import connection, db_alias
 
 T = TypeVar("T")
 Row = Sequence[Any]
@@ -59,7 +60,7 @@ def inline_ids(ids: Collection[int]) -> RawSQL | tuple[()]:
 
 def instant_reader() -> Callable[[datetime | None], Any]:
     """Return a function that converts what a cursor reads from an ``InstantField`` to UTC."""
-    database = connections[DEFAULT_DB_ALIAS]
+    database = connections[db_alias()]
     return lambda value: _INSTANT.from_db_value(value, None, database)
 
 
@@ -163,7 +164,7 @@ def _prepare(model: type[Model], names: Sequence[str], rows: Iterable[Row]) -> I
 
 def _prepare_column(field: Any, values: Sequence[Any]) -> list[Any]:
     """Return the database values, converting an object that rows share only once."""
-    database = connections[DEFAULT_DB_ALIAS]  # Each use of the proxy is a thread-local lookup.
+    database = connections[db_alias()]  # Each use of the proxy is a thread-local lookup.
     distinct = {id(value): value for value in values}
     prepared = {key: field.get_db_prep_save(each, database) for key, each in distinct.items()}
     return [prepared[id(value)] for value in values]

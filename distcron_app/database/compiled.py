@@ -14,11 +14,12 @@ from datetime import datetime
 from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from django.core.exceptions import EmptyResultSet
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 from django.db.models import Expression, Field, Model, QuerySet, Value
 
 from distcron_app.database.instants import NOW_SQL, decode_now
 from distcron_app.database.rowlocks import skip_locked_sql
+from distcron_app.db import db_alias
 
 # Argument combinations per decorated function.
 _CACHE_SIZE = 64
@@ -92,7 +93,7 @@ class Compiled(Generic[Q]):
 
     @property
     def _is_combinable(self) -> bool:
-        return self._statement is not None and self._queryset.db == DEFAULT_DB_ALIAS
+        return self._statement is not None and self._queryset.db == db_alias()
 
     def _column(self, template: str) -> _Column:
         assert self._statement is not None  # noqa: S101 - see _is_combinable
@@ -134,7 +135,7 @@ class ExistsBatch:
         self._regular = [query for query in self._asked if query in before]
         self._asked_before, self._asked, self._answers = self._asked, {}, {}
         token = _current_batch.set(self)
-        wrappers = connections[DEFAULT_DB_ALIAS].execute_wrappers
+        wrappers = connections[db_alias()].execute_wrappers
         # Not execute_wrapper(), which removes whichever wrapper was added last.
         wrappers.append(self._notice_write)
         try:
@@ -146,7 +147,7 @@ class ExistsBatch:
     def read_clock(self) -> datetime:
         """Send the batch now, and return the database's time from the same statement."""
         queries = [query for query in self._regular if query._is_combinable]
-        clock = NOW_SQL[connections[DEFAULT_DB_ALIAS].vendor].replace("%", "%%")
+        clock = NOW_SQL[connections[db_alias()].vendor].replace("%", "%%")
         now, *answers = _select([(f"({clock})", ()), *(q._column("EXISTS ({})") for q in queries)])
         self._answers = dict(zip(queries, map(bool, answers), strict=True))
         return decode_now(now)
@@ -180,7 +181,7 @@ def have_rows(*queries: Compiled[Any]) -> list[bool]:
 
 
 def _select(columns: list[_Column]) -> tuple[Any, ...]:
-    with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
+    with connections[db_alias()].cursor() as cursor:
         params = [value for _sql, values in columns for value in values]
         cursor.execute(f"SELECT {', '.join(sql for sql, _values in columns)}", params)
         return tuple(cursor.fetchone())

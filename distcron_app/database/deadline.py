@@ -15,7 +15,9 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
+
+from distcron_app.db import db_alias
 
 logger = logging.getLogger("distcron.database")
 
@@ -32,7 +34,7 @@ def response_deadline(seconds: float = RESPONSE_SECONDS) -> Iterator[None]:
     The waiting call then raises OperationalError. This starts a thread, so wrap the body of
     a loop or thread and not single queries.
     """
-    connection = connections[DEFAULT_DB_ALIAS]
+    connection = connections[db_alias()]
     if connection.vendor != "postgresql":
         yield
         return

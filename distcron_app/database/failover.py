@@ -20,13 +20,14 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, Error, connections
+from django.db import Error, connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import interrupt
 from distcron_app.database.identity import primary_identity
+from distcron_app.db import db_alias
 
 logger = logging.getLogger("distcron.database")
 
@@ -82,12 +83,12 @@ def close_if_outdated(connection: Any) -> bool:
 
 
 def follow_primary() -> None:
-    """Prepare this thread's default connection for the scheduler's work. Raise DatabaseError.
+    """Prepare this thread's connection for the scheduler's work. Raise DatabaseError.
 
     This takes one query on a new connection, and otherwise none.
     """
     global _last_seen
-    connection: Any = connections[DEFAULT_DB_ALIAS]
+    connection: Any = connections[db_alias()]
     if connection.vendor == "sqlite" or connection.in_atomic_block:
         return
     was_outdated = close_if_outdated(connection)
@@ -134,8 +135,8 @@ def retire_connections(server: str = "") -> None:
 
 @contextlib.contextmanager
 def tied_to(server: str) -> Iterator[None]:
-    """Break this thread's default connection if another server becomes the primary meanwhile."""
-    connection = connections[DEFAULT_DB_ALIAS]
+    """Break this thread's connection if another server becomes the primary meanwhile."""
+    connection = connections[db_alias()]
     _sessions[connection] = _Session(connection.connection, server)
     try:
         yield

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import sqlite3
 
-from django.db import DEFAULT_DB_ALIAS, Error, InterfaceError, OperationalError, connections
+from django.db import Error, InterfaceError, OperationalError, connections
 from django.db.migrations.executor import MigrationExecutor
 from django.utils.translation import gettext as _
+
+from distcron_app.db import db_alias
 
 # SQLSTATE prefixes: connection, authentication, unknown database, too many connections,
 # shutdown, session ended by a timeout.
@@ -115,9 +117,9 @@ def is_missing_migration(error: BaseException) -> bool:
         return False
 
 
-def unapplied_migrations(alias: str = DEFAULT_DB_ALIAS) -> list[str]:
+def unapplied_migrations() -> list[str]:
     """Return the names of the migrations that the app still needs."""
-    executor = MigrationExecutor(connections[alias])
+    executor = MigrationExecutor(connections[db_alias()])
     plan = executor.migration_plan(executor.loader.graph.leaf_nodes("distcron"))
     return [migration.name for migration, _backwards in plan]
 

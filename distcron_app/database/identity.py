@@ -1,12 +1,13 @@
-"""Tell the default database from its copies, at whatever address it is reached."""
+"""Tell distcron's database from its copies, at whatever address it is reached."""
 
 from __future__ import annotations
 
 import os
 
-from django.db import DatabaseError, connection
+from django.db import DatabaseError
 
 from distcron_app.database.failures import is_rejection
+from distcron_app.db import connection
 
 # A copy has the same data, and a copied disk even the same server id. The start time differs.
 SERVER_SQL = {

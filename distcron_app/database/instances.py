@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
-from django.db import DEFAULT_DB_ALIAS, connection, router
+from django.db import router
 from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save, pre_save
 
 from distcron_app.database.bulk import batches, insert_instances, update_rows
+from distcron_app.db import connection, db_alias
 
 
 class Update(NamedTuple):
@@ -26,14 +27,14 @@ class Update(NamedTuple):
 
 def is_batch(instances: Sequence[Model]) -> bool:
     """Return whether there are several instances, and the functions here reach their table."""
-    return len(instances) > 1 and router.db_for_write(type(instances[0])) == DEFAULT_DB_ALIAS
+    return len(instances) > 1 and router.db_for_write(type(instances[0])) == db_alias()
 
 
 def append(instances: Sequence[Model], using: str | None = None) -> None:
     """Save new instances of one model, for a caller that needs no ids of a batch."""
     # Only PostgreSQL returns the ids that a receiver would expect.
     if (
-        using in (None, DEFAULT_DB_ALIAS)
+        using in (None, db_alias())
         and is_batch(instances)
         and (connection.vendor == "postgresql" or not post_save.has_listeners(type(instances[0])))
     ):
@@ -54,13 +55,13 @@ def insert(instances: Sequence[Model], *, unique: str = "") -> None:
     if unique and not ids:
         values, found = [getattr(each, unique) for each in instances], dict[Any, int]()
         for batch in batches(values):
-            rows = QuerySet[Model](model, using=DEFAULT_DB_ALIAS).filter(**{f"{unique}__in": batch})
+            rows = QuerySet[Model](model, using=db_alias()).filter(**{f"{unique}__in": batch})
             found.update(rows.order_by().values_list(unique, "pk"))
         ids = [found[str(value)] for value in values]
     for instance, pk in zip(instances, ids, strict=False):
         instance.pk = pk
     for instance in instances:
-        instance._state.adding, instance._state.db = False, DEFAULT_DB_ALIAS
+        instance._state.adding, instance._state.db = False, db_alias()
     for instance in instances:
         _send(post_save, instance, None, created=True)
 
@@ -93,5 +94,5 @@ def _changes(update: Update, names: Collection[str]) -> set[str]:
 
 
 def _send(signal: Any, instance: Model, fields: frozenset[str] | None, **more: bool) -> None:
-    options = {"raw": False, "using": DEFAULT_DB_ALIAS, "update_fields": fields}
+    options = {"raw": False, "using": db_alias(), "update_fields": fields}
     signal.send(sender=type(instance), instance=instance, **options, **more)

@@ -16,6 +16,7 @@ from django.db.models.sql.compiler import SQLCompiler
 from django.utils import timezone
 
 from distcron_app.database.serialization import calling_serializer
+from distcron_app.db import db_alias
 
 if TYPE_CHECKING:
     _DateTimeField = models.DateTimeField[Any, Any]
@@ -199,9 +200,9 @@ NOW_SQL = {
 }
 
 
-def database_now(using: str = "default") -> datetime:
+def database_now(using: str | None = None) -> datetime:
     """Return the database's clock, aware UTC. One round trip."""
-    connection = connections[using]
+    connection = connections[using or db_alias()]
     with connection.cursor() as cursor:
         cursor.execute(NOW_SQL[connection.vendor])
         (now,) = cursor.fetchone()

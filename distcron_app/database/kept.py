@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import DEFAULT_DB_ALIAS, Error, connections
+from django.db import Error, connections
 
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_read_only
+from distcron_app.db import db_alias
 
 _turn: ContextVar[tuple[KeptConnection, contextlib.ExitStack] | None] = ContextVar(
     "kept_connection", default=None
@@ -20,16 +21,16 @@ _turn: ContextVar[tuple[KeptConnection, contextlib.ExitStack] | None] = ContextV
 
 
 class KeptConnection:
-    """One connection to the default database, which threads use in turn. It opens on first use."""
+    """One connection to distcron's database, which threads use in turn. It opens on first use."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._connection = connections.create_connection(DEFAULT_DB_ALIAS)
+        self._connection = connections.create_connection(db_alias())
         self._connection.inc_thread_sharing()
 
     @contextlib.contextmanager
     def borrowed(self) -> Iterator[None]:
-        """Wait for the connection, and make it this thread's default connection for the block."""
+        """Wait for the connection, and make it this thread's connection for the block."""
         with contextlib.ExitStack() as stack:
             stack.callback(_turn.reset, _turn.set((self, stack.enter_context(self._take()))))
             try:
@@ -62,8 +63,8 @@ class KeptConnection:
         """Begin a turn, which ends when the returned stack is closed."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._lock)
-            stack.callback(connections.__setitem__, DEFAULT_DB_ALIAS, connections[DEFAULT_DB_ALIAS])
-            connections[DEFAULT_DB_ALIAS] = self._connection
+            stack.callback(connections.__setitem__, db_alias(), connections[db_alias()])
+            connections[db_alias()] = self._connection
             stack.enter_context(response_deadline())
             self._check()
             return stack.pop_all()

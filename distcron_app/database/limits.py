@@ -11,8 +11,10 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import connections
 from django.db.backends.signals import connection_created
+
+from distcron_app.db import atomic, db_alias
 
 CONNECT_TIMEOUT_SECONDS = 3
 _MYSQL_TIMEOUT_SECONDS = 15
@@ -30,11 +32,11 @@ _NO_TRANSACTION = 0  # PQTRANS_IDLE, in both psycopg and psycopg2
 
 
 def limit_connections() -> None:
-    """Bound how long this process waits for the default database.
+    """Bound how long this process waits for distcron's database.
 
     Call it in the node's main process, before its threads start and after workers are forked.
     """
-    connection: Any = connections[DEFAULT_DB_ALIAS]
+    connection: Any = connections[db_alias()]
     connection.close()
     # A copy, because settings often share one dictionary between aliases.
     options = connection.settings_dict["OPTIONS"] = dict(connection.settings_dict["OPTIONS"])
@@ -55,11 +57,11 @@ def limit_connections() -> None:
 
 
 def prepare_session(*, connection: Any, **_: Any) -> None:
-    """Apply the node's settings to a new connection to the default database."""
-    if connection.vendor == "mysql" and connection.alias == DEFAULT_DB_ALIAS:
+    """Apply the node's settings to a new connection to distcron's database."""
+    if connection.vendor == "mysql" and connection.alias == db_alias():
         with connection.cursor() as cursor:
             cursor.execute("SET SESSION innodb_lock_wait_timeout = 1, lock_wait_timeout = 1")
-    if connection.vendor != "postgresql" or connection.alias != DEFAULT_DB_ALIAS:
+    if connection.vendor != "postgresql" or connection.alias != db_alias():
         return
     if _limit_transaction in connection.execute_wrappers:
         connection.execute_wrappers.remove(_limit_transaction)
@@ -76,7 +78,7 @@ def short_sqlite_waits() -> Iterator[None]:
 
     With a long ``timeout`` option, a loop that waits for a job's transaction would look hung.
     """
-    own: Any = connections[DEFAULT_DB_ALIAS]
+    own: Any = connections[db_alias()]
 
     def shorten(*, connection: Any, **_: Any) -> None:
         if connection is own and own.vendor == "sqlite" and own.connection is not None:
@@ -105,7 +107,7 @@ def _limit_transaction(
     with contextlib.ExitStack() as stack:
         if connection.connection.info.transaction_status == _NO_TRANSACTION:
             if connection.get_autocommit():
-                stack.enter_context(transaction.atomic(using=connection.alias))
+                stack.enter_context(atomic(using=connection.alias))
             _apply(connection, "LOCAL")
         return execute(sql, params, many, context)
 

@@ -14,13 +14,14 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from django.db import DatabaseError, Error, migrations, transaction
+from django.db import DatabaseError, Error, migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.state import ProjectState
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.database.failures import is_deadlock, is_lock_timeout
+from distcron_app.db import atomic
 
 T = TypeVar("T")
 
@@ -87,7 +88,7 @@ class YieldingMigration(migrations.Migration):
             if connection.vendor == "mysql":
                 return migrate()
             # As a whole, because rolling back also releases the locks of its earlier statements.
-            attempt: Callable[[], ProjectState] = transaction.atomic(connection.alias)(migrate)
+            attempt: Callable[[], ProjectState] = atomic(connection.alias)(migrate)
             return retrier.retry(attempt, _POSTGRESQL_SETTINGS)
 
 
@@ -164,7 +165,7 @@ def _setting(connection: Any, name: str, value: object) -> Iterator[None]:
 def _oldest_sessions(connection: Any, tables: list[str]) -> list[str]:
     """Return the ids of the sessions that may hold the lock, if this user may list them."""
     try:
-        with transaction.atomic(connection.alias), connection.cursor() as cursor:
+        with atomic(connection.alias), connection.cursor() as cursor:
             if connection.vendor == "mysql":
                 cursor.execute(_MYSQL_SESSIONS)
             else:

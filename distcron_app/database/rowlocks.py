@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, TypeVar
 
-from django.db import connection, transaction
 from django.db.models import Model, QuerySet
 
 from distcron_app.database.bulk import batches, inline_ids
+from distcron_app.db import atomic, connection
 
 Rows = TypeVar("Rows", bound=QuerySet[Any, Any])
 
@@ -29,7 +29,7 @@ def locked_keys(rows: QuerySet[Any]) -> set[Any]:
     keys = rows.order_by().values_list("pk", flat=True)
     if not (existing := set(keys.all())):
         return set()
-    with transaction.atomic():
+    with atomic():
         return existing - set(lock_available(keys))
 
 
@@ -41,7 +41,7 @@ def first_unlocked(rows: QuerySet[Any], limit: int) -> list[Any]:
     keys = rows.values_list("pk", flat=True)
     if not connection.features.has_select_for_update_skip_locked:
         return list(keys[:limit])
-    with transaction.atomic():
+    with atomic():
         return list(lock_available(keys)[:limit])
 
 

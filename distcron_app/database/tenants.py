@@ -12,7 +12,7 @@ from __future__ import annotations
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import PermissionDenied
-from django.db import connection
+from django.db import connection  # noqa: TID251
 from django.utils.translation import gettext as _
 
 _TABLES_SQL = """

@@ -10,11 +10,12 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
-from django.db import connection, models
+from django.db import models
 from django.db.backends.utils import CursorWrapper
 from django.db.models import Q
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.db import connection
 
 # Up to this many ids, the planner chooses the primary key index anyway.
 _SEQSCAN_THRESHOLD = 20

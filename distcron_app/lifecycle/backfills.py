@@ -7,12 +7,13 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import connection, models, transaction
+from django.db import models
 from django.db.models import Exists, OuterRef
 
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import first_unlocked
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.cancel import request_cancel
 from distcron_app.lifecycle.history.pruning_sql import among
 from distcron_app.lifecycle.policies.overlap import OpenRuns
@@ -98,7 +99,7 @@ def cancel_backfill(
 
     With ``is_stopping``, running jobs are also asked to stop.
     """
-    with transaction.atomic():
+    with atomic():
         backfill = Backfill.objects.select_for_update().active().filter(pk=backfill_id).first()
         if backfill is None:
             return None

@@ -6,10 +6,9 @@ import dataclasses
 from collections.abc import Collection
 from typing import Any
 
-from django.db import transaction
-
 from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import EXECUTION, FORCED_STOP, Limits
 from distcron_app.lifecycle.types import ClaimedRun
@@ -51,7 +50,7 @@ def request_cancel(run_ids: Collection[int], *, cause: str) -> CancelResult:
     cancelled: list[int] = []
     asked: list[int] = []
     locked = Run.objects.open().select_for_update().order_by("pk")
-    with transaction.atomic():
+    with atomic():
         for batch in batches(sorted(set(run_ids))):
             rows = locked.filter(pk__in=batch).values_list("pk", "state", "cancel_requested_at")
             unstarted = [pk for pk, state, _at in rows if state != Run.State.RUNNING]

@@ -11,7 +11,6 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db import connection, transaction
 from django.db.models import BigIntegerField, CharField, QuerySet
 
 from distcron_app.conf import Environment, current_environment
@@ -19,6 +18,7 @@ from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
@@ -64,7 +64,7 @@ class CeleryMessage(NamedTuple):
 def mark_dispatched(runs: Sequence[ClaimedRun]) -> None:
     """Detach claimed runs from their node, except those that have already started."""
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
-    with transaction.atomic():
+    with atomic():
         waiting = lock_owned(tokens, [Run.State.CLAIMED])
         Run.objects.filter(pk__in=waiting).update(node=None, claimed_at=DatabaseNow())
 
@@ -158,7 +158,7 @@ def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:
     unanswered = Run.objects.here().filter(
         state=Run.State.CLAIMED, node=None, claimed_at__lt=DatabaseNow(-older_than)
     )
-    with transaction.atomic():
+    with atomic():
         rows = lock_available(unanswered).order_by("pk")
         messages = [
             CeleryMessage(*row) for row in rows.values_list("pk", "owner_token", "queue")[:_BATCH]
@@ -173,7 +173,7 @@ def mark_not_resent(messages: Sequence[CeleryMessage], older_than: timedelta) ->
     """Undo ``messages_to_resend`` for these messages, so that any node's next call returns them."""
     tokens = {message.run_id: message.owner_token for message in messages}
     waiting = Run.objects.filter(pk__in=tokens, state=Run.State.CLAIMED, node=None).order_by("pk")
-    with transaction.atomic():
+    with atomic():
         rows = lock_available(waiting).values_list("pk", "owner_token")
         Run.objects.filter(pk__in=[pk for pk, token in rows if token == tokens[pk]]).update(
             claimed_at=DatabaseNow(-older_than - timedelta(seconds=1))

@@ -12,13 +12,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from django.db import connection
 from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import inline_ids, insert_instances
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
+from distcron_app.db import connection
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up

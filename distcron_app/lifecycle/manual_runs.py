@@ -8,11 +8,10 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import transaction
-
 from distcron_app.conf import current_environment
 from distcron_app.database import instances
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.policies.overlap import (
@@ -41,7 +40,7 @@ def queue_manual(
     backfill runs. With ``behind``, wait for it instead, regardless of the queue limit.
     """
     key = schedule.scope(arguments)
-    with transaction.atomic():
+    with atomic():
         lock_scopes([key], wait=True)
         locked = Schedule.objects.select_for_update().get(pk=schedule.pk)
         limit = locked.active_limit
@@ -99,7 +98,7 @@ def queue_retries(
     """Apply ``queue_retry`` to one batch of distinct runs, leaving out those that moved on."""
     retryable = Run.objects.filter(state__in=Run.RETRYABLE_STATES).order_by("pk")
     keys = dict(retryable.filter(pk__in=run_ids).values_list("pk", "concurrency_key"))
-    with transaction.atomic():
+    with atomic():
         lock_scopes(keys.values(), wait=True)
         # Runs before schedules, like the late outcome of a lost run. Claims skip locked rows.
         stored = {run.pk: run for run in retryable.select_for_update().filter(pk__in=keys)}

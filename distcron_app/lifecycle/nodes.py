@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
-from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.utils.translation import pgettext_lazy
 
@@ -23,6 +22,7 @@ from distcron_app.conf import Config, get_config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
+from distcron_app.db import atomic
 from distcron_app.jobs import registry
 from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.models.relations import unprotected
@@ -242,7 +242,7 @@ def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
     expired = _expired(grace_seconds)
     if not expired.exists():
         return []
-    with transaction.atomic():
+    with atomic():
         rows = lock_available(expired.queryset).order_by("pk")
         ids = list(rows.values_list("pk", flat=True))
         Node.objects.filter(pk__in=ids).update(state=Node.State.DEAD, running=0)

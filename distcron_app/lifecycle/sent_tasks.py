@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from django.db import transaction
-
 from distcron_app.database.bulk import update_instances
+from distcron_app.db import atomic
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output
@@ -27,7 +26,7 @@ def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
     if not sent:
         return []
     tokens = {pk: (report.fencing_token, report.owner_token) for pk, report in sent.items()}
-    with transaction.atomic():
+    with atomic():
         owned = [sent[pk] for pk in lock_owned(tokens, [Run.State.RUNNING])]
         rows = [Run(pk=report.run_id, node=None, result=report.result) for report in owned]
         update_instances(rows, ["node_id", "result"])
@@ -44,7 +43,7 @@ def _is_tracked(report: Finished) -> bool:
 def finish_sent(report: Finished) -> FinishResult | None:
     """Write a task's outcome. Return None if another node has already done so."""
     pk = report.run_id
-    with transaction.atomic():
+    with atomic():
         if not lock_owned({pk: (report.fencing_token, report.owner_token)}, [Run.State.RUNNING]):
             return None
         rows = Run.objects.filter(pk=pk)

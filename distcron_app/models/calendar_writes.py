@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
-from django.db import transaction
 
+from distcron_app.db import atomic
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.fields import from_dump
 
@@ -73,7 +73,7 @@ class CalendarEntryQuerySet(PrimaryQuerySet["CalendarEntry"]):
 @contextlib.contextmanager
 def _revising(alias: str, calendar_ids: Iterable[int]) -> Iterator[set[int]]:
     """Save these calendars, and any that the block adds to the set, after the block."""
-    with transaction.atomic(using=alias):
+    with atomic(using=alias):
         ids = set(calendar_ids)
         yield ids
         calendars = apps.get_model("distcron", "Calendar").objects.using(alias)

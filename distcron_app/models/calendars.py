@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.core.exceptions import ValidationError
-from django.db import models, transaction
+from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.serialization import calling_serializer
+from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.models.base import PrimaryModel
@@ -74,7 +75,7 @@ class Calendar(PrimaryModel):
         """Store the calendar and replan its schedules."""
         if options.get("update_fields"):
             options["update_fields"] = {*options["update_fields"], "revision"}
-        with transaction.atomic():
+        with atomic():
             self.revision = uuid.uuid4()
             super().save(*args, **options)
             self.schedules.replan_active()
@@ -150,7 +151,7 @@ class Calendar(PrimaryModel):
 
         An entry stays if deleting it would delete rows of the project, or if they protect it.
         """
-        with transaction.atomic():
+        with atomic():
             # A plain queryset, so that schedules are not replanned while the calendar is empty.
             entries: models.QuerySet[CalendarEntry] = models.QuerySet(CalendarEntry)
             stored = entries.filter(calendar=self)

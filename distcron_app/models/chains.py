@@ -6,10 +6,11 @@ from collections.abc import Iterable
 from typing import Any
 
 from django.core.exceptions import ValidationError
-from django.db import models, transaction
+from django.db import models
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.instants import InstantField
+from distcron_app.db import atomic
 from distcron_app.errors import ChainCycle
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.fields import HistoryKey
@@ -91,7 +92,7 @@ class ChainLink(PrimaryModel):
 
     def save(self, *args: Any, **options: Any) -> None:
         """Save the link under the graph lock. Raise ChainCycle if it would form a cycle."""
-        with transaction.atomic(using=options.get("using")):
+        with atomic(using=options.get("using")):
             ChainGraph.lock()
             self.check_cycle()
             super().save(*args, **options)

@@ -11,11 +11,12 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
-from django.db import connections, models, transaction
+from django.db import connections, models
 from django.db.models import Max
 from django.db.models.functions import Cast
 
 from distcron_app.database.sequences import skip_ids
+from distcron_app.db import on_commit
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.calendars import Calendar, CalendarEntry
 from distcron_app.models.deletions import DeletedSchedule
@@ -56,7 +57,7 @@ class _Load:
             if isinstance(load := getattr(callback, "__self__", None), cls):
                 return load
         load = cls(using)
-        transaction.on_commit(load.finish, using=using, robust=True)
+        on_commit(load.finish, using=using, robust=True)
         return load
 
     def finish(self) -> None:

@@ -14,12 +14,13 @@ from collections.abc import Collection, Iterator
 from contextvars import ContextVar
 from typing import Any, Literal
 
-from django.db import DEFAULT_DB_ALIAS, connections, models, router
+from django.db import connections, models, router
 from django.db.models.deletion import Collector
 from django.db.models.signals import post_delete, pre_delete
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.foreign_keys import refuses_deletion
+from distcron_app.db import db_alias
 
 Model = type[models.Model]
 # A model and a primary key.
@@ -117,7 +118,7 @@ def called_by_project() -> Iterator[None]:
     A constraint is checked when the caller's transaction ends. Until then, the caller can still
     remove the rows that refer to a deleted one with ``DO_NOTHING``.
     """
-    connection = connections[DEFAULT_DB_ALIAS]
+    connection = connections[db_alias()]
     is_deferred = connection.in_atomic_block and connection.features.can_defer_constraint_checks
     token = _is_check_deferred.set(is_deferred)
     try:

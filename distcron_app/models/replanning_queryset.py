@@ -10,10 +10,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from django.db import models, transaction
+from django.db import models
 from django.db.models import F
 
 from distcron_app.database.instants import DatabaseNow, database_now
+from distcron_app.db import atomic, on_commit
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning
 from distcron_app.models.base import PrimaryQuerySet
@@ -55,7 +56,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             values.setdefault("version", F("version") + 1)
         if "next_run_at" in fields or not fields & (_PLANNING | _DEFINED):
             return self._write(**values)
-        with transaction.atomic(using=self.db):
+        with atomic(using=self.db):
             now = database_now(self.db)
             before = self._lock_unsettled(fields, now)
             if fields & _PLANNING:
@@ -86,7 +87,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         schedules = list(objs)
         fields = set(_without_scheduler_fields(update_fields or ()))
         written = fields | {"next_run_at", "planned_from"} if fields & _PLANNING else fields
-        with transaction.atomic(using=self.db):
+        with atomic(using=self.db):
             now = database_now(self.db)
             for schedule in schedules:
                 schedule.normalize_timing()
@@ -110,7 +111,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
     def delete(self) -> tuple[int, dict[str, int]]:
         """Delete rows. Failures of their runs are still reported."""
-        with transaction.atomic(using=self.db):
+        with atomic(using=self.db):
             if not (self.query.is_sliced or self.query.combinator):  # Django refuses these
                 DeletedSchedule.objects.using(self.db).record(self)
             return super().delete()
@@ -121,7 +122,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
     def replan_active(self) -> int:
         """Replan the active rows after a change to their calendar; return how many."""
         active = self.filter(state=self.model.State.ACTIVE)
-        with transaction.atomic(using=self.db):
+        with atomic(using=self.db):
             now = database_now(self.db)
             before = active._lock_unsettled({"calendar"}, now)
             count = active._write(next_run_at=None, planned_from=now)
@@ -174,7 +175,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
                 if values := _settled(before[row.pk], row, fields, now, history):
                     self._plain().filter(pk=row.pk).update(**values)
             history.write()
-        transaction.on_commit(wakeup.wake_nodes, using=self.db)
+        on_commit(wakeup.wake_nodes, using=self.db)
 
 
 def _is_copy(schedule: Schedule) -> bool:

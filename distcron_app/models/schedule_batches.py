@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
-from django.db import OperationalError, transaction
+from django.db import OperationalError
 from django.db.models import prefetch_related_objects
 
 from distcron_app.database import instances
@@ -13,6 +13,7 @@ from distcron_app.database.bulk import batches, inline_ids
 from distcron_app.database.failures import is_deadlock
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic, connection, on_commit
 from distcron_app.locks import wakeup
 from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
@@ -36,10 +37,10 @@ def in_transaction(write: Callable[[], R]) -> R:
 
     On MySQL and MariaDB, those who wait to create a key deadlock if its first creator rolls back.
     """
-    retries = _MAX_DEADLOCKS if transaction.get_autocommit() else 0
+    retries = _MAX_DEADLOCKS if connection.get_autocommit() else 0
     while True:
         try:
-            with transaction.atomic():
+            with atomic():
                 reserve_write(Schedule)
                 return write()
         except OperationalError as error:
@@ -82,4 +83,4 @@ def store_rows(saves: Sequence[Save]) -> None:
     instances.update(edited)
     instances.insert(new, unique="key")
     replanning.record_missed_one_offs(new, now)
-    transaction.on_commit(wakeup.wake_nodes)
+    on_commit(wakeup.wake_nodes)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ValidationError
 from django.core.validators import slug_re
-from django.db import models, router, transaction
+from django.db import models, router
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
 
@@ -22,6 +22,7 @@ from distcron_app.conf.environments import unnamed_problem
 from distcron_app.conf.routes import page_url
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import InstantField, database_now
+from distcron_app.db import atomic, on_commit
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
@@ -368,12 +369,12 @@ class Schedule(Policies):
             self._insert(args, options)
         else:
             self._save_guarded(options)
-        transaction.on_commit(wakeup.wake_nodes, using=using)
+        on_commit(wakeup.wake_nodes, using=using)
 
     def delete(self, using: Any = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
         """Delete the schedule. Its runs are kept, and their failures are still reported."""
         using = using or router.db_for_write(type(self), instance=self)
-        with transaction.atomic(using=using):
+        with atomic(using=using):
             DeletedSchedule.objects.using(using).record(
                 Schedule.objects.using(using).filter(pk=self.pk)
             )
@@ -665,14 +666,14 @@ class Schedule(Policies):
     def _insert(self, args: tuple[Any, ...], options: dict[str, Any]) -> None:
         now = database_now(options["using"])
         self.prepare_insert(now)
-        with transaction.atomic(using=options["using"], savepoint=False):
+        with atomic(using=options["using"], savepoint=False):
             super().save(*args, **options)
             replanning.record_missed_one_offs([self], now)
 
     def _save_guarded(self, options: dict[str, Any]) -> None:
         names = options.pop("update_fields", None)
         using = options["using"]
-        with transaction.atomic(using=using):
+        with atomic(using=using):
             stored = Schedule.objects.using(using).select_for_update().filter(pk=self.pk).first()
             if stored is None or stored.version != self.version:
                 raise StaleVersion(self.key, self.version)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from django.db import transaction
 from django.db.models import Exists, OuterRef
 
 from distcron_app.conf import Config, current_environment
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.db import atomic
 from distcron_app.lifecycle.repairs.labels import remove_label
 from distcron_app.models import Incident, Notification, NotificationLook, ParallelIncident, Schedule
 
@@ -28,7 +28,7 @@ def release_unused_labels(config: Config) -> None:
     if not unused or Schedule.objects.are_restricted():
         return
     for cursor in unused:
-        with transaction.atomic():
+        with atomic():
             if cursors.filter(pk=cursor.pk, until=cursor.until).delete()[0]:
                 _release(cursor)
 

@@ -13,7 +13,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.conf import settings
-from django.db import transaction
 from django.db.models import OuterRef
 from django.utils import translation
 
@@ -21,6 +20,7 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.db import atomic
 from distcron_app.models import (
     Incident,
     Notification,
@@ -85,7 +85,7 @@ def check_incidents(config: Config) -> None:
     with translation.override(settings.LANGUAGE_CODE):
         changes = _compare(members, config)
     plan_delivery(changes.notifications, config, members.now)
-    with transaction.atomic():
+    with atomic():
         unchanged = NotificationLook.objects.filter(pk=cursor.pk, checked_at=cursor.checked_at)
         if unchanged.update(checked_at=members.now):
             _write(changes)

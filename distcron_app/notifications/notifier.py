@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable
 from datetime import timedelta
 
-from django.db import Error, connection, connections
+from django.db import Error, connections
 from django.db.models import QuerySet
 from django.urls import get_script_prefix, set_script_prefix
 from django.utils.translation import gettext as _
@@ -22,6 +22,7 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.kept import KeptConnection
 from distcron_app.database.rejections import cause_of
+from distcron_app.db import connection
 from distcron_app.models import Node, Notification
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due

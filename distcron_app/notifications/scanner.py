@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.conf import settings
-from django.db import Error, transaction
+from django.db import Error
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 from django.utils import translation
 from django.utils.translation import gettext as _
@@ -23,6 +23,7 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
+from distcron_app.db import atomic
 from distcron_app.models import (
     DeletedSchedule,
     Incident,
@@ -86,7 +87,7 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
         until = _latest(NotificationLook.objects.own_or_shared()) or until
     events = find_events(config, until - NotificationLook.OVERLAP, now)
     rows = _build_notifications(events, config, now) if events else []
-    with transaction.atomic():
+    with atomic():
         unchanged = NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until)
         if unchanged.update(until=now, environment=current_environment().stamp):
             _close_alerts(
@@ -154,7 +155,7 @@ def _rewind(until: datetime, now: datetime) -> None:
     """Follow a database clock that was set back; otherwise nothing is sent until it catches up."""
     step = until - now
     fields = ("at", "ended_at", "planned_at", "due_at", "sent_at", "retry_after")
-    with transaction.atomic():
+    with atomic():
         if not NotificationLook.objects.filter(until=until).update(until=now):
             return
         ahead = Q(*((f"{name}__gt", now) for name in fields), _connector=Q.OR)

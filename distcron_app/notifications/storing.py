@@ -6,10 +6,10 @@ import logging
 from collections.abc import Sequence
 from typing import Any
 
-from django.db import transaction
 from django.db.models import QuerySet
 
 from distcron_app.database.rejections import escaped, rejection, write_apart
+from distcron_app.db import atomic
 from distcron_app.models import Notification
 from distcron_app.models.incidents import BaseIncident
 
@@ -36,13 +36,13 @@ def insert(rows: Sequence[Any]) -> None:
 
 def update(rows: QuerySet[Notification], **values: Any) -> None:
     """Update the rows with values that may contain a service's response."""
-    write = transaction.atomic()(rows.update)
+    write = atomic()(rows.update)
     if rejection(lambda: write(**values)):
         write(**{name: _in_ascii(value, _TEXT_LENGTH) for name, value in values.items()})
 
 
 def _insert(rows: Sequence[Any]) -> None:
-    with transaction.atomic():
+    with atomic():
         type(rows[0]).objects.bulk_create(rows, _BATCH, ignore_conflicts=True)
 
 

@@ -7,11 +7,12 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
 from distcron_app.database.tenants import refuse_tenant_user
+from distcron_app.db import atomic, on_commit
 from distcron_app.lazy import deferred
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry
@@ -124,9 +125,9 @@ def idempotent(
         return previous
     race_errors: tuple[type[Exception], ...] = (IntegrityError, *conflicts)
     try:
-        with transaction.atomic():
+        with atomic():
             result = change()
-            transaction.on_commit(wakeup.wake_nodes)
+            on_commit(wakeup.wake_nodes)
     except race_errors:
         previous = previous_result(key, read_result)
         if previous is None:

@@ -8,11 +8,12 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError
 from django.db.models.signals import post_delete, pre_delete
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
@@ -200,7 +201,7 @@ def _try_deleting(schedule: Schedule, draft: audit.Draft) -> bool:
         related = related_rows(Schedule, [pk]).values()
     tables = {model._meta.db_table for each in related for model, _pk in each.protecting}
     try:
-        with transaction.atomic():
+        with atomic():
             audit.record_all([draft])
             schedule.delete()
             if connection.features.can_defer_constraint_checks:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, Any
 
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.conf import STANDARD
+from distcron_app.db import atomic
 from distcron_app.errors import LockUnavailable
 from distcron_app.lifecycle import audit
 from distcron_app.locks import get_level, is_scope_lock, schedule_id_of, scope_lock_name, wakeup
@@ -82,7 +83,7 @@ def release_lock(
     schedule = Schedule.objects.filter(pk=schedule_id_of(name) or 0).first()
     backend = get_level(level if schedule is None else schedule.lock_level).backend
     try:
-        with transaction.atomic():
+        with atomic():
             if scope:
                 result = _fence_scope(name, scope, author, key)
             else:

@@ -8,9 +8,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from django.db import transaction
-
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic, on_commit
 from distcron_app.lifecycle import audit
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Schedule
@@ -185,14 +184,14 @@ def change_in_batches(
     unchanged: list[Schedule] = []
     ids = sorted(schedule.pk for schedule in schedules)
     for start in range(0, len(ids), size):
-        with transaction.atomic():
+        with atomic():
             rows = lock_schedules(ids[start : start + size])
             # By identity, because a deleted schedule has no primary key.
             done = set(map(id, change(_not_repeated(rows, verb, idempotency_key))))
         for row in rows:
             (changed if id(row) in done else unchanged).append(row)
     if changed:
-        transaction.on_commit(wakeup.wake_nodes)
+        on_commit(wakeup.wake_nodes)
     return StateChange(changed=tuple(changed), unchanged=tuple(unchanged))
 
 

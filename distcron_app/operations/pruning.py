@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from django.db import transaction
-
 from distcron_app import compat, lifecycle
 from distcron_app.database.bulk import MAX_ROWS
+from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.lifecycle.history import one_offs
 from distcron_app.models import Run, Schedule
@@ -65,7 +64,7 @@ def prune_one_offs(
     author = Actor(actor, user, via, reason)
     expired, count = one_offs.expired_one_offs(schedule_id), 0
     while should_continue(count) and (ids := [*expired.values_list("pk", flat=True)[:MAX_ROWS]]):
-        with transaction.atomic():
+        with atomic():
             keys = one_offs.delete_one_offs(ids, expired)
             if not keys:
                 break

@@ -9,11 +9,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from django.core.exceptions import PermissionDenied
-from django.db import IntegrityError, InterfaceError, OperationalError, transaction
+from django.db import IntegrityError, InterfaceError, OperationalError
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
+from distcron_app.db import atomic, on_commit
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
@@ -211,7 +212,7 @@ def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
     while len(errors) < len(runs) and not (stops and errors):
         try:
             # A validator may raise anything, and its failed query must not end the transaction.
-            with transaction.atomic():
+            with atomic():
                 for run in runs[len(errors) :]:
                     try:
                         registry.get(run.job).check(run.arguments)
@@ -305,7 +306,7 @@ def _once_each(
                 if done.keys() <= known.keys():
                     raise
         if not all(isinstance(each, Exception) for each in results.values()):
-            transaction.on_commit(wakeup.wake_nodes)
+            on_commit(wakeup.wake_nodes)
         lost = [pk for pk, each in results.items() if isinstance(each, RunMovedOn | ScheduleBusy)]
         results = {**results, **done, **previous(keys[pk] for pk in lost)}
         yield from ((pk, results[pk]) for pk in keys)

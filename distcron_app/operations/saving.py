@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ValidationError
-from django.db import transaction
 
 from distcron_app.database.exact_json import same_value
+from distcron_app.db import atomic
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
@@ -120,7 +120,7 @@ def save_with_audit(writes: Iterable[Write]) -> None:
         )
         for each in needed
     ]
-    with transaction.atomic(savepoint=False):
+    with atomic(savepoint=False):
         schedule_batches.store_rows(saves)
         audit.record_all([_draft(each) for each in needed])
 

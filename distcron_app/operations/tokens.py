@@ -7,12 +7,12 @@ import secrets
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from django.db import transaction
 from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_user
+from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.operations.actor import Actor
@@ -53,7 +53,7 @@ def create_token(
         message = _("%s is in the past. Enter a time in the future.")
         raise ValueError(message % expires_at.isoformat(" ", "seconds"))
     text = _PREFIX + secrets.token_urlsafe(32)
-    with transaction.atomic():
+    with atomic():
         token = ApiToken.objects.create(
             user_id=owner.pk,
             name=name.strip(),
@@ -80,7 +80,7 @@ def revoke_token(
     Raise ProtectedError if the project's rows protect it.
     """
     author = Actor(actor, user, via, reason)
-    with transaction.atomic():
+    with atomic():
         for message in protections([token]).values():
             raise Protected(message, protecting_objects(token))
         if not ApiToken.objects.filter(pk=token.pk).delete()[0]:

@@ -18,11 +18,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import transaction
 from django.db.models import Case, Count, Max, Q, Sum, Value, When
 
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, database_now
 from distcron_app.database.plans import rarely
+from distcron_app.db import atomic
 from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts
 from distcron_app.models.runs import unindexed
 
@@ -91,7 +91,7 @@ def count_outcomes(totals: Counts, limit: int) -> OutcomeCounts:
 def _update_counts(totals: Counts, limit: int) -> ScheduleCounts:
     """Add the runs that ended since the last count, unless another process just did."""
     until = database_now() - _SETTLED_AFTER
-    with transaction.atomic():
+    with atomic():
         row, _is_new = ScheduleCounts.objects.select_for_update().get_or_create(
             pk=ScheduleCounts.ONLY, defaults={"until": until}
         )

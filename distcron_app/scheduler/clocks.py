@@ -7,12 +7,11 @@ import threading
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
-from django.db import transaction
-
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_available
+from distcron_app.db import atomic
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Schedule
 
@@ -88,7 +87,7 @@ class ClockRepair:
         if not self._pending:
             return ()
         batch, self._pending = self._pending[:_REPAIR_BATCH], self._pending[_REPAIR_BATCH:]
-        with transaction.atomic():
+        with atomic():
             rows = lock_available(Schedule.objects.filter(pk__in=batch).order_by("pk"))
             return tuple(schedule.key for schedule in rows if lifecycle.rewind(schedule))
 

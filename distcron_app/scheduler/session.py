@@ -10,11 +10,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 from uuid import UUID
 
-from django.db import transaction
-
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL
 from distcron_app.lifecycle import ClaimedRun, nodes
@@ -122,7 +121,7 @@ class NodeSession:
         Running jobs continue, because their outcomes are guarded by their own tokens. The new id
         adopts the runs that were not recovered.
         """
-        with transaction.atomic():
+        with atomic():
             node_id = nodes.register(self.config, is_celery=self._is_celery)
             if drain_seconds is not None:
                 nodes.drain(node_id, drain_seconds)

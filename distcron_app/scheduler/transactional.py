@@ -20,16 +20,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from django.db import (
-    DEFAULT_DB_ALIAS,
-    DatabaseError,
-    Error,
-    InterfaceError,
-    InternalError,
-    connection,
-    connections,
-    transaction,
-)
+from django.db import DatabaseError, Error, InterfaceError, InternalError, connections
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
@@ -38,6 +29,7 @@ from distcron_app.database.atomicity import atomicity_problem
 from distcron_app.database.failover import tied_to
 from distcron_app.database.failures import is_outage, is_read_only
 from distcron_app.database.identity import SERVER_SQL
+from distcron_app.db import atomic, connection, db_alias
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import Assignment, OutcomeFields, error_fields
@@ -79,7 +71,7 @@ class _ConnectionWatch:
     """Finds out whether a transaction lost the primary, even if the job hides the error."""
 
     def __init__(self) -> None:
-        self._connection: Any = connections[DEFAULT_DB_ALIAS]
+        self._connection: Any = connections[db_alias()]
         self._driver = None
         self._saw_outage = self._saw_read_only = False
 
@@ -133,7 +125,7 @@ def run_in_transaction(
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,
-            transaction.atomic(durable=True),
+            atomic(durable=True),
             watch.watching(),
         ):
             if connection.vendor == "postgresql":

@@ -16,12 +16,12 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from django.core.exceptions import ValidationError
-from django.db import connection
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches, lock_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_numbers, reserve_write
+from distcron_app.db import connection
 from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.core.exceptions import ValidationError
-from django.db import models, transaction
+from django.db import models
 from django.utils.translation import gettext as _
 
+from distcron_app.db import atomic
 from distcron_app.formatting import field_error
 from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.timetable.events import Event
@@ -53,7 +54,7 @@ def plan_calendars(document: Mapping[str, Any]) -> list[CalendarPlan]:
 
 def create_calendars(plans: Sequence[CalendarPlan]) -> None:
     """Store the new calendars."""
-    with transaction.atomic():
+    with atomic():
         for plan in plans:
             if plan.is_new:
                 calendar = copy.copy(plan.calendar)  # The plan is used again after a deadlock.

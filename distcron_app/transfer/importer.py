@@ -11,13 +11,14 @@ from datetime import UTC, datetime, tzinfo
 from typing import Any, Literal, cast
 
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
-from django.db import DatabaseError, models, transaction
+from django.db import DatabaseError, models
 from django.utils.translation import gettext as _
 
 from distcron_app import compat
 from distcron_app.database.bulk import batches, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import cause_of
+from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
@@ -499,7 +500,7 @@ def update_links(
     requested = {each.key: set(each.starts) for each in entries if each.starts is not None}
     if not requested:
         return results
-    with contextlib.nullcontext() if dry_run else transaction.atomic():
+    with contextlib.nullcontext() if dry_run else atomic():
         if not dry_run:
             ChainGraph.lock()
         stored = stored_links()

@@ -9,7 +9,7 @@ from typing import Any
 
 from django.apps.registry import Apps
 from django.conf import settings
-from django.db import connection, models, transaction
+from django.db import connection, models  # noqa: TID251 - the sources are the project's
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
@@ -18,6 +18,7 @@ from distcron_app.clock import utc_now
 from distcron_app.database.bulk import batches, lock_rows, update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
@@ -172,7 +173,7 @@ class SchedulerSource:
             if row.imported_from and row.imported_from["id"] in disabled
         }
         for batch in batches(sorted(records)):
-            with transaction.atomic():
+            with atomic():
                 reserve_write(Schedule)
                 locked = [pk for (pk,) in lock_rows(Schedule, ["id"], batch)]
                 update_rows(Schedule, ["imported_from"], {pk: records[pk] for pk in locked})

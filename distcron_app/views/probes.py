@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from django.db import Error, connection
+from django.db import Error
 from django.db.migrations.executor import MigrationExecutor
 from django.http import HttpRequest, JsonResponse
 from django.views.decorators.cache import never_cache
@@ -12,6 +12,7 @@ from django.views.decorators.http import require_safe
 
 from distcron_app.database.failures import is_outage
 from distcron_app.database.reporting import log_failure
+from distcron_app.db import connection
 from distcron_app.views.access import sessionless
 
 __all__ = ["live", "ready"]

@@ -6,14 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from django.db import (
-    DatabaseError,
-    InterfaceError,
-    NotSupportedError,
-    connections,
-    models,
-    transaction,
-)
+from django.db import DatabaseError, InterfaceError, NotSupportedError, connections, models
 from django.db.migrations.executor import MigrationExecutor
 from django.utils.translation import gettext as _
 
@@ -30,6 +23,7 @@ from distcron_app.database.failures import (
     describe_failure,
     is_outage,
 )
+from distcron_app.db import atomic, db_alias
 from distcron_app.models import Run, Schedule
 
 _LATENCY_SAMPLES = 5
@@ -82,9 +76,10 @@ WHERE table_schema = DATABASE() AND table_name = 'distcron_run'
 
 
 def check_database(
-    alias: str = "default", *, clock: Clock | None = None
+    alias: str | None = None, *, clock: Clock | None = None
 ) -> tuple[DatabaseInfo | None, list[Finding]]:
     """Return the database's details (None if they could not be read) and the findings."""
+    alias = alias or db_alias()
     try:
         info = _read_info(alias, clock or Clock())
         pending = _pending_migrations(alias)
@@ -107,7 +102,7 @@ def check_database(
 def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
     connection = connections[alias]
     # The isolation level is only visible inside a transaction.
-    with transaction.atomic(using=alias), connection.cursor() as cursor:
+    with atomic(using=alias), connection.cursor() as cursor:
         samples = [_round_trip_ms(cursor, clock) for _number in range(_LATENCY_SAMPLES)]
         return DatabaseInfo(
             vendor=connection.vendor,

@@ -18,7 +18,7 @@ from typing import Any
 from uuid import UUID
 
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import DEFAULT_DB_ALIAS, connection, connections, models, transaction
+from django.db import connections, models
 from django.db.models import F
 
 from distcron_app.database.bulk import (
@@ -27,6 +27,7 @@ from distcron_app.database.bulk import (
 )
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.db import atomic, connection, db_alias
 from distcron_app.jobs.execution.results import RESULT_REPR_LENGTH
 from distcron_app.lifecycle.arrays import (
     array_literal,
@@ -99,7 +100,7 @@ def prepare_connection(node_id: UUID) -> None:
         return
     claim_postgres.claim_ordinary((), node_id)
     start_batch((), node_id)
-    with transaction.atomic():
+    with atomic():
         _finish_postgres(())
     _prepared.add(connection.connection)
 
@@ -143,7 +144,7 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         return FinishResult()
     if len(reports) == 1 and _finish_alone(reports[0]):
         return FinishResult(accepted=frozenset([reports[0].run_id]))
-    with transaction.atomic():
+    with atomic():
         committed = _store_committed_output([report for report in reports if report.committed])
         missing = [each for each in reports if each.committed and each.run_id not in committed]
         uncommitted = frozenset(lock_owned(tokens_of(missing), ["running"]) if missing else ())
@@ -183,7 +184,7 @@ def _finish_alone(report: Finished) -> bool:
     """Write a success that changes no other row, without a transaction. Return whether it did."""
     if report.state != Run.State.SUCCEEDED or report.committed or report.output or report.traceback:
         return False
-    connection = connections[DEFAULT_DB_ALIAS]
+    connection = connections[db_alias()]
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
     sql, params = _finish_statement(report, connection, "%s", [finished_at])
     with connection.cursor() as cursor:
@@ -315,7 +316,7 @@ def finish_in_transaction(report: Finished) -> bool:
     Unlike ``finish``, this rejects lost runs, so a transactional run shown as lost never commits.
     The row stays locked until the transaction ends, which prevents concurrent recovery.
     """
-    connection = connections[DEFAULT_DB_ALIAS]
+    connection = connections[db_alias()]
     can_return = connection.vendor == "postgresql"
     now = _NOW.as_sql(None, connection)  # type: ignore[arg-type]
     sql, params = _finish_statement(report, connection, *now)
@@ -338,7 +339,7 @@ def has_succeeded(run_id: int, fencing_token: int, owner_token: str) -> bool:
 
     Blocks while that transaction is still open.
     """
-    with transaction.atomic():
+    with atomic():
         return bool(lock_owned({run_id: (fencing_token, owner_token)}, ["succeeded"]))
 
 

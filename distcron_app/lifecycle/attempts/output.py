@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from django.db import connection
-
 from distcron_app.database.bulk import (
     batches,
     inline_ids,
     insert_instances,
 )
+from distcron_app.db import connection
 from distcron_app.models import Attempt, RunOutput
 
 

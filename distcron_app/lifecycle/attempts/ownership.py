@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from django.db import connection
 from django.db.models import QuerySet
 
 from distcron_app.database.bulk import (
     Row,
     lock_rows,
 )
+from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import (
     pk_in,
 )

@@ -10,11 +10,10 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
-from django.db import connection, transaction
-
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.exact_json import pack
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.output import store_output
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.models import Run, RunOutput
@@ -24,7 +23,7 @@ Tokens = Mapping[int, tuple[int, str]]
 
 def report_progress(progress: Mapping[int, tuple[float, str]], tokens: Tokens) -> None:
     """Store each run's (percent, message)."""
-    with transaction.atomic():
+    with atomic():
         rows = [
             Run(pk=pk, progress_percent=progress[pk][0], progress_message=progress[pk][1][:200])
             for pk in _lock_running(progress, tokens)
@@ -37,7 +36,7 @@ def store_checkpoints(
 ) -> None:
     """Store each run's checkpoint for later attempts. ``as_text`` suits any encoding."""
     is_mysql = connection.display_name == "MySQL"
-    with transaction.atomic():
+    with atomic():
         rows = [
             Run(pk=pk, checkpoint=pack(checkpoints[pk], rounds_floats=is_mysql, as_text=as_text))
             for pk in _lock_running(checkpoints, tokens)
@@ -47,7 +46,7 @@ def store_checkpoints(
 
 def store_live_output(outputs: Mapping[int, str], tokens: Tokens) -> None:
     """Store the output so far. The final output replaces it."""
-    with transaction.atomic():
+    with atomic():
         store_output(
             [RunOutput(run_id=pk, output=outputs[pk]) for pk in _lock_running(outputs, tokens)]
         )
@@ -60,7 +59,7 @@ def record_lease_lost(causes: Mapping[int, str], tokens: Tokens) -> None:
 
 def add_details(details: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
     """Set keys in each run's details, and keep the others."""
-    with transaction.atomic():
+    with atomic():
         rows = list(Run.objects.filter(pk__in=_lock_running(details, tokens)).only("details"))
         for run in rows:
             run.details = (run.details or {}) | details[run.pk]
@@ -72,7 +71,7 @@ def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
 
     This includes a transactional run, which has committed its own success.
     """
-    with transaction.atomic():
+    with atomic():
         owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])
         fields = ["started_at", "first_started_at"]
         rows = list(Run.objects.filter(pk__in=owned).only(*fields, "attempt", "finished_at"))
@@ -86,7 +85,7 @@ def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
 
 def record_timeout_exceeded(tokens: Tokens) -> None:
     """Set ``over_limit_at`` to the current time."""
-    with transaction.atomic():
+    with atomic():
         running = _lock_running(tokens, tokens)
         Run.objects.filter(pk__in=running).update(over_limit_at=DatabaseNow())
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from uuid import UUID
 
-from django.db import connection, transaction
-
 from distcron_app.database.bulk import (
     inline_ids,
     instant_reader,
     update_rows,
 )
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.arrays import (
     array_literal,
     force_index_scan,
@@ -67,7 +66,7 @@ def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = 
     retry_ids = {run.run_id for run in runs if run.attempt}
     if not retry_ids:
         return start_batch(runs, node_id, new_token)
-    with transaction.atomic():
+    with atomic():
         started = start_batch(runs, node_id, new_token)
         # The earlier attempt's text is kept in its Attempt row.
         RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
@@ -78,7 +77,7 @@ def start_batch(
     runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None = None
 ) -> set[int]:
     if connection.vendor == "postgresql":
-        with transaction.atomic(), connection.cursor() as cursor:
+        with atomic(), connection.cursor() as cursor:
             force_index_scan(cursor, len(runs))
             cursor.execute(
                 _START_SQL,
@@ -91,7 +90,7 @@ def start_batch(
                 },
             )
             return {run_id for (run_id,) in cursor.fetchall()}
-    with transaction.atomic():
+    with atomic():
         return _start_portable(runs, node_id, new_token)
 
 

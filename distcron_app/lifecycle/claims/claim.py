@@ -7,8 +7,7 @@ import operator
 from collections.abc import Iterable, Sequence
 from uuid import UUID
 
-from django.db import connection, transaction
-
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.claims import claim_portable, claim_postgres
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.missed import mark_missed
@@ -40,7 +39,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
     if not decisions:
         return Claimed()
     keys = {decision.concurrency_key for decision in decisions} - {""}
-    with transaction.atomic():
+    with atomic():
         if keys:
             locked = {"", *lock_scopes(keys)}
             distinct = first_per_scope(decisions)

@@ -13,8 +13,6 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db import connection
-
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import (
     batches,
@@ -24,6 +22,7 @@ from distcron_app.database.bulk import (
     lock_rows,
     update_rows,
 )
+from distcron_app.db import connection
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
 from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.nodes import claim_time

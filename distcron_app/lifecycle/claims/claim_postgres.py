@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from uuid import UUID
 
-from django.db import connection
-
 from distcron_app.conf import current_environment
+from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import array_literal, datetime_array_literal
 from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.types import (

@@ -9,10 +9,9 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.db import connection, transaction
-
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
@@ -61,7 +60,7 @@ def claim_queued(
     queued = Run.objects.here().filter(pk_in(owner_tokens), state="queued")
     candidates = list(queued.values_list("pk", "schedule_id", "concurrency_key", "backfill_id"))
     keys = {key for _pk, _schedule_id, key, _backfill in candidates if key}
-    with transaction.atomic():
+    with atomic():
         locked_keys = {"", *lock_scopes(keys)}
         rows = {
             pk: schedule_id for pk, schedule_id, key, _backfill in candidates if key in locked_keys

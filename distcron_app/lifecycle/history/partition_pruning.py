@@ -12,10 +12,9 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any
 
-from django.db import connection, transaction
-
 from distcron_app import compat
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.history.partitions import (
     REFERENCING_TABLES,
     Partition,
@@ -212,7 +211,7 @@ def _detached_partitions() -> dict[Partition, int]:
 def _roll_up_step(partition: Partition) -> int:
     """Roll up the next blocks, drop the table after the last, and return the percentage done."""
     name = partition.name
-    with transaction.atomic(), connection.cursor() as cursor:
+    with atomic(), connection.cursor() as cursor:
         lock_partitioning(cursor)
         # Read the position under the lock: another session may have advanced or finished.
         first = next(

@@ -20,13 +20,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypeVar, get_args
 
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError
 from django.db.backends.utils import truncate_name
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.database.failures import sqlstate
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic, connection
 from distcron_app.errors import PartitionsRefused
 from distcron_app.models import Attempt, RunOutput
 
@@ -141,7 +142,7 @@ def partition_runs(
         with_table_lock(
             lambda cursor: _add_range_constraint(cursor, start), tries=_INTERACTIVE_TRIES
         )
-        with transaction.atomic(), connection.cursor() as cursor:
+        with atomic(), connection.cursor() as cursor:
             lock_partitioning(cursor)
             cursor.execute("ALTER TABLE distcron_run VALIDATE CONSTRAINT distcron_run_before")
         say(_("Converting the table. Scheduling pauses briefly."))
@@ -400,7 +401,7 @@ def with_table_lock(work: Callable[[Any], Result], *, tries: int = 1) -> Result:
     clock, never = Clock(), threading.Event()
     while True:
         try:
-            with transaction.atomic(), connection.cursor() as cursor:
+            with atomic(), connection.cursor() as cursor:
                 lock_partitioning(cursor)
                 cursor.execute("SELECT set_config('lock_timeout', %s, true)", [_LOCK_TIMEOUT])
                 cursor.execute("LOCK TABLE ONLY distcron_run IN ACCESS EXCLUSIVE MODE")

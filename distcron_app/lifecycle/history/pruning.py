@@ -12,10 +12,10 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Mapping
 
-from django.db import connection, transaction
 from django.db.backends.utils import CursorWrapper
 
 from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.history.expired_runs import count_expired, next_schedules, searches
 from distcron_app.lifecycle.history.pruning_sql import (
     RUN_VERSION,
@@ -88,7 +88,7 @@ def delete_runs(candidates: Mapping[int, str]) -> int:
 
     Runs that are locked or protected, or have been retried since, are skipped.
     """
-    with transaction.atomic(), indexed_cursor() as cursor:
+    with atomic(), indexed_cursor() as cursor:
         reserve_write(Run)
         ids = [pk for pk, version in _lock(cursor, candidates) if version == candidates[pk]]
         related = related_rows(Run, ids)

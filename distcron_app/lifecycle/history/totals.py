@@ -17,10 +17,10 @@ from itertools import accumulate
 from typing import Any
 from uuid import UUID
 
-from django.db import connection, transaction
 from django.db.models import Count, Q, QuerySet, Sum
 
 from distcron_app.clock import Clock
+from distcron_app.db import atomic, connection
 from distcron_app.models import LAG_BUCKETS, RunTotal
 from distcron_app.models.relations import unprotected
 
@@ -294,7 +294,7 @@ def prune(now: datetime) -> None:
 
 def _merge_days(starts: Sequence[datetime]) -> None:
     by_day: dict[datetime, list[RunTotal]] = {}
-    with transaction.atomic():
+    with atomic():
         rows = unprotected(RunTotal.objects.filter(period=Period.DAY, start__in=starts))
         # A concurrent merge waits here, and then finds one row per day.
         for row in rows.select_for_update().order_by("pk"):

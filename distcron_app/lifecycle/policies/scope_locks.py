@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from django.db import connection
-
+from distcron_app.db import connection
 from distcron_app.models import ScopeLock, scope_bucket
 
 

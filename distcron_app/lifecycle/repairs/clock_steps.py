@@ -9,11 +9,11 @@ from __future__ import annotations
 import copy
 from datetime import date, datetime, timedelta
 
-from django.db import transaction
 from django.db.models import F, OuterRef, Q
 
 from distcron_app import timetable
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic
 from distcron_app.models import Attempt, Run, RunDay, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import unprotected
 
@@ -78,7 +78,7 @@ def rewind_open_runs() -> None:
     due_at_once = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.RECOVERY, Run.Reason.AGAIN]) | Q(
         Q(scheduled_at=None) | Q(scheduled_at=F("due_at")), reason=Run.Reason.NONE
     )
-    with transaction.atomic():
+    with atomic():
         queued.filter(due_at_once).update(due_at=now)
         Run.objects.filter(state__in=Run.ACTIVE_STATES, claimed_at__gt=limit).update(claimed_at=now)
         failed_ahead = Attempt.objects.filter(

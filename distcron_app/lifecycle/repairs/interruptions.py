@@ -5,9 +5,8 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 
-from django.db import transaction
-
 from distcron_app import signals
+from distcron_app.db import on_commit
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.models import Attempt, Run, Schedule
 
@@ -20,7 +19,7 @@ def report_interrupted(runs: Sequence[Run], attempts: Sequence[Attempt]) -> None
     keys = dict(schedules.values_list("pk", "key"))
     for run in runs:
         key = keys.get(run.schedule_id or 0, run.schedule_name)
-        transaction.on_commit(functools.partial(_report, run, key))
+        on_commit(functools.partial(_report, run, key))
 
 
 def _report(run: Run, schedule_key: str) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db import transaction
 from django.db.models import QuerySet
 
 from distcron_app import compat
@@ -18,6 +17,7 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
+from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned
@@ -67,7 +67,7 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
     reverted start does not count as an attempt.
     """
     claimed = {run.run_id: run for run in runs}
-    with transaction.atomic():
+    with atomic():
         rows = [
             run
             for run in Run.objects.select_for_update()
@@ -119,7 +119,7 @@ def recover(
 def adopt(runs: Sequence[ClaimedRun], node_id: UUID) -> None:
     """Move running runs that were not recovered to the new id of their node."""
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
-    with transaction.atomic():
+    with atomic():
         running = lock_available(Run.objects.filter(pk__in=tokens, state=Run.State.RUNNING))
         candidates = running.order_by("pk").values_list("pk", "fencing_token", "owner_token")
         owned = [pk for pk, fencing, owner in candidates if tokens[pk] == (fencing, owner)]
@@ -137,7 +137,7 @@ def recover_owned(
     text.
     """
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
-    with transaction.atomic():
+    with atomic():
         rows = [
             run
             for run in Run.objects.select_for_update()
@@ -150,7 +150,7 @@ def recover_owned(
 
 def requeue_disconnected(claim: ClaimedRun) -> Recovered:
     """Requeue a run whose transaction was lost, if ``can_recover``. Otherwise change nothing."""
-    with transaction.atomic():
+    with atomic():
         owned = lock_owned({claim.run_id: (claim.fencing_token, claim.owner_token)}, ["running"])
         rows = list(Run.objects.filter(pk__in=owned))
         limits = _max_recoveries(rows)
@@ -166,14 +166,14 @@ def release(schedule_id: int) -> Released:
     is still alive can neither start nor finish them; its late outcome is only recorded on the
     attempt. Raise Schedule.DoesNotExist.
     """
-    with transaction.atomic():
+    with atomic():
         schedule = Schedule.objects.select_for_update().get(pk=schedule_id)
         return _release(schedule, Run.objects.filter(schedule=schedule_id))
 
 
 def release_scope(concurrency_key: str) -> list[tuple[Schedule, Released]]:
     """Apply ``release`` to the active runs with this concurrency key, grouped by schedule."""
-    with transaction.atomic():
+    with atomic():
         runs = Run.objects.filter(concurrency_key=concurrency_key, state__in=Run.ACTIVE_STATES)
         # The collation may also match other keys.
         keyed = [run for run in runs if run.concurrency_key == concurrency_key]

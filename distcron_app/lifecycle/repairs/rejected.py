@@ -7,13 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from django.core.serializers.json import DjangoJSONEncoder
-from django.db import transaction
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import lock_available
+from distcron_app.db import atomic
 from distcron_app.jobs.execution.error_text import ERROR_LENGTH
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished
@@ -71,7 +71,7 @@ def change_each(
     results: list[T] = []
 
     def write(part: Sequence[int]) -> None:
-        with transaction.atomic():
+        with atomic():
             result = change(list(lock_available(runs.filter(pk__in=part)).order_by("pk")))
         results.append(result)
 
@@ -82,7 +82,7 @@ def change_each(
 
 def _fail(runs: QuerySet[Run], cause: str) -> None:
     """Fail runs with the smallest possible write: no retry, and no chained runs."""
-    with transaction.atomic():
+    with atomic():
         ids = list(lock_available(runs).values_list("pk", flat=True))
         Run.objects.filter(pk__in=ids).update(
             state=Run.State.FAILED,

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Collection
 from datetime import timedelta
 
-from django.db import transaction
 from django.db.models import F, Q
 
 from distcron_app.clock import Clock
@@ -14,6 +13,7 @@ from distcron_app.conf import Config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, lock_available
+from distcron_app.db import atomic
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.chains import queue_followers
@@ -85,7 +85,7 @@ def _end(runs: RunQuerySet, job: str) -> int:
     if not removed_at:
         return 0
     reason = Run.Reason.JOB_NOT_FOUND
-    with transaction.atomic():
+    with atomic():
         queued = Run.objects.filter(pk__in=removed_at, state=Run.State.QUEUED)
         ids = list(lock_available(queued).order_by("pk").values_list("pk", flat=True))
         failed = [pk for pk in ids if removed_at[pk] is None]

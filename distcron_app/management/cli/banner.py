@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from django.conf import settings
 from django.core.management.base import CommandError
-from django.db import DatabaseError, InterfaceError, connection
+from django.db import DatabaseError, InterfaceError
 from django.db.migrations.executor import MigrationExecutor
 from django.utils import formats
 from django.utils.translation import gettext as _
@@ -19,6 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.instants import database_now
+from distcron_app.db import connection
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
 from distcron_app.locks import LockBackend

@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from django.db import transaction
-
+from distcron_app.db import atomic, connection
 from distcron_app.management.cli.console import Console
 
 
@@ -16,7 +15,7 @@ def rollback_if_dry_run(console: Console, dry_run: bool) -> Iterator[None]:
     if not dry_run:
         yield
         return
-    with transaction.atomic():
+    with atomic():
         yield
-        transaction.set_rollback(True)
+        connection.set_rollback(True)
     console.dry_run_notice()

@@ -14,12 +14,7 @@ from typing import Any, TextIO, cast
 import django
 from django.conf import settings
 from django.core.management.base import CommandError, OutputWrapper
-from django.db import (
-    DEFAULT_DB_ALIAS,
-    DatabaseError,
-    InterfaceError,
-    connection,
-)
+from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
 import distcron_app
@@ -28,6 +23,7 @@ from distcron_app.conf import Config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.limits import limit_connections
+from distcron_app.db import connection, db_alias
 from distcron_app.errors import LockUnavailable
 from distcron_app.lazy import preload
 from distcron_app.locks import (
@@ -144,7 +140,7 @@ def _run_loop(
             lifeline.stop_when_closed(options["parent_pipe"])
         if options.get("reload"):
             sync_after_migrate(
-                using=DEFAULT_DB_ALIAS, verbosity=1, stdout=sys.stderr, actor="runscheduler"
+                using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler"
             )
         banner = JsonConsole(io.StringIO()) if is_quiet(options) else console
         print_banner(banner, config, get_backend(config))
@@ -246,7 +242,7 @@ def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> 
 
 def _configures_database_locks(config: Config) -> bool:
     has_custom_level = any("database" in parts for _name, parts in config.lock_levels)
-    return has_custom_level or config.lock_database != DEFAULT_DB_ALIAS
+    return has_custom_level or config.lock_database != db_alias()
 
 
 def _lock_database_problem(alias: str) -> str:

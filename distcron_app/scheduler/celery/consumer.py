@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from django.conf import settings
-from django.db import DatabaseError, InterfaceError, connection
+from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
@@ -27,6 +27,7 @@ from distcron_app.conf import Config, get_config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.reporting import log_failure
+from distcron_app.db import connection
 from distcron_app.errors import NotYet
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.output import capture

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Sequence
 from datetime import timedelta
 
-from django.db import DatabaseError, InterfaceError, connection
+from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
@@ -22,6 +22,7 @@ from distcron_app.conf import Config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.reporting import log_failure
+from distcron_app.db import connection
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import mark_not_resent

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-from django.db import connection
 from django.db.models import (
     BooleanField,
     Case,
@@ -26,6 +25,7 @@ from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, Microseconds
+from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST

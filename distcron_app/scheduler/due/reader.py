@@ -9,11 +9,10 @@ from collections.abc import Callable, Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import connection
-
 from distcron_app.clock import EPOCH, Clock
 from distcron_app.conf import Config, current_environment
 from distcron_app.database.compiled import Compiled, have_rows
+from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import Shard
 from distcron_app.models import Run, Schedule

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from django.db import transaction
 from django.db.models import OuterRef, QuerySet
 from django.utils.translation import gettext_noop
 
@@ -18,6 +17,7 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import first_unlocked, lock_available, reserve_write
+from distcron_app.db import atomic
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import nodes
@@ -77,7 +77,7 @@ def _store_plans(
     stored: list[Schedule] = []
 
     def write(part: Sequence[Schedule]) -> None:
-        with transaction.atomic():
+        with atomic():
             unchanged = _lock_unchanged(part, among)
             Schedule.objects.write_plans(unchanged)
         stored.extend(unchanged)
@@ -109,7 +109,7 @@ def _keys(schedules: Sequence[Schedule], state: str) -> tuple[str, ...]:
 def mark_invalid(schedules: ScheduleQuerySet, reason: str) -> bool:
     """Return whether any was marked. The reason is escaped if the database rejects it."""
     counts: list[int] = []
-    if rejection(transaction.atomic(lambda: counts.append(schedules.mark_invalid(reason)))):
+    if rejection(atomic()(lambda: counts.append(schedules.mark_invalid(reason)))):
         return bool(schedules.mark_invalid(escaped(reason)))
     return bool(counts[0])
 

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection, models
+from django.db import models
 from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -24,6 +24,7 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
+from distcron_app.db import connection
 from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals

@@ -17,13 +17,14 @@ from datetime import datetime
 from typing import TypedDict, Unpack
 from uuid import UUID
 
-from django.db import DatabaseError, InterfaceError, connection
+from django.db import DatabaseError, InterfaceError
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.deadline import RESPONSE_SECONDS, response_deadline
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.failures import is_lock_timeout
+from distcron_app.db import connection
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import transaction
 from django.db.models import QuerySet
 
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
+from distcron_app.db import atomic
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.inspection import needs_process
@@ -82,17 +82,17 @@ def _stored() -> QuerySet[Any, Any]:
     return IsolatedSchedule.objects.values_list("pk", "expires_at")
 
 
-@transaction.atomic
 def _save(reason: Reason, schedule_ids: Sequence[int]) -> None:
-    rows = IsolatedSchedule.objects
-    expires_at = None if reason == Reason.MAIN_THREAD else database_now() + ISOLATION_PERIOD
-    crash_id = uuid.uuid4() if reason == Reason.SUSPECT else None
-    values = {"reason": reason, "crash_id": crash_id, "expires_at": expires_at}
-    existing = rows.filter(pk__in=schedule_ids).exclude(reason=Reason.MAIN_THREAD)
-    if reason == Reason.CRASHED:
-        solved = list(existing.exclude(crash_id=None).values_list("crash_id", flat=True))
-        rows.filter(crash_id__in=solved).delete()
-    if reason != Reason.SUSPECT:
-        existing.update(**values)
-    new = [IsolatedSchedule(schedule_id=pk, **values) for pk in schedule_ids]
-    rows.bulk_create(new, ignore_conflicts=True)
+    with atomic():
+        rows = IsolatedSchedule.objects
+        expires_at = None if reason == Reason.MAIN_THREAD else database_now() + ISOLATION_PERIOD
+        crash_id = uuid.uuid4() if reason == Reason.SUSPECT else None
+        values = {"reason": reason, "crash_id": crash_id, "expires_at": expires_at}
+        existing = rows.filter(pk__in=schedule_ids).exclude(reason=Reason.MAIN_THREAD)
+        if reason == Reason.CRASHED:
+            solved = list(existing.exclude(crash_id=None).values_list("crash_id", flat=True))
+            rows.filter(crash_id__in=solved).delete()
+        if reason != Reason.SUSPECT:
+            existing.update(**values)
+        new = [IsolatedSchedule(schedule_id=pk, **values) for pk in schedule_ids]
+        rows.bulk_create(new, ignore_conflicts=True)

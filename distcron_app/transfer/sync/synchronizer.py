@@ -10,12 +10,12 @@ import dataclasses
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, NoReturn
 
-from django.db import transaction
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
 from distcron_app.models.schedule_batches import lock_schedules
@@ -188,25 +188,27 @@ class _Synchronizer:
             save_with_audit(prepare_resume(row, self._actor(reason, row), now) for row in returned)
         return decisions
 
-    @transaction.atomic
     def drop(self, snapshots: Sequence[Schedule]) -> None:
         """Pause schedules that were removed from code. An existing pause is kept."""
-        reserve_write(Schedule)
-        keys = {row.pk: row.key for row in snapshots}
-        # A concurrent sync or edit may have come first.
-        rows = [row for row in lock_schedules(keys) if row.is_in_code and row.key == keys[row.pk]]
-        now, writes, drafts = database_now(), [], []
-        for row in rows:
-            author = self._actor(_("No longer defined in code (was %s)"), row)
-            if row.state in (Schedule.State.PAUSED, Schedule.State.EXHAUSTED):
-                before, after = {"left_code_at": None}, {"left_code_at": audit.json_value(now)}
-                drafts.append(author.draft("change", row, before=before, after=after))
-            else:
-                writes.append(prepare_pause(row, author, now))
-        save_with_audit(writes)
-        # Matching timestamps identify a pause as the sync's if the definition returns.
-        Schedule.objects.filter(pk__in=[row.pk for row in rows]).mark_removed_from_code(now)
-        audit.record_all(drafts)
+        with atomic():
+            reserve_write(Schedule)
+            keys = {row.pk: row.key for row in snapshots}
+            # A concurrent sync or edit may have come first.
+            rows = [
+                row for row in lock_schedules(keys) if row.is_in_code and row.key == keys[row.pk]
+            ]
+            now, writes, drafts = database_now(), [], []
+            for row in rows:
+                author = self._actor(_("No longer defined in code (was %s)"), row)
+                if row.state in (Schedule.State.PAUSED, Schedule.State.EXHAUSTED):
+                    before, after = {"left_code_at": None}, {"left_code_at": audit.json_value(now)}
+                    drafts.append(author.draft("change", row, before=before, after=after))
+                else:
+                    writes.append(prepare_pause(row, author, now))
+            save_with_audit(writes)
+            # Matching timestamps identify a pause as the sync's if the definition returns.
+            Schedule.objects.filter(pk__in=[row.pk for row in rows]).mark_removed_from_code(now)
+            audit.record_all(drafts)
 
     def _prepare(
         self, definition: CodeSchedule, stored: Schedule | None, changed: Sequence[str]

@@ -9,7 +9,6 @@ from datetime import datetime
 from typing import Any
 
 from django.core.management.base import CommandParser
-from django.db import connection
 from django.db.models import Count
 from django.utils import formats
 from django.utils.translation import gettext as _
@@ -18,6 +17,7 @@ from django.utils.translation import gettext_lazy, ngettext, pgettext
 import distcron_app
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
+from distcron_app.db import connection
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.locks import get_backend
 from distcron_app.management.cli import states

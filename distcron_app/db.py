@@ -1,0 +1,74 @@
+"""The alias, connection and transactions of the database that has distcron's tables.
+
+Use these instead of Django's, which mean ``default``. A transaction on the wrong database raises
+no error and protects nothing, so ruff bans those names.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, cast
+
+from django.apps import apps
+from django.core.signals import setting_changed
+from django.db import DEFAULT_DB_ALIAS, connections, transaction  # noqa: TID251
+from django.db.utils import ConnectionRouter
+
+if TYPE_CHECKING:
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+
+class _Connection:
+    """Like ``django.db.connection``, whose alias would have to be known at import."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(connections[db_alias()], name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(connections[db_alias()], name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(connections[db_alias()], name)
+
+
+connection = cast("BaseDatabaseWrapper", _Connection())
+
+
+def db_alias() -> str:
+    """Return the alias of distcron's tables, or ``default`` while the models are loading."""
+    return _ask_routers("distcron.Schedule") if apps.models_ready else DEFAULT_DB_ALIAS
+
+
+def atomic(
+    using: str | None = None, *, savepoint: bool = True, durable: bool = False
+) -> transaction.Atomic:
+    """Return an atomic block. As a decorator, it would choose its database at import."""
+    return transaction.atomic(using or db_alias(), savepoint, durable)
+
+
+def on_commit(
+    callback: Callable[[], object], using: str | None = None, *, robust: bool = False
+) -> None:
+    """Call ``callback`` after the current transaction commits, or now if there is none."""
+    transaction.on_commit(callback, using or db_alias(), robust)
+
+
+@functools.cache
+def _ask_routers(label: str) -> str:
+    """Return a model's write database. If there is no usable answer, the system checks say so."""
+    # New routers in an empty context, because some send all reads to the primary after a write.
+    try:
+        alias = contextvars.Context().run(ConnectionRouter().db_for_write, apps.get_model(label))
+    except Exception:  # noqa: BLE001 - a router may work only during a request
+        return DEFAULT_DB_ALIAS
+    return alias if alias == DEFAULT_DB_ALIAS or alias in connections else DEFAULT_DB_ALIAS
+
+
+def _on_setting_changed(*, setting: str, **_kwargs: object) -> None:
+    if setting == "DATABASE_ROUTERS":
+        _ask_routers.cache_clear()
+
+
+setting_changed.connect(_on_setting_changed)

@@ -10,6 +10,7 @@ from django.apps import AppConfig
 from django.core.checks import CheckMessage, register
 from django.db.models.signals import post_migrate, pre_save
 
+from distcron_app.conf.config import forget_config
 from distcron_app.database.long_lists import allow_long_lists
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.db import db_alias
@@ -56,8 +57,12 @@ class DistcronConfig(AppConfig):
         from distcron_app.jobs.tasks import celery_tasks as celery_jobs  # noqa: F401
         from distcron_app.models.fields import keep_text_in_xml
         from distcron_app.models.replanning import occurrences_dropped
+        from distcron_app.models.users import detach_from_users, other_user_alias
 
         db_alias()  # Now, because a router may answer differently during a request.
+        forget_config()  # A default depends on the alias.
+        if other_user_alias():
+            detach_from_users()
         allow_long_lists(self.get_models())
         keep_text_in_xml(self.get_models())
         history.use_query(lambda context: last_success.last_success_at(context))

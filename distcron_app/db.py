@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextvars
 import functools
+import shlex
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -39,6 +40,23 @@ connection = cast("BaseDatabaseWrapper", _Connection())
 def db_alias() -> str:
     """Return the alias of distcron's tables, or ``default`` while the models are loading."""
     return _ask_routers("distcron.Schedule") if apps.models_ready else DEFAULT_DB_ALIAS
+
+
+def is_separate() -> bool:
+    """Return whether a router has moved distcron's tables out of the ``default`` database."""
+    return db_alias() != DEFAULT_DB_ALIAS
+
+
+def other_alias(label: str) -> str | None:
+    """Return a model's database if a router has moved distcron's tables away from it."""
+    if is_separate() and (alias := _ask_routers(label)) != db_alias():
+        return alias
+    return None
+
+
+def database_option() -> str:
+    """Return what to append to a command such as ``migrate`` so that it reaches the tables."""
+    return f" --database {shlex.quote(db_alias())}" if is_separate() else ""
 
 
 def atomic(

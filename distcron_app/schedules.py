@@ -4,7 +4,8 @@
 
     schedules.create_or_update("digest-42", send_digest, cron("0 8 * * *"), arguments={"pk": 42})
 
-Each change joins the caller's transaction and is audited. Invalid input raises Django's
+Each change is audited, and joins the caller's transaction on the database that has distcron's
+tables, which a router may have moved out of ``default``. Invalid input raises Django's
 ValidationError with errors by field, changes nothing and leaves the transaction usable. An unknown
 key raises ``Schedule.DoesNotExist``.
 

@@ -12,6 +12,7 @@ from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import NoReverseMatch
 from django.utils.html import format_html
+from django.utils.text import smart_split
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
 
@@ -22,6 +23,7 @@ from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
 from distcron_app.lazy import deferred
 from distcron_app.models import ApiToken
+from distcron_app.models.users import other_user_alias, with_users
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
@@ -55,12 +57,37 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[ApiToken]:
         tokens = super().get_queryset(request)
+        if other_user_alias():
+            tokens = with_users(tokens)
         return tokens if _is_superuser(request) else tokens.filter(user=request.user.pk)
 
+    def get_list_select_related(self, request: HttpRequest) -> Any:
+        return () if other_user_alias() else super().get_list_select_related(request)
+
+    def get_sortable_by(self, request: HttpRequest) -> Any:
+        # The user model's own ordering would need a join.
+        names = super().get_sortable_by(request)
+        return [name for name in names if name != "user"] if other_user_alias() else names
+
     def get_search_fields(self, request: HttpRequest) -> Any:
-        user_model: Any = get_user_model()
-        username = user_model._meta.get_field(user_model.USERNAME_FIELD)
-        return (*self.search_fields, *([] if username.is_relation else [f"user__{username.name}"]))
+        name = None if other_user_alias() else _username_field()
+        return (*self.search_fields, *([f"user__{name}"] if name else []))
+
+    def get_search_results(
+        self, request: HttpRequest, queryset: QuerySet[ApiToken], search_term: str
+    ) -> tuple[QuerySet[ApiToken], bool]:
+        """Also match the names of users in another database."""
+        alias, name = other_user_alias(), _username_field()
+        if not (alias and name and search_term):
+            return super().get_search_results(request, queryset, search_term)
+        ids = set(queryset.values_list("user", flat=True))
+        owners = get_user_model()._base_manager.using(alias).filter(pk__in=ids)
+        found = queryset
+        for word in smart_split(search_term):
+            matching = owners.filter(**{f"{name}__icontains": word.strip("\"'")})
+            by_owner = queryset.filter(user__in=list(matching.values_list("pk", flat=True)))
+            found &= by_owner | super().get_search_results(request, queryset, word)[0]
+        return found, False
 
     def formfield_for_foreignkey(self, db_field: Any, request: HttpRequest, **options: Any) -> Any:
         # A router may refuse to relate a new token to a user who was read from a replica.
@@ -166,6 +193,13 @@ def _example(request: HttpRequest, secret: str) -> str:
     except NoReverseMatch:
         return ""
     return f'curl -H "Authorization: Bearer {secret}" {request.build_absolute_uri(path)}'
+
+
+def _username_field() -> str | None:
+    """Return the field that names a user, unless it cannot be searched."""
+    user_model: Any = get_user_model()
+    field = user_model._meta.get_field(user_model.USERNAME_FIELD)
+    return None if field.is_relation else field.name
 
 
 def _is_superuser(request: HttpRequest) -> bool:

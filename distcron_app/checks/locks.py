@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 from django.conf import settings
 from django.core.cache import DEFAULT_CACHE_ALIAS
 from django.core.checks import CheckMessage, Error, Warning
-from django.db import DEFAULT_DB_ALIAS  # noqa: TID251
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, get_config
+from distcron_app.db import db_alias
 from distcron_app.errors import ConfigurationError
 from distcron_app.lazy import deferred
 from distcron_app.locks.levels import level_problem
@@ -147,7 +147,7 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
                 id=LEVEL_UNSUITABLE,
             )
     problem = level_problem("critical", config)
-    if alias != DEFAULT_DB_ALIAS and not custom_levels and problem:
+    if alias != db_alias() and not custom_levels and problem:
         yield Error(
             f"DISTCRON['LOCK_DATABASE']: {problem}",
             hint=_("Set DISTCRON['LOCK_DATABASE'] to a PostgreSQL or MariaDB alias."),

@@ -15,12 +15,13 @@ import django
 from django.apps import AppConfig, apps
 from django.conf import settings
 from django.core.checks import CheckMessage, Error, Warning, register
+from django.db.models import DO_NOTHING, ManyToOneRel
 from django.utils.translation import gettext as _
 
 from distcron_app import conf, timetable
 from distcron_app.checks.middleware import check_middleware
 from distcron_app.database.atomicity import setting_problem
-from distcron_app.db import db_alias
+from distcron_app.db import db_alias, is_separate, other_alias
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
@@ -41,6 +42,7 @@ W006 = "distcron.W006"
 W007 = "distcron.W007"
 W008 = "distcron.W008"
 E040 = "distcron.E040"
+E041 = "distcron.E041"
 
 
 @register("distcron")
@@ -262,14 +264,32 @@ def check_notifications(
 
 @register("distcron")
 def check_delivery(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
-    """Report settings that prevent a job's writes and its outcome from committing together."""
+    """Report settings that prevent distcron's writes from committing together."""
     problem = setting_problem()
     if not problem:
         return []
     return [
         Error(
             _("Unsupported database configuration: %s.") % problem,
-            hint=_("Keep distcron's tables in the 'default' database, with AUTOCOMMIT enabled."),
+            hint=_("Keep all of distcron's tables in one database, with AUTOCOMMIT enabled."),
             id=E040,
         )
     ]
+
+
+@register("distcron")
+def check_relations(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+    """Report the project's foreign keys that would break ``migrate`` or deletions."""
+    errors: list[CheckMessage] = []
+    for model in apps.get_app_config("distcron").get_models() if is_separate() else ():
+        for relation in model._meta.get_fields(include_hidden=True):
+            if not isinstance(relation, ManyToOneRel):
+                continue
+            key: Any = relation.field
+            is_followed = key.db_constraint or relation.on_delete is not DO_NOTHING
+            is_own = key.model._meta.app_label == "distcron"
+            if is_followed and not is_own and other_alias(key.model._meta.label):
+                text = _("This relation leads to %s, which is in another database.")
+                hint = _("Use a ForeignKey with db_constraint=False and on_delete=DO_NOTHING.")
+                errors.append(Error(text % model._meta.label, hint=hint, obj=key, id=E041))
+    return errors

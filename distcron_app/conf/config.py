@@ -49,6 +49,11 @@ def setting_errors(given: Mapping[str, Any] | None = None) -> list[Configuration
     return parse_settings(_raw_settings() if given is None else given)[1]
 
 
+def forget_config() -> None:
+    """Read the settings again when they are next needed."""
+    _load.cache_clear()
+
+
 @functools.lru_cache(maxsize=1)
 def _load() -> Config:
     config, errors = parse_settings(_raw_settings())
@@ -62,8 +67,8 @@ def _raw_settings() -> Mapping[str, Any]:
 
 
 def _on_setting_changed(*, setting: str, **_kwargs: object) -> None:
-    if setting in ("DISTCRON", "CACHES"):
-        _load.cache_clear()
+    if setting in ("DISTCRON", "CACHES", "DATABASE_ROUTERS"):
+        forget_config()
 
 
 setting_changed.connect(_on_setting_changed)

@@ -37,6 +37,7 @@ class Config:
     quorum_retries: int = 3
     quorum_retry_delay_ms: int = 200
     # Database alias for the "critical" level. It must not use a transaction pooler.
+    # Unless it is set, the parser fills in the alias of distcron's tables.
     lock_database: str = "default"
     # Custom lock levels: for each name, the backends that must all grant the lock, in order.
     lock_levels: tuple[tuple[str, tuple[str, ...]], ...] = ()

@@ -21,6 +21,7 @@ from distcron_app.conf.validators import (
     clean_strings,
     clean_url,
 )
+from distcron_app.db import db_alias
 from distcron_app.errors import ConfigurationError
 
 _CHOICES = {
@@ -91,7 +92,7 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
             _("Use DISTCRON = {...}."),
         )
         return Config(), [problem]
-    values: dict[str, Any] = {}
+    values: dict[str, Any] = {"lock_database": db_alias()}
     errors: list[ConfigurationError] = []
     for key, value in given.items():
         try:

@@ -1,25 +1,32 @@
-"""Check that a job's writes can be committed atomically with its outcome."""
+"""Check that distcron's writes, and a job's writes with its outcome, can commit atomically."""
 
 from __future__ import annotations
 
 from django.apps import apps
-from django.db import DEFAULT_DB_ALIAS, connections, router  # noqa: TID251
+from django.db import connections, router
 from django.utils.translation import gettext as _
+
+from distcron_app.db import connection, db_alias, is_separate
 
 
 def setting_problem() -> str:
-    """Return why the settings prevent transactional delivery, or "". Runs no query.
-
-    The job's writes and the outcome must both use the ``default`` database.
-    """
-    aliases = {router.db_for_write(model) for model in apps.get_app_config("distcron").get_models()}
-    if alias := min(aliases - {DEFAULT_DB_ALIAS}, default=""):
-        return _(
-            "DATABASE_ROUTERS routes distcron's tables to %(alias)r, but nodes write "
-            "outcomes to %(default)r"
-        ) % {"alias": alias, "default": DEFAULT_DB_ALIAS}
-    if not connections.settings[DEFAULT_DB_ALIAS].get("AUTOCOMMIT", True):
-        return _("AUTOCOMMIT is disabled for the database %r") % (DEFAULT_DB_ALIAS)
+    """Return why the settings prevent distcron's own transactions, or "". Runs no query."""
+    own, models = db_alias(), list(apps.get_app_config("distcron").get_models())
+    # The project's proxies of these models use the same tables, under another app label.
+    candidates = apps.get_models() if is_separate() else models
+    routed = [each for each in candidates if each._meta.concrete_model in models]
+    if alias := min({router.db_for_write(model) for model in routed} - {own}, default=""):
+        if alias in connections:
+            text = _("DATABASE_ROUTERS splits distcron's tables between %(own)r and %(alias)r")
+        else:
+            text = _(
+                "DATABASE_ROUTERS routes distcron's tables to %(alias)r, which is not in DATABASES"
+            )
+        return text % {"own": own, "alias": alias}
+    if is_separate() and not all(router.allow_migrate_model(own, model) for model in models):
+        return _("a router's allow_migrate() keeps distcron's tables out of %r") % own
+    if not connections.settings[own].get("AUTOCOMMIT", True):
+        return _("AUTOCOMMIT is disabled for the database %r") % own
     return ""
 
 
@@ -28,10 +35,12 @@ def atomicity_problem() -> str:
 
     On MariaDB and MySQL this runs one query per connection and may raise DatabaseError.
     """
+    if is_separate():
+        text = _("a job's writes to 'default' cannot be committed together with its outcome in %r")
+        return text % db_alias()
     problem = setting_problem()
     if problem:
         return problem
-    connection = connections[DEFAULT_DB_ALIAS]
     if connection.vendor == "mysql" and not connection.features.supports_transactions:
         return _(
             "the database's default storage engine is MyISAM, which does not support transactions"

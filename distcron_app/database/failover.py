@@ -20,14 +20,14 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, connections
+from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import interrupt
-from distcron_app.database.identity import primary_identity
-from distcron_app.db import db_alias
+from distcron_app.database.identity import READ_ONLY_SQL, primary_identity
+from distcron_app.db import db_alias, is_separate
 
 logger = logging.getLogger("distcron.database")
 
@@ -80,6 +80,22 @@ def close_if_outdated(connection: Any) -> bool:
     with contextlib.suppress(Error):
         connection.close()
     return True
+
+
+def is_demoted(connection: Any, driver: Any) -> bool:
+    """Return whether a job must not reuse a session, because ``default`` has failed over.
+
+    This takes a query only if the node, whose tables are elsewhere, would not notice.
+    """
+    condition = READ_ONLY_SQL.get(connection.vendor)
+    if not (condition and is_separate() and connection.alias == DEFAULT_DB_ALIAS):
+        return False
+    try:
+        with driver.cursor() as cursor:
+            cursor.execute(f"SELECT {condition}")
+            return bool(cursor.fetchone()[0])
+    except connection.Database.Error:
+        return True
 
 
 def follow_primary() -> None:

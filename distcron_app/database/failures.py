@@ -13,7 +13,7 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from django.db.migrations.executor import MigrationExecutor
 from django.utils.translation import gettext as _
 
-from distcron_app.db import db_alias
+from distcron_app.db import database_option, db_alias
 
 # SQLSTATE prefixes: connection, authentication, unknown database, too many connections,
 # shutdown, session ended by a timeout.
@@ -132,7 +132,9 @@ def describe_failure(error: BaseException) -> str:
     if is_contention(error):
         return _("Database busy: %s") % cause
     if is_missing_migration(error):
-        return _("Unapplied migrations: %s. Run: python manage.py migrate") % cause
+        return (
+            _("Unapplied migrations: %s. Run: python manage.py migrate") % cause + database_option()
+        )
     return _("SQL error: %s") % cause
 
 

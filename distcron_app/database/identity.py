@@ -16,7 +16,7 @@ SERVER_SQL = {
     "mysql": "CONCAT_WS(' ', @@hostname, @@port, UUID_SHORT() >> 24)",
 }
 _DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
-_READ_ONLY_SQL = {
+READ_ONLY_SQL = {
     "postgresql": "current_setting('transaction_read_only')::bool",
     # As text, because a server may give the setting a name instead of a number.
     "mysql": "CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only",
@@ -28,7 +28,7 @@ def primary_identity() -> str:
     vendor = connection.vendor
     with connection.cursor() as cursor:
         try:
-            cursor.execute(f"SELECT {SERVER_SQL[vendor]}, {_READ_ONLY_SQL[vendor]}")
+            cursor.execute(f"SELECT {SERVER_SQL[vendor]}, {READ_ONLY_SQL[vendor]}")
         except DatabaseError as error:
             if not is_rejection(error):
                 raise

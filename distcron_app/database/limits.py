@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 
 from distcron_app.db import atomic, db_alias
@@ -32,11 +32,21 @@ _NO_TRANSACTION = 0  # PQTRANS_IDLE, in both psycopg and psycopg2
 
 
 def limit_connections() -> None:
-    """Bound how long this process waits for distcron's database.
+    """Bound how long this process waits for distcron's database, and for ``default``.
 
     Call it in the node's main process, before its threads start and after workers are forked.
     """
-    connection: Any = connections[db_alias()]
+    for alias in _limited_aliases():
+        _limit_options(connections[alias])
+    connection_created.connect(prepare_session, dispatch_uid="distcron")
+
+
+def _limited_aliases() -> set[str]:
+    # Alerts look up their recipients among the users, and tasks may store results there.
+    return {db_alias(), DEFAULT_DB_ALIAS}
+
+
+def _limit_options(connection: Any) -> None:
     connection.close()
     # A copy, because settings often share one dictionary between aliases.
     options = connection.settings_dict["OPTIONS"] = dict(connection.settings_dict["OPTIONS"])
@@ -53,15 +63,16 @@ def limit_connections() -> None:
         # Each thread of a node keeps its connection, so a small pool would starve the heartbeat.
         connection.close_pool()
         options.pop("pool", None)
-    connection_created.connect(prepare_session, dispatch_uid="distcron")
 
 
 def prepare_session(*, connection: Any, **_: Any) -> None:
-    """Apply the node's settings to a new connection to distcron's database."""
-    if connection.vendor == "mysql" and connection.alias == db_alias():
+    """Apply the node's settings to a new connection."""
+    if connection.alias not in _limited_aliases():
+        return
+    if connection.vendor == "mysql":
         with connection.cursor() as cursor:
             cursor.execute("SET SESSION innodb_lock_wait_timeout = 1, lock_wait_timeout = 1")
-    if connection.vendor != "postgresql" or connection.alias != db_alias():
+    if connection.vendor != "postgresql":
         return
     if _limit_transaction in connection.execute_wrappers:
         connection.execute_wrappers.remove(_limit_transaction)

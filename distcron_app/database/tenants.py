@@ -12,8 +12,10 @@ from __future__ import annotations
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import PermissionDenied
-from django.db import connection  # noqa: TID251
+from django.db import connection  # noqa: TID251 - tenants are in the project's database
 from django.utils.translation import gettext as _
+
+from distcron_app.db import is_separate
 
 _TABLES_SQL = """
     SELECT relname FROM pg_catalog.pg_class c
@@ -54,4 +56,4 @@ def _hides_shared(*labels: str) -> bool:
     with connection.cursor() as cursor:
         cursor.execute(_TABLES_SQL, [schema, [ours, *theirs]])
         found = {name for (name,) in cursor.fetchall()}
-    return bool(found) and ours not in found
+    return bool(found - {ours}) and (ours not in found or is_separate())

@@ -18,6 +18,7 @@ from django.utils.text import capfirst
 from distcron_app.database import instances
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.tenants import refuse_tenant_user
+from distcron_app.db import atomic, on_commit, other_alias
 from distcron_app.jobs import registry
 from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Schedule
 
@@ -67,7 +68,17 @@ def record_all(drafts: Sequence[Draft]) -> None:
     if instances.is_batch(entries) and any(entry.user_id is not None for entry in entries):
         refuse_tenant_user()  # as AuditEntry.save() does
     instances.append(entries)
-    instances.append([each.log_entry for each in drafts if each.log_entry])
+    log_entries = [each.log_entry for each in drafts if each.log_entry]
+    if log_entries and (alias := other_alias("admin.LogEntry")):
+
+        def write_admin_log() -> None:
+            with atomic(alias):
+                instances.append(log_entries)
+
+        # A rollback could not undo these, and a failure cannot undo the change.
+        on_commit(write_admin_log, robust=True)
+    else:
+        instances.append(log_entries)
 
 
 def draft(

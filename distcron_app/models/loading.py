@@ -16,7 +16,7 @@ from django.db.models import Max
 from django.db.models.functions import Cast
 
 from distcron_app.database.sequences import skip_ids
-from distcron_app.db import on_commit
+from distcron_app.db import on_commit, other_alias
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.calendars import Calendar, CalendarEntry
 from distcron_app.models.deletions import DeletedSchedule
@@ -158,7 +158,9 @@ class _Load:
 def _is_unused(schedule: Schedule, counts_project: bool) -> bool:
     """Return whether a sync has created the schedule, and no row refers to it."""
     return schedule.is_in_code and not any(
-        models.QuerySet(key.model, using=schedule._state.db).filter(**{key.name: schedule}).exists()
+        models.QuerySet(key.model, using=other_alias(key.model._meta.label) or schedule._state.db)
+        .filter(**{key.name: schedule})
+        .exists()
         for key in _keys_to(Schedule)
         if counts_project or key.model._meta.app_label == Schedule._meta.app_label
     )

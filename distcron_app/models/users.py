@@ -1,4 +1,4 @@
-"""The foreign key to the project's user model."""
+"""The foreign key to the project's user model, whose table may be in another database."""
 
 from __future__ import annotations
 
@@ -6,14 +6,35 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from django.apps import apps
+from django.conf import settings
 from django.db import models
+from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
+from django.db.models.signals import class_prepared, post_delete
 
 from distcron_app.database.tenants import has_tenant_users, uses_tenants
+from distcron_app.db import atomic, on_commit, other_alias
+from distcron_app.models.base import M
 
 if TYPE_CHECKING:
     _ForeignKey = models.ForeignKey[Any, Any]
 else:
     _ForeignKey = models.ForeignKey
+
+
+class _UserDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]
+    """Crosses databases. Django would look in the row's own, and refuse a user from another."""
+
+    def get_queryset(self, **hints: Any) -> Any:
+        users = super().get_queryset(**hints)
+        return users.using(alias) if (alias := other_user_alias()) else users
+
+    def __set__(self, instance: Any, user: Any) -> None:
+        if other_user_alias() and isinstance(user, self.field.related_model):
+            setattr(instance, self.field.attname, user.pk)
+            self.field.set_cached_value(instance, user)
+        else:
+            super().__set__(instance, user)
 
 
 class UserKey(_ForeignKey):
@@ -22,15 +43,66 @@ class UserKey(_ForeignKey):
     To migrations it is a plain ForeignKey.
     """
 
+    forward_related_accessor_class = _UserDescriptor
+
     def __init__(self, to: str, on_delete: Callable[..., None], **options: Any) -> None:
-        self._declared_on_delete = on_delete
         # Django deletes without a SELECT only if it recognizes the handler.
         super().__init__(to, _unless_tenant(on_delete) if uses_tenants() else on_delete, **options)
 
     def deconstruct(self) -> Any:
         name, _path, args, options = super().deconstruct()
-        options["on_delete"] = self._declared_on_delete
+        options["on_delete"] = getattr(options["on_delete"], "__wrapped__", options["on_delete"])
         return name, "django.db.models.ForeignKey", args, options
+
+    def validate(self, value: Any, model_instance: models.Model | None) -> None:
+        """Look for the user in the users' database, which Django infers from the instance."""
+        super().validate(value, None if other_user_alias() else model_instance)
+
+
+def other_user_alias() -> str | None:
+    """Return the users' database if a router has moved distcron's tables away from it."""
+    return other_alias(settings.AUTH_USER_MODEL)
+
+
+def with_users(rows: models.QuerySet[M]) -> models.QuerySet[M]:
+    """Load the rows' users too. Without a constraint, a row's user may no longer exist."""
+    return rows.prefetch_related("user") if other_user_alias() else rows.select_related("user")
+
+
+def detach_key(key: Any) -> None:
+    """Keep the schema and Django's deletions from following a key into another database."""
+    key.db_constraint = False
+    key.remote_field.on_delete = models.DO_NOTHING
+
+
+def detach_from_users() -> None:
+    """Replace the constraints and ``on_delete`` of the models' keys with a signal receiver."""
+    for name in ("ApiToken", "AuditEntry"):
+        detach_key(apps.get_model("distcron", name)._meta.get_field("user"))
+    # A proxy sends its own signals, and may be defined later, as in an admin module.
+    class_prepared.connect(_watch_deletions)
+    for model in apps.get_models():
+        _watch_deletions(model)
+
+
+def _watch_deletions(sender: Any, **_kwargs: Any) -> None:
+    meta = sender._meta.concrete_model._meta
+    if meta.apps is apps and meta.label_lower == settings.AUTH_USER_MODEL.lower():
+        post_delete.connect(_user_deleted, sender=sender)
+
+
+def _user_deleted(instance: models.Model, using: str, **_kwargs: Any) -> None:
+    if using != other_user_alias() or has_tenant_users():
+        return
+    pk = instance.pk
+
+    def forget_deleted_user() -> None:
+        with atomic():
+            apps.get_model("distcron", "AuditEntry").objects.filter(user=pk).update(user=None)
+            apps.get_model("distcron", "ApiToken").objects.filter(user=pk).delete()
+
+    # A rollback keeps the tokens. If this fails, they are refused for lack of a user.
+    on_commit(forget_deleted_user, using, robust=True)
 
 
 def _unless_tenant(on_delete: Callable[..., None]) -> Callable[..., None]:

@@ -15,6 +15,7 @@ from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_
 from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
+from distcron_app.models.users import with_users
 from distcron_app.operations.actor import Actor
 from distcron_app.queries.related_rows import Protected, protecting_objects, protections
 
@@ -90,14 +91,16 @@ def revoke_token(
 
 
 def authenticate_token(text: str) -> ApiToken | None:
-    """Return the token, or None if it is unknown or expired or its user is inactive."""
+    """Return the token, or None if it is unknown or expired, or its user inactive or deleted."""
     # The token's user ID would resolve to a tenant's user.
     if has_tenant_permissions():
         return None
     now = utc_now()
     # Looking up the hash leaks nothing about the secret through timing.
-    token = ApiToken.objects.select_related("user").filter(digest=_digest(text)).first()
-    if token is None or token.is_over(now) or not token.user.is_active:
+    token = with_users(ApiToken.objects.all()).filter(digest=_digest(text)).first()
+    if token is None or not hasattr(token, "user"):
+        return None
+    if token.is_over(now) or not token.user.is_active:
         return None
     if token.last_used_at is None or token.last_used_at <= now - _LAST_USED_RESOLUTION:
         is_stale = Q(last_used_at=None) | Q(last_used_at__lte=now - _LAST_USED_RESOLUTION)
@@ -107,7 +110,7 @@ def authenticate_token(text: str) -> ApiToken | None:
 
 def _audit_values(token: ApiToken) -> dict[str, Any]:
     names = ("user", "name", "expires_at")
-    return {name: audit.json_value(getattr(token, name)) for name in names}
+    return {name: audit.json_value(getattr(token, name, None)) for name in names}
 
 
 def _digest(text: str) -> str:

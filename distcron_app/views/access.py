@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 from django.conf import global_settings, settings
 from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import PermissionDenied
-from django.db import connections, transaction  # noqa: TID251
+from django.db import connections, transaction  # noqa: TID251 - for every alias
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect, QueryDict
 from django.shortcuts import resolve_url
 from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse, reverse_lazy

@@ -9,6 +9,7 @@ from django.utils import formats
 from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
+from distcron_app.db import database_option
 from distcron_app.timetable.text.phrases import group_digits
 
 SLOW_MS = 10.0
@@ -59,7 +60,7 @@ def evaluate_migrations(pending: Sequence[str]) -> Finding:
         level=PROBLEM,
         text=_("unapplied migrations: %s") % ", ".join(pending),
         consequence=_("runscheduler will not start."),
-        fix=_("Run: python manage.py migrate"),
+        fix=_("Run: python manage.py migrate") + database_option(),
     )
 
 
@@ -74,7 +75,8 @@ def evaluate_indexes(missing: Sequence[str], runs: int) -> Finding:
         consequence=_(
             "Claims and dashboard queries scan the whole history, and get slower as it grows."
         ),
-        fix=_("Recreate them. For the SQL, run: python manage.py sqlmigrate distcron 0001"),
+        fix=_("Recreate them. For the SQL, run: python manage.py sqlmigrate distcron 0001")
+        + database_option(),
     )
 
 

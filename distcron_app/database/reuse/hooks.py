@@ -87,7 +87,7 @@ class ConnectionHooks:
 
     def _take_or_open(self, conn_params: dict[str, Any]) -> Any:
         connection = self._connection
-        session = self._idle.is_available and self._idle.take(connection.alias, conn_params)
+        session = self._idle.is_available and self._idle.take(connection, conn_params)
         if not session:
             return self._open(conn_params)
         if connection.vendor == "postgresql":
@@ -115,7 +115,7 @@ class ConnectionHooks:
             if self._session is None:
                 return raw
             with self._idle.deadline(self._session):
-                if self._session.is_alive(math.inf):
+                if self._session.is_usable(self._connection, math.inf):
                     return raw
             self._session.close()
             pool.putconn(raw)

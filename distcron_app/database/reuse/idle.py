@@ -44,8 +44,9 @@ class IdleSessions:
         with self._mutex:
             self._by_alias[alias].append((self.clock.monotonic(), session))
 
-    def take(self, alias: str, params: dict[str, Any]) -> Session | None:
+    def take(self, connection: Any, params: dict[str, Any]) -> Session | None:
         """Return a working session that was opened with ``params``, if there is one."""
+        alias = connection.alias
         while True:
             with self._mutex:
                 if not self._by_alias[alias]:
@@ -54,7 +55,7 @@ class IdleSessions:
             idle_seconds = self.clock.monotonic() - idle_since
             is_suitable = session.was_opened_with(params) and not is_outdated(session.generation)
             with self.deadline(session):
-                if is_suitable and session.is_alive(idle_seconds):
+                if is_suitable and session.is_usable(connection, idle_seconds):
                     return session
             session.close()
 

@@ -9,7 +9,7 @@ import os
 import socket
 from typing import Any
 
-from distcron_app.database.failover import current_primary
+from distcron_app.database.failover import current_primary, is_demoted
 
 
 class Session(abc.ABC):
@@ -44,6 +44,9 @@ class Session(abc.ABC):
     @abc.abstractmethod
     def is_alive(self, idle_seconds: float) -> bool:
         """Return whether the connection still works after this time without use."""
+
+    def is_usable(self, connection: Any, idle_seconds: float) -> bool:
+        return self.is_alive(idle_seconds) and not is_demoted(connection, self.raw)
 
     def close(self) -> None:
         with contextlib.suppress(Exception):  # PyMySQL raises if it is already closed

@@ -14,7 +14,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
-from distcron_app.database.failover import close_if_outdated, retire_connections
+from distcron_app.database.failover import close_if_outdated, is_demoted, retire_connections
 from distcron_app.database.failures import is_read_only
 from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
 from distcron_app.jobs.execution import finished_threads
@@ -157,7 +157,8 @@ def _close_unless_healthy(connection: BaseDatabaseWrapper) -> None:
         close_if_outdated(connection)
         connection.close_if_unusable_or_obsolete()
         # Check even if CONN_HEALTH_CHECKS is off, so that a job never gets a dead connection.
-        if connection.connection is not None and not connection.is_usable():
+        driver = connection.connection
+        if driver is not None and (not connection.is_usable() or is_demoted(connection, driver)):
             connection.close()
     except Exception:
         logger.exception("connection_not_checked alias=%s", connection.alias)

@@ -19,7 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
+from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
 from distcron_app.locks import LockBackend
@@ -46,7 +46,8 @@ def print_banner(console: TextConsole | JsonConsole, config: Config, backend: Lo
         targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == "distcron"]
         if executor.migration_plan(targets):
             raise CommandError(
-                _("distcron has unapplied migrations. Run: python manage.py migrate"),
+                _("distcron has unapplied migrations. Run: python manage.py migrate")
+                + database_option(),
                 returncode=DEPENDENCY_DOWN,
             )
         counts = {state: Schedule.objects.filter(state=state).count() for state in Schedule.State}

@@ -12,6 +12,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
+from distcron_app.db import database_option, db_alias, is_separate
 from distcron_app.locks import wakeup
 from distcron_app.models import Node, Schedule
 from distcron_app.transfer.deploy_problems import code_problems, jobs_missing_after_deploy
@@ -40,6 +41,11 @@ def sync_after_migrate(
     ``flush`` also sends ``post_migrate``, so a flushed database gets its schedules back.
     """
     syncs, is_migrate = get_config().sync_on_migrate, "plan" in options
+    if is_migrate and verbosity >= 1 and is_separate() and using != db_alias():
+        reminder = _(
+            "distcron's tables are in another database. Also run: python manage.py migrate"
+        )
+        (stdout or sys.stdout).write(f"  {reminder}{database_option()}\n")
     if not (syncs or is_migrate) or router.db_for_write(Schedule) != using:
         return
     if not _is_up_to_date(using):

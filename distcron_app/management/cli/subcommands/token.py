@@ -30,6 +30,7 @@ from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user, until_option
 from distcron_app.models import ApiToken
 from distcron_app.models.relations import related_rows
+from distcron_app.models.users import with_users
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -113,7 +114,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _list(console: Console, options: dict[str, Any]) -> None:
-    tokens = list(ApiToken.objects.select_related("user"))
+    tokens = list(with_users(ApiToken.objects.all()))
     if console.options.as_json:
         console.json("token", tokens=[_serialize(token) for token in tokens])
     elif tokens:
@@ -160,7 +161,7 @@ def _create(console: Console, options: dict[str, Any]) -> None:
 
 
 def _revoke(console: Console, options: dict[str, Any]) -> None:
-    token = ApiToken.objects.select_related("user").filter(pk=options["token"]).first()
+    token = with_users(ApiToken.objects.all()).filter(pk=options["token"]).first()
     if token is None:
         message = _("token %d: not found. See: python manage.py schedulerctl token")
         raise Exit(NOT_FOUND, message % options["token"])
@@ -185,7 +186,7 @@ def _row(token: ApiToken, zone_name: str, now: datetime) -> list[Cell | str]:
     return [
         str(token.pk),
         token.name,
-        token.user.get_username(),
+        _username(token),
         f"{token.hint}…",
         _("never") if used is None else format_relative(used, now),
         states.cell("failed", _("expired")) if token.is_over(now) else end,
@@ -196,7 +197,7 @@ def _serialize(token: ApiToken) -> dict[str, Any]:
     return {
         "id": token.pk,
         "name": token.name,
-        "user": token.user.get_username(),
+        "user": _username(token),
         "hint": token.hint,
         "created_at": iso(token.created_at),
         "expires_at": iso(token.expires_at),
@@ -205,3 +206,7 @@ def _serialize(token: ApiToken) -> dict[str, Any]:
 
 
 _ACTIONS = {None: _list, "create": _create, "revoke": _revoke}
+
+
+def _username(token: ApiToken) -> str:
+    return str(token.user.get_username()) if hasattr(token, "user") else ""

@@ -17,6 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.failover import close_if_outdated, is_demoted, retire_connections
 from distcron_app.database.failures import is_read_only
 from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
+from distcron_app.db import is_separate
 from distcron_app.jobs.execution import finished_threads
 from distcron_app.private_apis import has_private
 
@@ -73,6 +74,8 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
 def prepare_connections() -> set[str]:
     """Close connections that died while idle; return the aliases inside a transaction."""
     finished_threads.release_connections()
+    if is_separate():
+        _check_pool(connections["default"])
     outer: set[str] = set()
     if not _opened.maybe:
         return outer
@@ -160,5 +163,22 @@ def _close_unless_healthy(connection: BaseDatabaseWrapper) -> None:
         driver = connection.connection
         if driver is not None and (not connection.is_usable() or is_demoted(connection, driver)):
             connection.close()
+    except Exception:
+        logger.exception("connection_not_checked alias=%s", connection.alias)
+
+
+def _check_pool(connection: Any) -> None:
+    """Empty Django's pool after a failover, unless the hooks check each session that it gives."""
+    if hooks_of(connection) or connection.vendor != "postgresql":
+        return
+    try:
+        pool = connection.pool
+        # Only with an idle session, so that a job does not wait for a database that it may not use.
+        if pool is None or not pool.get_stats()["pool_available"]:
+            return
+        with pool.connection(timeout=0.1) as driver:
+            has_failed_over = is_demoted(connection, driver)
+        if has_failed_over:
+            retire_connections()
     except Exception:
         logger.exception("connection_not_checked alias=%s", connection.alias)

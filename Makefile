@@ -79,7 +79,7 @@ STAGE := bash .ci/stage $(MAKE) --no-print-directory
 test-ci: $(CI_TOOLS) ## what CI runs after `make test`
 	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE) || { echo 'Search above for STAGE FAILED.'; exit 1; }
 
-MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql
+MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql matrix-separate
 test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, Django and database
 
 test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and cut off
@@ -124,6 +124,11 @@ matrix-mariadb: ## Python 3.12, Django 6.0 and MariaDB
 
 matrix-mysql: mysql ## Python 3.14, Django 6.1 and MySQL 8.4
 	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4
+
+matrix-separate: $(VENV)/.installed ## scenarios, actions and every route, with SQLite as default and PostgreSQL for distcron
+	TEST_DATABASE=postgresql TEST_SEPARATE_DATABASE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix \
+	    tests/integration/scenarios tests/integration/actions
+	$(PYTEST) --tier hosts -k separate-database tests/hosts/test_unusual_projects.py
 
 integration: $(VENV)/.installed ## the integration tests at full size; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
 	DISTCRON_SCALE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix tests/integration $(MORE_TESTS)

@@ -10,7 +10,9 @@ import pytest
 from django.db import connection, connections
 from hypothesis import HealthCheck, settings
 
+from distcron_app.db import is_separate
 from tests.management.commands.flush import remember_initial_rows
+from tests.separate_database import allow_both_databases
 from tests.tiers import uses_database
 
 # An example's duration depends mostly on the machine's load.
@@ -28,6 +30,11 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+
+def pytest_itemcollected(item):
+    if is_separate() and uses_database(item):
+        allow_both_databases(item)
 
 
 def pytest_collection_finish():

@@ -37,6 +37,10 @@ if TEST_DATABASE == "mariadb":
 if TEST_DATABASE in ("mariadb", "mysql"):
     # PyMySQL would load the system's certificates for every connection.
     DATABASES["default"].setdefault("OPTIONS", {})["ssl_disabled"] = True
+if os.environ.get("TEST_SEPARATE_DATABASE") == "1":
+    DATABASES = {"default": database_settings("", DATA_DIR), "scheduler": DATABASES["default"]}
+    DATABASES["default"]["TEST"] = {"NAME": str(DATA_DIR / "project.sqlite3")}
+    DATABASE_ROUTERS = ["tests.separate_database.guide_router"]
 CACHES = cache_settings(os.environ.get("TEST_REDIS_URL", "redis://127.0.0.1:6379/13"))
 if django.VERSION >= (6, 1):
     # Without this, Django 6.1 warns about every email.

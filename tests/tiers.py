@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from django.db import connection
 from django.test import TransactionTestCase
+
+from distcron_app.db import connection
 
 TESTS = Path(__file__).parent
 QUICK = "quick"

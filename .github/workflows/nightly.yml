@@ -20,6 +20,7 @@ jobs:
           - matrix-postgresql
           - matrix-mariadb
           - matrix-mysql
+          - matrix-separate
           - test-system
           - test-hosts
           - test-browser

@@ -4,11 +4,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.hosts.databases import create_database
+from tests.hosts.databases import database_url
 from tests.hosts.environments import STANDARD, Installer
 from tests.hosts.project import Host
 from tests.mysql import MySQLServer
-from tests.services import postgres_cluster, redis_server
+from tests.services import MariaServer, postgres_cluster, redis_server
 
 
 @pytest.fixture(scope="session")
@@ -37,29 +37,46 @@ def redis():
         yield server
 
 
+@pytest.fixture(scope="session")
+def mariadb():
+    with MariaServer() as server:
+        yield server
+
+
 def _host_factory(request, installer, tmp_path_factory):
     """Provide a function that creates and migrates a ``Host``.
 
-    ``database`` is "sqlite", "postgresql", "mysql" or a URL. ``redis=True`` selects Redis locks.
+    ``database`` is "sqlite", "postgresql", "mariadb", "mysql" or a URL, and so is ``separate``,
+    a second database for distcron. ``redis=True`` selects Redis locks.
     Other options are passed to ``Host``.
     """
 
-    def make(environment=STANDARD, *, database="sqlite", redis=False, migrate=True, **options):
-        if database in ("postgresql", "mysql"):
-            database = create_database(request.getfixturevalue(database))
+    def make(
+        environment=STANDARD,
+        *,
+        database="sqlite",
+        separate=None,
+        redis=False,
+        migrate=True,
+        **options,
+    ):
         host = Host(
             tmp_path_factory.mktemp("host"),
             installer.python(environment),
-            database=None if database == "sqlite" else database,
+            database=database_url(request, database),
             **options,
         )
         stack.callback(host.close)
+        if separate:
+            host.use_separate_database(database_url(request, separate))
         if redis:
             host.add_settings(f'DISTCRON["REDIS_URL"] = "{request.getfixturevalue("redis").url}"')
         if migrate:
             if (host.path / "shop" / "models.py").exists():
                 host.manage("makemigrations", "shop")
             host.manage("migrate")
+            if separate:
+                host.manage("migrate", "--database=scheduler")
         return host
 
     with ExitStack() as stack:

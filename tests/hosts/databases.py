@@ -20,6 +20,13 @@ def create_database(server):
     return urlsplit(server.url)._replace(path=f"/{name}").geturl()
 
 
+def database_url(request, kind):
+    """Return a new database on the server fixture of this name, None for SQLite, or a given URL."""
+    if kind in ("postgresql", "mariadb", "mysql"):
+        return create_database(request.getfixturevalue(kind))
+    return None if kind == "sqlite" else kind
+
+
 def database_settings(url):
     """Return the ``DATABASES`` entry for ``url``."""
     parts = urlsplit(url)

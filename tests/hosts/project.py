@@ -8,7 +8,9 @@ import subprocess
 import time
 from textwrap import dedent
 
+from tests.docs import example
 from tests.hosts.databases import database_settings, query
+from tests.separate_database import GUIDE, ROUTER
 
 TIMEOUT = 180
 FINISHED = {"succeeded", "failed", "cancelled", "lost", "skipped"}
@@ -76,6 +78,7 @@ class Host:
         self.path = path
         self.python = python
         self.database = database or f"sqlite://{path}/db.sqlite3"
+        self.project_database = self.database
         self.processes = []
         self.env = {
             **{name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ},
@@ -117,6 +120,15 @@ class Host:
 
     def add_settings(self, text):
         self.append("mysite/settings.py", text)
+
+    def use_separate_database(self, url=None):
+        """Add the guide's router. ``query()`` then reads distcron's database."""
+        self.database = url or f"sqlite://{self.path}/scheduler.sqlite3"
+        if self.database.startswith(("mysql", "mariadb")):
+            self.add_settings("import pymysql\npymysql.install_as_MySQLdb()")
+        self.write("mysite/routers.py", ROUTER)
+        self.add_settings(f'DATABASES["scheduler"] = {database_settings(self.database)!r}')
+        self.add_settings(example(GUIDE, "settings.py"))
 
     def run(self, *command, check=True, env=None):
         """Run a program in the project directory and return the ``CompletedProcess``."""

@@ -6,7 +6,9 @@ from textwrap import dedent
 import pytest
 
 from tests.docs import example
+from tests.hosts.databases import create_database
 from tests.hosts.environments import Environment
+from tests.separate_database import GUIDE
 
 TENANTS = Environment("tenants", ("django-tenants",), ("postgres",))
 SETTINGS = """
@@ -268,6 +270,27 @@ def test_a_tenant_with_its_own_tables_keeps_its_own_scheduler(make_host):
         print(ApiToken.objects.count())
     """
     assert shell(host, code) == ["True", "False", "0", "1"]
+
+
+def test_a_separate_database_keeps_tenants_users_out(make_host, postgresql):
+    host = tenant_host(make_host)
+    host.manage("dumpdata", "distcron", "-o", "dump.json")
+    host.use_separate_database(create_database(postgresql))
+    host.add_settings("""
+        DATABASE_ROUTERS += ["django_tenants.routers.TenantSyncRouter"]
+        DATABASES["scheduler"]["ENGINE"] = DATABASES["default"]["ENGINE"]
+    """)
+    host.manage("migrate", "--shared", "--database=scheduler")
+    host.manage("loaddata", "--database=scheduler", "dump.json")
+    host.shell(example(GUIDE, "python manage.py shell"))
+    assert shell(host, API) == ["200", "401"]
+    code = """
+        for schema in ("acme", "public"):
+            connection.set_schema(schema)
+            User.objects.all().delete()
+            print(ApiToken.objects.count())
+    """
+    assert shell(host, code) == ["1", "0"]
 
 
 WHERE = """

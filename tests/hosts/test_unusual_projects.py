@@ -126,6 +126,8 @@ PROJECTS = {
     },
     "no-contrib-apps": {"user": BARE_USER, "settings": 'remove("")'},
     "prometheus": {"settings": PROMETHEUS, "database": "postgresql"},
+    "separate-database": {"separate": "postgresql"},
+    "uuid-users-elsewhere": {"user": PLAIN_USER, "database": "postgresql", "separate": "sqlite"},
     "csp-nonces": {"settings": NONCES, "environment": NEWEST},
 }
 

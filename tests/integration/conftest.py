@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from django.db import connection
 from django.utils import translation
 
 from distcron_app.checks.doctor import database
 from distcron_app.clock import Clock
+from distcron_app.db import connection
 from distcron_app.locks import close_backends
 from distcron_app.views.cache import clear_caches
 from tests.clock import FrozenClock

@@ -15,13 +15,13 @@ from typing import Any
 
 from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
-from django.db import connection
 from django.utils.translation import get_language
 from jsonschema import Draft202012Validator, FormatChecker
 
 from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
+from distcron_app.db import connection
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import new_owner_token
 from distcron_app.management.cli.subcommands.schema import document_schemas

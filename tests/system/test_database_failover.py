@@ -75,6 +75,7 @@ READ_ONLY = {
     PostgresPair: {"options": "-c default_transaction_read_only=on"},
     MySQLPair: {"init_command": "SET SESSION TRANSACTION READ ONLY"},
 }
+WORKER = "-m celery -A mysite.settings:app worker --without-mingle"
 EVERY_SECOND = {"kind": "interval", "interval_seconds": 1}
 REPEATED = {
     "transactional": {"job": "shop.write", "delivery": "transactional"},
@@ -95,6 +96,24 @@ def address_of(pair, proxy, connect_by):
         }
     extra = {"OPTIONS": {"pool": True}} if connect_by == "pool" else {"CONN_MAX_AGE": None}
     return {"PORT": proxy.port, **extra}
+
+
+def create_host(stack, tmp_path, pair, proxy, connect_by, redis, hook):
+    settings = SETTINGS.format(
+        address=address_of(pair, proxy, connect_by),
+        proxy=proxy.port,
+        read_only=READ_ONLY[type(pair)],
+        redis=redis.url,
+        hook=hook.url,
+    )
+    env = {
+        "PYTHONPATH": str(Path(__file__).parents[2]),
+        "DJANGO_SETTINGS_MODULE": "mysite.settings",
+    }
+    python = Path(sys.executable)
+    host = Host(tmp_path, python, database=pair.url, settings=settings, jobs=JOBS, env=env)
+    stack.callback(host.close)
+    return host
 
 
 def sessions_on(server):
@@ -128,23 +147,13 @@ def sessions_on(server):
 def test_a_failover_costs_no_run_and_no_alert(stack, tmp_path, kind, old_primary, connect_by):
     pair, redis, hook = map(stack.enter_context, (kind(), redis_server(), webhook_server()))
     proxy = stack.enter_context(tcp_proxy(pair.port))
-    settings = SETTINGS.format(
-        address=address_of(pair, proxy, connect_by),
-        proxy=proxy.port,
-        read_only=READ_ONLY[kind],
-        redis=redis.url,
-        hook=hook.url,
-    )
-    env = {
-        "PYTHONPATH": str(Path(__file__).parents[2]),
-        "DJANGO_SETTINGS_MODULE": "mysite.settings",
-    }
-    python = Path(sys.executable)
-    host = Host(tmp_path, python, database=pair.url, settings=settings, jobs=JOBS, env=env)
-    stack.callback(host.close)
+    host = create_host(stack, tmp_path, pair, proxy, connect_by, redis, hook)
     host.manage("migrate")
-    worker = "-m celery -A mysite.settings:app worker -c 2 --without-mingle"
-    processes = [host.spawn(python, *worker.split()), host.start_node(), host.start_node()]
+    processes = [
+        host.spawn(host.python, *WORKER.split(), "-c2"),
+        host.start_node(),
+        host.start_node(),
+    ]
     host.create_schedules(
         **{key: fields | EVERY_SECOND for key, fields in REPEATED.items()},
         failing={"job": "shop.fail_after_failover"} | EVERY_SECOND,
@@ -192,3 +201,37 @@ def test_a_failover_costs_no_run_and_no_alert(stack, tmp_path, kind, old_primary
     runs = [run for run in host.runs() if run["delivery"] == "transactional" and run["attempt"]]
     assert {(run["state"], writes[run["id"]]) for run in runs} == {("succeeded", 1)}
     assert not {(key, "failed") for key in ("transactional", "local", "celery")} & alerts()
+
+
+@pytest.mark.parametrize(
+    ("kind", "old_primary", "connect_by"),
+    [
+        (PostgresPair, "killed", "host_list"),
+        (PostgresPair, "read_only", "name"),
+        (PostgresPair, "read_only", "pool"),
+        (MySQLPair, "read_only", "name"),
+    ],
+)
+def test_jobs_follow_a_failover_that_the_node_cannot_see(
+    stack, tmp_path, kind, old_primary, connect_by
+):
+    pair, redis, hook = map(stack.enter_context, (kind(), redis_server(), webhook_server()))
+    proxy = stack.enter_context(tcp_proxy(pair.port))
+    host = create_host(stack, tmp_path, pair, proxy, connect_by, redis, hook)
+    host.use_separate_database()
+    host.add_settings('DISTCRON["CONNECTION_IDLE_SECONDS"] = 60')
+    host.add_settings("app.conf.CELERY_DB_REUSE_MAX = 1000")
+    host.manage("migrate")
+    host.manage("migrate", "--database=scheduler")
+    host.spawn(host.python, *WORKER.split(), "--concurrency=1")
+    host.start_node("--processes=1")
+    host.create_schedules(before="shop.write", early={"job": "shop.write", "queue": "celery"})
+    host.wait_for_runs(count=2)
+
+    pair.fail_over(old_primary)
+    proxy.target_port = pair.port
+    host.create_schedules(after="shop.write", late={"job": "shop.write", "queue": "celery"})
+
+    runs = host.wait_for_runs(count=4)
+    assert [(run["key"], run["traceback"]) for run in runs if run["state"] != "succeeded"] == []
+    assert len(query(pair.url, "SELECT id FROM auth_group WHERE name LIKE %s", ["run %"])) == 4

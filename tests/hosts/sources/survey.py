@@ -18,13 +18,13 @@ from django.apps import apps
 from django.contrib.auth import get_user_model
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import CommandError, call_command
-from django.db import transaction
 from django.test import Client
 from django.urls import URLResolver, get_resolver, reverse
 from shop.html import Document
 
 from distcron_app import __version__, models, operations
 from distcron_app.clock import utc_now
+from distcron_app.db import atomic, connection
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand
@@ -76,9 +76,9 @@ def ctl(*words):
 
 @contextlib.contextmanager
 def rolled_back():
-    with transaction.atomic():
+    with atomic():
         yield
-        transaction.set_rollback(True)
+        connection.set_rollback(True)
 
 
 def routes(patterns, namespace=""):

@@ -9,12 +9,14 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from django.contrib.admin.models import LogEntry
 from django.db import transaction
 from django.db.models import Value
 from django.db.models.functions import Concat
 
 import distcron_app
 from distcron_app import models, schedules
+from distcron_app.db import atomic, connection
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import actions
 from tests.factories import make_past_run, make_run, make_schedule, make_user
@@ -75,9 +77,10 @@ def snapshot():
 
 @contextlib.contextmanager
 def rolled_back():
-    with transaction.atomic():
+    with transaction.atomic(), atomic():
         yield
         transaction.set_rollback(True)
+        connection.set_rollback(True)
 
 
 def expected_count(case, role):
@@ -123,6 +126,34 @@ def test_every_interface_agrees(case, role):
         assert after | {"audit": []} != before, name
         if case.is_selection:
             assert is_close_changed is (count == 2), name
+
+
+class AuditFailure(Exception):
+    pass
+
+
+@pytest.mark.tier("matrix")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    ("case", "name"),
+    [pytest.param(c, name, id=f"{c.name}-{name}") for c in CASES for name in c.requests],
+)
+def test_a_failed_audit_write_rolls_back_the_action(case, name):
+    def fail(execute, sql, params, *rest):
+        # The API's token is only part of the setup.
+        if re.search(r"INSERT INTO .?distcron_auditentry", sql) and "apitoken" not in str(params):
+            raise AuditFailure
+        return execute(sql, params, *rest)
+
+    close = make_schedule("close", tags="both", **RESTRICTED)
+    prepared, request = case.prepare(close), case.requests[name]
+    case.prepare(make_schedule("open", tags="both"))
+    target = request if callable(request) else request.format(s=close, o=prepared)
+    user, before = user_in("owner", case.action), snapshot()
+    with connection.execute_wrapper(fail), pytest.raises(AuditFailure):
+        INTERFACES[name](user, target, {"reason": "why"} | case.fields)
+    assert snapshot() == before
+    assert not LogEntry.objects.exists()
 
 
 def snapshot_of_close(rows):

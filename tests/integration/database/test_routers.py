@@ -1,5 +1,7 @@
 """The app reads its tables from the write database, wherever a router sends reads."""
 
+import threading
+
 import pytest
 from django.apps import apps
 from django.core import checks
@@ -7,6 +9,8 @@ from django.core.exceptions import ValidationError
 from django.db import connections
 from django.db.backends.dummy.base import DatabaseWrapper
 
+from distcron_app.checks.settings import check_delivery
+from distcron_app.db import db_alias, other_alias
 from distcron_app.models import Calendar, Run, Schedule
 from tests.factories import make_run, make_schedule
 
@@ -59,3 +63,30 @@ def test_validation_uses_it():
 @pytest.mark.every_database
 def test_the_models_raise_no_database_warnings():
     assert checks.run_checks(tags=["models"], databases=["default"]) == []
+
+
+def test_a_router_is_not_asked_again_during_a_request(settings, monkeypatch):
+    request = threading.local()
+
+    class PerRequest:
+        def db_for_write(self, model, **hints):
+            return request.alias  # raises outside a request
+
+    monkeypatch.setitem(connections.settings, "replica", {})
+    settings.DATABASE_ROUTERS = [PerRequest()]
+    assert db_alias() == "default"
+    request.alias = "replica"
+    assert (db_alias(), other_alias("auth.User")) == ("default", None)
+
+
+@pytest.mark.parametrize("moved", [Run, Schedule])
+def test_split_tables_are_an_error(settings, monkeypatch, moved):
+    class Split:
+        def db_for_write(self, model, **hints):
+            return "replica" if model is moved else None
+
+    monkeypatch.setitem(connections.settings, "replica", {})
+    settings.DATABASE_ROUTERS = [Split()]
+    (error,) = check_delivery(None)
+    assert error.id == "distcron.E040"
+    assert "splits" in error.msg and "'replica'" in error.msg and "'default'" in error.msg

@@ -11,13 +11,13 @@ from typing import Any
 
 from django.conf import settings
 from django.core import mail
-from django.db import connection, transaction
 from django.db.models.functions import Coalesce
 from django.test import override_settings
 
 from distcron_app import GiveUp, JobContext, RetryLater, cron, every, job, models, once, schedules
 from distcron_app.conf import get_config
 from distcron_app.database.compiled import Compiled
+from distcron_app.db import connection
 from distcron_app.errors import ScheduleBusy
 from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.forecast import build_forecast
@@ -124,7 +124,7 @@ def new_project(webhook: WebhookServer) -> Iterator[Driver]:
     webhook.posts.clear()
     with override_settings(DISTCRON=configuration), contextlib.ExitStack() as stack:
         # Not atomic(), inside which a transactional job cannot run.
-        stack.callback(transaction.savepoint_rollback, connection.savepoint())
+        stack.callback(connection.savepoint_rollback, connection.savepoint())
         if connection.vendor == "postgresql":
             with connection.cursor() as cursor:
                 cursor.execute("SET LOCAL jit = off")  # as on a node's connections

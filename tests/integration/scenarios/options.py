@@ -5,6 +5,7 @@ A test requires each editable field of ``Schedule`` to vary in scenarios, or to 
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable, Collection
 from datetime import datetime, timedelta
@@ -15,7 +16,12 @@ from tests.integration.scenarios.times import DST_ZONE, EPOCH, HOLIDAYS, MINUTE,
 if TYPE_CHECKING:
     from tests.integration.scenarios.values import Schedule
 
+# A separate database refuses transactional delivery. Two values keep each seed's other choices.
+IS_SEPARATE = os.environ.get("TEST_SEPARATE_DATABASE") == "1"
+DELIVERIES = ("at_least_once", "at_least_once" if IS_SEPARATE else "transactional")
+
 EXEMPT = {
+    "Has a choice that is refused.": ("delivery",) if IS_SEPARATE else (),
     "Only describes the schedule.": ("key", "name", "notes", "owner", "tags", "runbook_url"),
     "Is written by the steps that pause and resume.": (
         *("state", "state_reason", "state_by", "state_at", "paused_until"),
@@ -121,7 +127,7 @@ SUBJECTS = {
         ),
     },
     "recovery": {
-        "delivery": Option("at_most_once", ("at_least_once", "transactional"), chance=0.5),
+        "delivery": Option("at_most_once", DELIVERIES, chance=0.5),
         "max_recoveries": Option(1, (0, 2), _has("delivery")),
     },
     "pauses": {

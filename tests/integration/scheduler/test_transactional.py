@@ -706,7 +706,7 @@ class Elsewhere:
         return "elsewhere" if model._meta.app_label == "distcron" else None
 
 
-def test_a_router_that_sends_the_models_elsewhere_is_an_error(settings: Any) -> None:
+def test_a_router_that_sends_the_models_to_an_unknown_alias_is_an_error(settings: Any) -> None:
     settings.DATABASE_ROUTERS = ["tests.integration.scheduler.test_transactional.Elsewhere"]
     assert "'elsewhere'" in atomicity.setting_problem()
     with pytest.raises(Exception, match=r"distcron\.E040"):

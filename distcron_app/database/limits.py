@@ -11,8 +11,10 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
+
+from distcron_app.db import atomic, db_alias
 
 CONNECT_TIMEOUT_SECONDS = 3
 _MYSQL_TIMEOUT_SECONDS = 15
@@ -30,11 +32,21 @@ _NO_TRANSACTION = 0  # PQTRANS_IDLE, in both psycopg and psycopg2
 
 
 def limit_connections() -> None:
-    """Bound how long this process waits for the default database.
+    """Bound how long this process waits for distcron's database, and for ``default``.
 
     Call it in the node's main process, before its threads start and after workers are forked.
     """
-    connection: Any = connections[DEFAULT_DB_ALIAS]
+    for alias in _limited_aliases():
+        _limit_options(connections[alias])
+    connection_created.connect(prepare_session, dispatch_uid="distcron")
+
+
+def _limited_aliases() -> set[str]:
+    # Alerts look up their recipients among the users, and tasks may store results there.
+    return {db_alias(), DEFAULT_DB_ALIAS}
+
+
+def _limit_options(connection: Any) -> None:
     connection.close()
     # A copy, because settings often share one dictionary between aliases.
     options = connection.settings_dict["OPTIONS"] = dict(connection.settings_dict["OPTIONS"])
@@ -51,15 +63,16 @@ def limit_connections() -> None:
         # Each thread of a node keeps its connection, so a small pool would starve the heartbeat.
         connection.close_pool()
         options.pop("pool", None)
-    connection_created.connect(prepare_session, dispatch_uid="distcron")
 
 
 def prepare_session(*, connection: Any, **_: Any) -> None:
-    """Apply the node's settings to a new connection to the default database."""
-    if connection.vendor == "mysql" and connection.alias == DEFAULT_DB_ALIAS:
+    """Apply the node's settings to a new connection."""
+    if connection.alias not in _limited_aliases():
+        return
+    if connection.vendor == "mysql":
         with connection.cursor() as cursor:
             cursor.execute("SET SESSION innodb_lock_wait_timeout = 1, lock_wait_timeout = 1")
-    if connection.vendor != "postgresql" or connection.alias != DEFAULT_DB_ALIAS:
+    if connection.vendor != "postgresql":
         return
     if _limit_transaction in connection.execute_wrappers:
         connection.execute_wrappers.remove(_limit_transaction)
@@ -76,7 +89,7 @@ def short_sqlite_waits() -> Iterator[None]:
 
     With a long ``timeout`` option, a loop that waits for a job's transaction would look hung.
     """
-    own: Any = connections[DEFAULT_DB_ALIAS]
+    own: Any = connections[db_alias()]
 
     def shorten(*, connection: Any, **_: Any) -> None:
         if connection is own and own.vendor == "sqlite" and own.connection is not None:
@@ -105,7 +118,7 @@ def _limit_transaction(
     with contextlib.ExitStack() as stack:
         if connection.connection.info.transaction_status == _NO_TRANSACTION:
             if connection.get_autocommit():
-                stack.enter_context(transaction.atomic(using=connection.alias))
+                stack.enter_context(atomic(using=connection.alias))
             _apply(connection, "LOCAL")
         return execute(sql, params, many, context)
 

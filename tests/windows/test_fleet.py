@@ -106,7 +106,9 @@ def test_lock_levels_transactions_and_pages(host, windows):
         assert not host.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
         assert host.query("SELECT id FROM distcron_node WHERE memory_mb > 0")
         survey = piped(*windows.python, "manage.py", "shell", "--no-imports", "-c", dedent(SURVEY))
-        assert host.run(*survey, env=windows.env).stdout.strip() == "[]"
+        output = host.run(*survey, env=windows.env).stdout
+        # libpq prints this under Wine.
+        assert output.replace("unrecognized win32 error code: 127", "").strip() == "[]"
 
 
 def test_ctrl_c_typed_into_a_terminal_drains(host, windows):

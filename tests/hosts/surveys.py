@@ -1,6 +1,7 @@
 """Checks of the whole app that run inside a host project, and a quorum for its settings."""
 
 import ast
+import json
 from contextlib import ExitStack, contextmanager
 
 from tests.services import redis_server
@@ -36,6 +37,12 @@ SURVEY = """
 def broken_pages(host):
     """Import every module, then return the pages that fail. Needs a schedule with a run."""
     return ast.literal_eval(host.shell(SURVEY))
+
+
+def doctor_codes(host):
+    result = host.manage("schedulerctl", "doctor", "--json", check=False)
+    assert "Traceback" not in result.stderr
+    return {finding["code"] for finding in json.loads(result.stdout)["findings"]}
 
 
 @contextmanager

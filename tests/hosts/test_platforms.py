@@ -1,11 +1,10 @@
 """macOS, simulated on Linux by ``simulation/sitecustomize.py``."""
 
-import json
 from pathlib import Path
 
 import pytest
 
-from tests.hosts.surveys import broken_pages, quorum_settings
+from tests.hosts.surveys import broken_pages, doctor_codes, quorum_settings
 
 JOBS = """
     import asyncio, subprocess, time
@@ -29,12 +28,6 @@ JOBS = """
 
 
 MACOS = {"PYTHONPATH": str(Path(__file__).parent / "simulation")}
-
-
-def doctor_codes(host):
-    result = host.manage("schedulerctl", "doctor", "--json", check=False)
-    assert "Traceback" not in result.stderr
-    return {finding["code"] for finding in json.loads(result.stdout)["findings"]}
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.docs import code_blocks, example
 from tests.hosts.databases import database_url, query
-from tests.hosts.surveys import quorum_settings
+from tests.hosts.surveys import doctor_codes, quorum_settings
 from tests.receivers import webhook_server
 from tests.separate_database import GUIDE, ROUTER
 
@@ -235,6 +235,7 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     host.shell(example(GUIDE, "python manage.py shell"))
 
     host.run("sh", "-ec", setup)
+    assert "database.router" not in doctor_codes(host)
     assert "distcron" not in shell(
         host, "print(connections['default'].introspection.table_names())"
     )
@@ -303,8 +304,22 @@ def test_guarantees_are_refused_rather_than_weakened(make_host):
     (run,) = host.wait_for_runs("stored")
     assert (run["state"], node.stop(), written(host)) == ("failed", 0, 0)
     assert "together with its outcome in 'scheduler'" in str(run)
+    assert {"schedules.delivery", "schedules.level"} <= doctor_codes(host)
     host.add_settings('DISTCRON["LOCK_DATABASE"] = "default"')
     assert shell(host, code).split() == ["delivery"]
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    ["class DistcronRouter: pass", ROUTER.replace('"distcron"', '"distcron_app"')],
+    ids=["no-routing", "wrong-label"],
+)
+def test_the_doctor_finds_a_database_that_was_migrated_too_early(make_host, mistake):
+    host = make_host(separate="sqlite", migrate=False)
+    host.write("mysite/routers.py", mistake)
+    host.manage("migrate", "--database=scheduler")
+    host.write("mysite/routers.py", ROUTER)
+    assert "database.router" in doctor_codes(host)
 
 
 def test_messages_name_the_database(make_host):

@@ -24,7 +24,8 @@ from distcron_app.database.failures import (
     is_outage,
 )
 from distcron_app.db import atomic, db_alias
-from distcron_app.models import Run, Schedule
+from distcron_app.models import ApiToken, Run, Schedule
+from distcron_app.models.users import other_user_alias
 
 _LATENCY_SAMPLES = 5
 
@@ -83,6 +84,8 @@ def check_database(
     try:
         info = _read_info(alias, clock or Clock())
         pending = _pending_migrations(alias)
+        if not pending and _was_migrated_without_router(alias):
+            return None, [_wrong_tables(alias)]
         indexes = [] if pending else [evaluate_indexes(_missing_indexes(alias), _count_runs(alias))]
         if not pending:
             _run_node_queries(alias)
@@ -111,6 +114,28 @@ def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
             settings=_SETTINGS_READERS[connection.vendor](cursor),
             unsafe_tables=_unsafe_tables(cursor) if connection.vendor == "mysql" else (),
         )
+
+
+def _was_migrated_without_router(alias: str) -> bool:
+    """Return whether a separate database lacks the tables, or ties them to users of its own."""
+    if alias != db_alias() or not other_user_alias():
+        return False
+    introspection, table = connections[alias].introspection, ApiToken._meta.db_table
+    with connections[alias].cursor() as cursor:
+        has_table = table in introspection.table_names(cursor)
+        return not has_table or "user_id" in introspection.get_relations(cursor, table)
+
+
+def _wrong_tables(alias: str) -> Finding:
+    return Finding(
+        code="database.router",
+        level=PROBLEM,
+        text=_("the database %r was migrated before the router sent distcron to it") % alias,
+        consequence=_("distcron's tables are missing, or refer to the wrong users."),
+        fix=_(
+            "Dump any data that you need from it. Then replace it with an empty one, and migrate."
+        ),
+    )
 
 
 def _run_node_queries(alias: str) -> None:

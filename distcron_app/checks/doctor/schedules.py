@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
-from django.db.models import Count, Q
+from django.db.models import Count, Q, QuerySet
 from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.calendars import check_calendars
@@ -14,6 +14,7 @@ from distcron_app.checks.doctor.environments import check_environment
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.db import is_separate
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
@@ -55,6 +56,7 @@ def check_schedules(config: Config) -> list[Finding]:
         *_failing(),
         *evaluate_queues(unserved_queues(members.served)),
         *evaluate_levels([(by_level[level], text) for level, text in problems.items() if text]),
+        *_transactional(live),
         *evaluate_lost(_lost_names()),
         *evaluate_celery(_waiting_in_celery()),
         *evaluate_retention(_growing_keys()),
@@ -94,6 +96,24 @@ def _blocked(members: Membership) -> list[Finding]:
         for schedule in Schedule.objects.filter(pk__in=ids[:_MAX_LISTED])
     ]
     return findings + _overflow("schedules.blocked", PROBLEM, len(ids))
+
+
+def _transactional(live: QuerySet[Schedule]) -> list[Finding]:
+    if not is_separate():
+        return []
+    keys = list(live.filter(delivery=Schedule.Delivery.TRANSACTIONAL).values_list("key", flat=True))
+    findings = [
+        Finding(
+            code="schedules.delivery",
+            level=PROBLEM,
+            subject=key,
+            text=_("transactional delivery is not available with a separate database"),
+            consequence=_("Its runs fail before the job starts."),
+            fix=_("Select another delivery guarantee."),
+        )
+        for key in keys[:_MAX_LISTED]
+    ]
+    return findings + _overflow("schedules.delivery", PROBLEM, len(keys))
 
 
 def _failing() -> list[Finding]:

@@ -21,7 +21,6 @@ from distcron_app.conf.validators import (
     clean_strings,
     clean_url,
 )
-from distcron_app.db import db_alias
 from distcron_app.errors import ConfigurationError
 
 _CHOICES = {
@@ -92,6 +91,8 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
             _("Use DISTCRON = {...}."),
         )
         return Config(), [problem]
+    from distcron_app.db import db_alias  # declaring a job must not import the database layer
+
     values: dict[str, Any] = {"lock_database": db_alias()}
     errors: list[ConfigurationError] = []
     for key, value in given.items():

@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # A package stands for all of its modules.
 START_UP = {
     *("apps", "clock", "compat", "errors", "formatting", "lazy", "private_apis", "urls"),
-    *("admin", "conf", "database", "db", "jobs", "models"),
+    *("admin", "conf", "database", "db", "jobs", "models", "platforms"),
     *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
     *("queries.reasons", "timetable.fields", "timetable.limits"),
     *("views.access", "views.converters", "views.routing"),

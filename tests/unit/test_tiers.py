@@ -155,6 +155,7 @@ def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected
     )
     environment = {
         "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(ROOT),
         "TMPDIR": str(temporary),
         "DJANGO_SETTINGS_MODULE": "settings",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",

@@ -117,7 +117,7 @@ def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
 
 
 def _was_migrated_without_router(alias: str) -> bool:
-    """Return whether a separate database lacks the tables, or ties them to users of its own."""
+    """Return whether a separate database lacks the tables, or ties them to its own user table."""
     if alias != db_alias() or not other_user_alias():
         return False
     introspection, table = connections[alias].introspection, ApiToken._meta.db_table

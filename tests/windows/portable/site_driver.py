@@ -47,7 +47,7 @@ if IS_WINDOWS:
 
 
 class Process(subprocess.Popen):
-    """A command with a console or a session of its own."""
+    """A command in a separate console or session."""
 
     def __init__(self, arguments, log):
         self.log = log

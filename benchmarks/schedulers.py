@@ -44,7 +44,7 @@ def main() -> None:
             for size in SIZES
             if size <= options.most
         }
-    comparisons = {size: compare(size, rounds) for size, rounds in sizes.items()}
+    comparisons = [compare(size, rounds) for size, rounds in sizes.items()]
     ours = [figures for rounds in sizes.values() for figures in rounds["distcron"]]
     errors = {name: int(sum(figures[name] for figures in ours)) for name in ERRORS}
     results = {
@@ -52,10 +52,9 @@ def main() -> None:
             size: {system: combine(each) for system, each in rounds.items()}
             for size, rounds in sizes.items()
         },
-        "ratios": {size: round(each.value, 2) for size, each in comparisons.items()},
         **errors,
     }
-    targets = [*comparisons.values(), *zero_targets(**errors)]
+    targets = [*comparisons, *zero_targets(**errors)]
     report("schedulers", options, environment, results, targets)
 
 

@@ -84,7 +84,12 @@ FOOTPRINT_ROWS = {
     "added_mb": "Memory added to a web process (MB)",
     "migrate_ratio": "CPU time of a first migrate (× Django alone)",
     "idle_per_second": "Idle transactions a second",
-    "idle_mb": "Idle memory, all processes (MB)",
+}
+_IDLE_ROWS = {
+    "**distcron** with `--fresh`": "distcron --fresh",
+    "**distcron**, two workers": "distcron",
+    "django-celery-beat, two workers": "django-celery-beat",
+    "django-q2, two workers": "django-q2",
 }
 _SOFTWARE = {
     "distcron": "distcron",
@@ -92,13 +97,6 @@ _SOFTWARE = {
     "django": "Django",
     "postgresql": "PostgreSQL",
     "redis-server": "Redis",
-}
-_SCALE_COLUMNS = {
-    "nodes": "Nodes",
-    "batch": "Batch size",
-    "per_second": "Claims/s",
-    "lost_at_locks_percent": "Lost lock races (%)",
-    "postgres_us": "PostgreSQL CPU per claim (µs)",
 }
 # From bytes per run to GB per million runs.
 _GB_PER_MILLION = 1e-3
@@ -198,7 +196,7 @@ def _schedulers(result: Result) -> str:
         [label, *(_burst(int(size), burst[system]) for size, burst in bursts.items())]
         for label, system in _SCHEDULER_ROWS.items()
     ]
-    rows.append(["Faster peer ÷ distcron", *(_lead(size, result) for size in bursts)])
+    rows.append(["Faster peer ÷ distcron", *(_lead(int(size), bursts[size]) for size in bursts)])
     return _table(["Schedules due together", *(f"{int(size):,}" for size in bursts)], rows)
 
 
@@ -211,11 +209,12 @@ def _burst(size: int, figures: Mapping[str, float]) -> str:
     return ", ".join([text, *errors])
 
 
-def _lead(size: str, result: Result) -> str:
-    """Return the ratio of a burst's durations, which is a lower bound if no peer finished."""
-    peers = [figures for system, figures in result["bursts"][size].items() if system != "distcron"]
-    is_exact = any(figures["finished"] == int(size) for figures in peers)
-    return f"{'' if is_exact else 'over '}{result['ratios'][size]:.1f}×"
+def _lead(size: int, burst: Mapping[str, Mapping[str, float]]) -> str:
+    """Return the ratio of the durations in the table: a lower bound if no peer finished."""
+    peers = [figures for system, figures in burst.items() if system != "distcron"]
+    ratio = min(figures["seconds"] for figures in peers) / burst["distcron"]["seconds"]
+    is_exact = any(figures["finished"] == size for figures in peers)
+    return f"{'' if is_exact else 'over '}{ratio:.1f}×"
 
 
 def _schedule_options(result: Result) -> str:
@@ -234,28 +233,25 @@ def _databases(result: Result) -> str:
 def _footprint(result: Result) -> str:
     table = result["footprint"]
     rows = [(label, *table[key].values()) for key, label in FOOTPRINT_ROWS.items()]
-    text = _table(["Measurement", *table["idle_mb"]], rows)
-    if site := result.get("small_site"):
-        ratios = site["idle_ratio"]
-        header = ["Idle memory (× a web process)", *next(iter(ratios.values()))]
-        rows = [(project, *row.values()) for project, row in ratios.items()]
-        text = text.rstrip() + _table(header, rows)
-        if parents := site.get("parent_mb"):
-            rows = [(project, *row.values()) for project, row in parents.items()]
-            text = text.rstrip() + _table(["Project", "Parent process of `--with` (MB)"], rows)
-    return text
+    return _table(["Measurement", *table["added_mb"]], rows)
+
+
+def _idle_table(result: Result) -> str:
+    idle, web = (result["small_site"][key] for key in ("idle_mb", "web_mb"))
+    rows = [
+        (label, *(round(project[system]) for project in idle.values()))
+        for label, system in _IDLE_ROWS.items()
+    ]
+    rows.append(("One web process with distcron", *(round(web[each]["distcron"]) for each in idle)))
+    return _table(["Idle memory (MB)", *idle], rows)
 
 
 def _idle_memory(system: str, result: Result) -> str:
     return str(round(result["small_site"]["idle_mb"]["Small project"][system]))
 
 
-def _many_schedules(result: Result) -> str:
-    cpu = result["cpu_ms"]
-    sizes = list(next(iter(cpu.values())))
-    header = ["Operation", *(f"CPU ms each, of {int(size):,}" for size in sizes)]
-    rows = [(name, *cpu[name].values(), result["seconds"][name][sizes[-1]]) for name in cpu]
-    return _table([*header, f"Seconds for all {int(sizes[-1]):,}"], rows)
+def _parent_memory(result: Result) -> str:
+    return str(round(result["small_site"]["parent_mb"]["Small project"]["distcron --fresh"]))
 
 
 def _start_delay(result: Result) -> str:
@@ -291,11 +287,6 @@ def _longest_failover(result: Result) -> str:
     return str(math.ceil(result["seconds"]["after_kill_worst"]))
 
 
-def _scale(result: Result) -> str:
-    rows = ([step[key] for key in _SCALE_COLUMNS] for step in result["rounds"])
-    return _table(list(_SCALE_COLUMNS.values()), rows)
-
-
 def _pages(result: Result) -> str:
     columns = [each["seconds"] for each in result["databases"].values()]
     seconds = {page: [each[url] for each in columns] for page, url in MAIN_PAGES.items()}
@@ -310,7 +301,7 @@ def _errors(results: Results) -> str:
     counters = [
         (name, counts)
         for name, result in results.items()
-        for counts in (result, *result["cases"].values(), *result.get("rounds", ()))
+        for counts in (result, *result["cases"].values())
         if "lost" in counts
     ]
     names = ", ".join(sorted({f"`{name}`" for name, _ in counters}))
@@ -369,16 +360,16 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     "databases": {"databases": _databases},
     "footprint": {
         "footprint": _footprint,
+        "idle-memory": _idle_table,
+        "idle-parent": _parent_memory,
         "idle-node": partial(_idle_memory, "distcron"),
         "idle-fresh": partial(_idle_memory, "distcron --fresh"),
         "idle-beat": partial(_idle_memory, "django-celery-beat"),
         "idle-q2": partial(_idle_memory, "django-q2"),
     },
-    "many_schedules": {"many-schedules": _many_schedules},
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},
     "failover": {"failover-times": _failover, "failover": _longest_failover},
-    "scale": {"scale": _scale},
     "pages": {"pages": _pages},
 }
 

@@ -45,7 +45,7 @@ spec:
           livenessProbe:
             exec: {command: [sh, -c, "find /tmp/alive -mmin -1 | grep -q ."]}
             periodSeconds: 20
-          # An idle node uses 110 MB. Add the memory that your jobs need.
+          # Enough for an idle node of a small project (docs/performance.md). Add what your jobs need.
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}

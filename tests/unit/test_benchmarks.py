@@ -260,7 +260,7 @@ def test_the_scheduler_table_shows_unfinished_bursts_and_a_peers_errors() -> Non
         "django-q2": {**complete, "seconds": 3, "doubled": 2},
         "django-celery-beat": {**complete, "seconds": 90, "finished": 612},
     }
-    result = {"bursts": {"1000": burst}, "ratios": {"1000": 2}, "cases": {}, "machine": machine()}
+    result = {"bursts": {"1000": burst}, "cases": {}, "machine": machine()}
     table = render({"schedulers": result})["schedulers"]
     assert [line.strip("| ").split(" | ")[1] for line in table.strip().splitlines()[2:]] == [
         "1.5 s",
@@ -295,15 +295,21 @@ def test_the_footprint_is_relative_to_django_alone() -> None:
     }
     results = read_results(RESULTS)
     results["footprint"] |= {"footprint": footprint.compare(rounds)}
-    table = render(results)["footprint"].strip().partition("\n\n")[0]
+    table = render(results)["footprint"]
     assert [line.strip("| ").split(" | ")[1:] for line in table.strip().splitlines()[2:]] == [
         ["1.2", "1"],
         ["6", "1"],
         ["3", "2"],
         ["2", "0.1"],
-        ["120", "90"],
     ]
     assert [target.is_met for target in footprint.targets(rounds)].count(False) == 1
+
+
+def test_the_readme_and_the_page_give_the_same_idle_memory() -> None:
+    regions = render(read_results(RESULTS))
+    rows = regions["idle-memory"].strip().splitlines()[2:-1]
+    headlines = [regions[f"idle-{name}"] for name in ("fresh", "node", "beat", "q2")]
+    assert [row.split(" | ")[1] for row in rows] == headlines
 
 
 def test_the_page_adds_up_lost_and_duplicate_runs() -> None:

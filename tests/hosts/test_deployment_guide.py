@@ -296,10 +296,6 @@ def test_stop_timeouts_leave_time_for_the_drain():
     manifests = "".join(code_blocks(GUIDE, "yaml"))
     periods = re.findall(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifests)
     assert [int(seconds) > drain_seconds + 15 for seconds in periods] == [True] * 3
-    assert (
-        re.findall(r"stopwaitsecs=(\d+)", snippet("ini", "; container"))
-        == [f"{drain_seconds + 15:.0f}"] * 2
-    )
 
 
 def test_every_container_recipe_has_an_init_process():

@@ -103,6 +103,8 @@ def test_lowest_environment_has_the_declared_minimum_versions(installer):
     declared = [PROJECT["dependencies"], *(PROJECT["optional-dependencies"][x] for x in EXTRAS)]
     (packages,) = installer.python(ENVIRONMENTS["lowest"]).parents[1].glob("lib/*/site-packages")
     for requirement in (Requirement(line) for lines in declared for line in lines):
+        if requirement.marker and not requirement.marker.evaluate():
+            continue
         (minimum,) = (each.version for each in requirement.specifier if each.operator == ">=")
         (installed,) = distributions(name=requirement.name, path=[str(packages)])
         assert Version(installed.version) == Version(minimum), requirement

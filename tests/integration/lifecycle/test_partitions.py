@@ -182,9 +182,10 @@ class TestPlaces:
 
     def test_days_may_follow_months(self) -> None:
         newest = (lifecycle.partitions() or [])[-1]
-        first, *_others, last = lifecycle.extend_partitions(110, "day")
+        # On the first of a month, the monthly partitions already cover up to 123 days.
+        first, *_others, last = lifecycle.extend_partitions(130, "day")
         assert first.name == f"distcron_run_{newest.end:%Y_%m_%d}"
-        assert last.end == (database_now() + timedelta(days=111)).replace(
+        assert last.end == (database_now() + timedelta(days=131)).replace(
             hour=0, minute=0, second=0, microsecond=0
         )
 

@@ -1,6 +1,7 @@
 """The ``jobs.py`` of the storm's project. Each job records its effects in a file.
 
-Overlaps are detected by the kernel: an attempt and its children hold a ``flock`` while they live.
+Overlaps are detected by the kernel: an attempt and its children lock one byte of a file while they
+live. The byte's offset identifies the attempt, so a holder is known wherever it was frozen.
 """
 
 import asyncio
@@ -8,15 +9,19 @@ import contextlib
 import fcntl
 import json
 import os
+import secrets
+import struct
 import subprocess
 import threading
 import time
 import uuid
-from pathlib import Path
 
 from django.contrib.auth.models import Group
 
 from distcron_app import job
+
+# Linux's ``struct flock``: type, whence, start, length and pid.
+FLOCK = struct.Struct("hhqqi4x")
 
 
 def record(kind, ctx, **details):
@@ -31,19 +36,18 @@ def record(kind, ctx, **details):
     }
     with open("effects.jsonl", "a") as file:
         file.write(json.dumps(effect) + "\n")
-    return effect
 
 
 @contextlib.contextmanager
 def traced(ctx):
-    path = Path(f"held-{ctx.schedule_key}")
-    with path.open("a") as lock:
-        begin = record("begin", ctx)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            path.write_text(json.dumps(begin))
-        except BlockingIOError:
-            record("overlap", ctx, holder=json.loads(path.read_text() or "null") or begin)
+    offset = secrets.randbits(62)
+    with open(f"held-{ctx.schedule_key}", "a") as lock:
+        record("begin", ctx, offset=offset)
+        fcntl.fcntl(lock, fcntl.F_OFD_SETLK, FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0))
+        whole_file = FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+        kind, _, holder, _, _ = FLOCK.unpack(fcntl.fcntl(lock, fcntl.F_OFD_GETLK, whole_file))
+        if kind != fcntl.F_UNLCK:
+            record("overlap", ctx, holder=holder)
         yield lock
         record("end", ctx)
 

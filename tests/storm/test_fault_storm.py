@@ -80,6 +80,11 @@ def read_effects(host, kind):
     return [json.loads(line) for line in lines if line.startswith(f'{{"kind": "{kind}"')]
 
 
+def read_overlaps(host):
+    begins = {begin["offset"]: begin for begin in read_effects(host, "begin")}
+    return [each | {"holder": begins[each["holder"]]} for each in read_effects(host, "overlap")]
+
+
 def inject_faults(fleet):
     injector = Injector(fleet, random.Random(SEED))
 
@@ -160,7 +165,7 @@ def find_violations(host, planned, history):
         ],
         "forbidden_overlaps": [
             overlap
-            for overlap in read_effects(host, "overlap")
+            for overlap in read_overlaps(host)
             if not is_within_stated_limit(overlap, history)
         ],
     }

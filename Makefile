@@ -95,7 +95,7 @@ test-windows: $(VENV)/.installed ## the wheel on Windows CPython under Wine; ins
 	$(PYTEST) --tier windows
 
 test-storm: $(VENV)/.installed mysql ## 500 random faults under load
-	$(PYTEST) -n 2 -rA --tier storm
+	$(PYTEST) -rA --tier storm
 
 test-scale: $(VENV)/.installed ## a million runs, the full protocol model, scenarios, API fuzzing and the benchmark scripts
 	DISTCRON_SCALE=1 $(PYTEST) -s --tier scale

@@ -22,7 +22,7 @@ TIME_PAGES = ["/cron/", "/cron/timeline/?zoom=24h", "/cron/calendar/", "/cron/fo
 MOST_BYTES = 90_000  # for an uncached visit, gzipped
 MOST_SCRIPT_BYTES = 14_000  # distcron's own scripts, with comments and uncompressed
 # Counts the colours on each chart's canvas, to check that it was drawn.
-COLOURS = """charts => charts.map((chart) => {
+COLOURS = """() => [...document.querySelectorAll("[data-dc-plot]")].map((chart) => {
   const canvas = chart.querySelector("canvas");
   const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
   return new Set(new Uint32Array(data.buffer)).size;
@@ -98,14 +98,14 @@ def test_charts_are_redrawn_on_refresh_and_theme_change(page: Page, rows: dict[s
     for chart in charts.all():
         chart.locator("canvas").wait_for()
     page.clock.run_for(100)
-    # Read them in one step, because a poll may replace them.
-    assert min(charts.evaluate_all(COLOURS)) > 3
+    # Find and read them in one step, because a poll may replace them.
+    assert min(page.evaluate(COLOURS)) > 3
     light = charts.first.locator(".u-marker").nth(1).evaluate("e => e.style.borderColor")
     Run.objects.filter(pk=rows["running"].pk).update(progress_message="Page 79 of 80")
     page.clock.run_for(6_000)
     page.get_by_text("Page 79 of 80").wait_for()
     page.clock.run_for(100)
-    assert min(charts.evaluate_all(COLOURS)) > 3
+    assert min(page.evaluate(COLOURS)) > 3
     page.emulate_media(color_scheme="dark")
     page.wait_for_function(
         "light => document.querySelectorAll('.u-marker')[1].style.borderColor !== light", arg=light

@@ -164,8 +164,11 @@ def test_a_failover_costs_no_run_and_no_alert(stack, tmp_path, kind, old_primary
     host.wait_for(lambda: hook.paths, "the first ping")
     nodes = host.query("SELECT id, state FROM distcron_node ORDER BY id")
 
-    proxy.target_port = pair.replica.port
+    if connect_by == "host_list":
+        proxy.target_port = pair.replica.port  # only "reports" uses the proxy
     old = pair.fail_over(old_primary)
+    # The guarantee excludes the first runs of a node that reaches the replica before its promotion.
+    proxy.target_port = pair.port
     host.database = pair.url
     last_id = host.runs()[-1]["id"]
     host.write("promoted", "")

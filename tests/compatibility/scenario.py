@@ -157,6 +157,7 @@ def create_history():
     failing.save()
     for key in ("nightly", "command", "staging", "deleted", "recoverable", "interrupted"):
         ctl("run", key)
+    wait_until(lambda: not Run.objects.filter(schedule__key="nightly", finished_at=None))
     ctl("run", "nightly", "--at", "2025-02-20 02:30")
     ctl("backfill", "nightly", "--from", "2025-03-01", "--to", "2025-03-03", "--yes")
     ctl("backfill", "staging", "--from", "2025-03-01", "--to", "2025-03-01", "--yes")

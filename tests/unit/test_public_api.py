@@ -25,7 +25,8 @@ def test_released_names_and_signatures_still_exist():
 
 def test_records_of_the_releases_are_found():
     migrations = {release.commit: len(release.checksums) for release in RELEASES}
-    expected = {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24, "ff2a4ae1": 28, "6404634a": 29}
+    expected = {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24, "ff2a4ae1": 28}
+    expected |= {"6404634a": 29, "72636c4f": 29}
     assert migrations.items() >= expected.items()
 
 

@@ -147,6 +147,28 @@ def compose_test_message(recipient: str, config: Config) -> Message:
         )
 
 
+def compose_node_message(message_id: str, event: dict[str, Any], config: Config) -> Message:
+    """Return the message for a ``node_failed`` or ``node_recovered`` event."""
+    with translation.override(settings.LANGUAGE_CODE):
+        template, details = _("Node %(name)s recovered"), []
+        if event["event"] == "node_failed":
+            template = _("Node %(name)s cannot start")
+            error = "\n".join(map(escape_control_characters, event["error"].splitlines()))
+            advice = _("It runs no jobs, and is restarted until it works. Check its log.")
+            details = [error, advice, _reminder_text(config)]
+        name = _one_line(event["node"])[:_MAX_NAME_LENGTH]
+        line = ChatLine(template=template, name=name, cause=_one_line(event.get("error", "")))
+        return Message(
+            id=message_id,
+            subject=_with_prefix(template % {"name": name}, config),
+            text="\n\n".join([template % {"name": name}, *details]) + "\n",
+            chat=as_slack(line),
+            lines=[line],
+            source=_source(config),
+            events=[event],
+        )
+
+
 class _EventFormatter:
     """Renders one notification as text, as a chat line or as JSON."""
 
@@ -336,15 +358,18 @@ def _source(config: Config) -> str:
 
 def _reminder_note(events: Sequence[_EventFormatter], config: Config) -> Iterator[str]:
     """Yield a note about reminders if any event opens an alert."""
-    if not any(each.event in (*Notification.FAILURE_EVENTS, *Problem) for each in events):
-        return
+    if any(each.event in (*Notification.FAILURE_EVENTS, *Problem) for each in events):
+        yield _reminder_text(config)
+
+
+def _reminder_text(config: Config) -> str:
     hours = config.notify_remind_hours
     message = ngettext(
         "If the problem continues, reminders are sent at most every %d hour.",
         "If the problem continues, reminders are sent at most every %d hours.",
         hours,
     )
-    yield message % hours
+    return message % hours
 
 
 def _link(config: Config, page: str, *args: Any) -> str:

@@ -17,6 +17,7 @@ _TELEGRAM_LIMIT = 4096
 # Keeps a card below Teams' 28 KB even at three bytes per character.
 _TEAMS_LIMIT = 6000
 _PAGERDUTY_SUMMARY_BYTES = 1024
+_RECOVERIES = ("recovered", "node_recovered")
 _PAGERDUTY_SEVERITIES = {"late": "warning", "test": "info"}
 
 
@@ -71,7 +72,7 @@ def _pagerduty(channel: Channel, message: Message) -> Payloads:
     """Yield Events API v2 requests. A test message opens an alert and resolves it at once."""
     for event, line in zip(message.events, message.lines, strict=True):
         alert = {"routing_key": channel.routing_key, "dedup_key": event.get("alert", message.id)}
-        if event["event"] != "recovered":
+        if event["event"] not in _RECOVERIES:
             summary = f"[{message.source}] {chat.as_text(line)}".encode(errors="replace")
             details = {
                 "summary": summary[:_PAGERDUTY_SUMMARY_BYTES].decode(errors="ignore"),
@@ -82,7 +83,7 @@ def _pagerduty(channel: Channel, message: Message) -> Payloads:
             }
             links = [{"href": url} for url in (line.url, event.get("runbook")) if url]
             yield {**alert, "event_action": "trigger", "payload": details, "links": links}
-        if event["event"] in ("recovered", "test"):
+        if event["event"] in (*_RECOVERIES, "test"):
             yield {**alert, "event_action": "resolve"}
 
 

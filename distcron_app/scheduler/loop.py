@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 import signal
 import threading
+from collections.abc import Callable
 from types import FrameType
 
 from django.db import DatabaseError, InterfaceError, close_old_connections
@@ -96,7 +97,7 @@ class Scheduler:
         self._has_backlog = False
         self._housekeeping_seconds = 0.0
 
-    def run(self, watchdog: Watchdog) -> int:
+    def run(self, watchdog: Watchdog, on_ready: Callable[[], None] = lambda: None) -> int:
         """Register, loop until stopped, and return the exit code.
 
         Raise DatabaseError if the node cannot register.
@@ -112,6 +113,7 @@ class Scheduler:
             self._log("started", node=self._session.node_id)
             self._pruner.start()
             self._liveness.ready()
+            on_ready()
             with short_sqlite_waits():
                 return self._loop(watchdog)
         except PoolBroken as error:

@@ -70,8 +70,8 @@ class OneShotScheduler(Scheduler):
         self._progress_at = 0.0
         self._polls_without_progress = 0
 
-    def run(self, watchdog: Watchdog) -> int:
-        code = super().run(watchdog)
+    def run(self, watchdog: Watchdog, on_ready: Callable[[], None] = lambda: None) -> int:
+        code = super().run(watchdog, on_ready)
         if self._has_given_up:
             return EXIT_DEPENDENCY_DOWN
         if watchdog.stop_signals < 2 and not self._health.database_error:

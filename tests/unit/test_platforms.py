@@ -28,7 +28,7 @@ def test_windows_has_every_name_of_posix(model, port):
         if name[0] != "_" and (name.isupper() or inspect.getmodule(value) is module)
     }
     assert names
-    assert names - set(dir(port)) <= {"replace_process"}
+    assert names - set(dir(port)) <= {"replace_process", "scratch_file", "PID_VARIABLES"}
 
 
 @pytest.mark.parametrize("name", ["a.bat", "a.CMD", "a.bat. ", "a.bat/", r"a.bat\x\.."])

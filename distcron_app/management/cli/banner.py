@@ -69,6 +69,7 @@ def print_banner(
     if isinstance(console, JsonConsole):
         console(
             "ready",
+            settings=settings.SETTINGS_MODULE,
             database=connection.vendor,
             locks=locks,
             schedules=counts,

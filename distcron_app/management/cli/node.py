@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import io
 import os
 import platform
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, TextIO, cast
 
 import django
@@ -51,6 +52,9 @@ from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.scheduler.workers.startup import start_workers
 from distcron_app.transfer.sync import sync_after_migrate
 
+# Far more than an alert shows, so that the cut cannot expose half of a secret.
+_MAX_ERROR_LENGTH = 16_000
+
 
 def run(
     config: Config,
@@ -69,6 +73,8 @@ def run(
             f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
             f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
         )
+        if settings.SETTINGS_MODULE:
+            console.write_line("  " + _("settings: %s") % settings.SETTINGS_MODULE)
     pool_class = FreshPool if config.worker_start_method == "fresh" else ProcessPool
     pool = pool_class(
         processes=config.processes,
@@ -95,6 +101,20 @@ def run(
             pool.kill()
         close_backends()
     return code
+
+
+@contextlib.contextmanager
+def errors_reported(parent_pipe: int | None) -> Iterator[None]:
+    """Pass the error that ends the node to its parent, which may have to send an alert."""
+    try:
+        yield
+    except BaseException as error:
+        text = str(error)
+        if not isinstance(error, CommandError | SystemExit):
+            text = f"{type(error).__name__}: {text}"
+        if not text.isdigit():
+            system.report_to_parent(parent_pipe, error=text[:_MAX_ERROR_LENGTH])
+        raise
 
 
 def is_quiet(options: dict[str, Any]) -> bool:
@@ -155,7 +175,7 @@ def _run_loop(
             find_level=lambda name: get_level(name, config=config),
             log=console,
             clock=Clock(),
-        ).run(watchdog)
+        ).run(watchdog, lambda: system.report_to_parent(options.get("parent_pipe"), ready=True))
     except (DatabaseError, InterfaceError) as error:
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)

@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 _DISMISSED = b"dismissed"
 _IGNORED_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP")
@@ -20,10 +20,10 @@ _IGNORED_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP")
 class CommandWatchdog:
     """The holder's side. Start the command with ``environment``, then call ``watch()``."""
 
-    def __init__(self) -> None:
+    def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
         # Identifies the command's processes on Linux even after they have daemonized.
         marker = f"DISTCRON_LOCKED_{os.urandom(8).hex()}"
-        self.environment = {**os.environ, marker: "1"}
+        self.environment = {**environment, marker: "1"}
         self._process = subprocess.Popen(  # noqa: S603
             [sys.executable, "-I", "-S", __file__, f"{marker}=1"],
             stdin=subprocess.PIPE,

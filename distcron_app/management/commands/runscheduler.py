@@ -7,6 +7,7 @@ import atexit
 import contextlib
 import dataclasses
 import io
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, clean_queues, consistency_errors, get_config
+from distcron_app.conf.config import get_valid_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
@@ -28,10 +30,11 @@ from distcron_app.stop_signals import exit_on_stop_signals
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:
     from distcron_app.management.cli import arguments, node
-    from distcron_app.management.parent import launch, lifeline, sources
+    from distcron_app.management.parent import alert_sender, launch, lifeline, sources
 else:
     arguments = deferred("distcron_app.management.cli.arguments")
     node = deferred("distcron_app.management.cli.node")
+    alert_sender = deferred("distcron_app.management.parent.alert_sender")
     launch = deferred("distcron_app.management.parent.launch")
     lifeline = deferred("distcron_app.management.parent.lifeline")
     sources = deferred("distcron_app.management.parent.sources")
@@ -62,20 +65,16 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Start a node, or a worker: spawned workers repeat their node's command line."""
         run_if_worker()
+        if os.environ.pop(lifeline.ALERT_VARIABLE, ""):
+            raise SystemExit(alert_sender.send_from_project())
         native.use_utf8_output()
         self._from_command_line = True
         super().run_from_argv(argv)
 
-    def create_parser(self, prog_name: str, subcommand: str, **kwargs: Any) -> CommandParser:
-        return super().create_parser(
-            prog_name,
-            subcommand,
-            epilog=_epilog(),
-            formatter_class=argparse.RawDescriptionHelpFormatter,
-            **kwargs,
-        )
-
     def add_arguments(self, parser: CommandParser) -> None:
+        # Not in create_parser(): django-configurations replaces it with one without keywords.
+        parser.epilog = _epilog()
+        parser.formatter_class = argparse.RawDescriptionHelpFormatter
         parser.description = _(
             "Start a scheduler node, which claims due runs and executes their jobs."
         )
@@ -150,10 +149,11 @@ class Command(BaseCommand):
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
         self._is_quiet = node.is_quiet(options)
-        if IS_POSIX and self._writes_to_standard_streams(options):
-            with self._relayed_log(options):
-                return super().execute(*args, **options)
-        return super().execute(*args, **options)
+        with contextlib.ExitStack() as stack:
+            if IS_POSIX and self._writes_to_standard_streams(options):
+                stack.enter_context(self._relayed_log(options))
+            stack.enter_context(node.errors_reported(options["parent_pipe"]))
+            return super().execute(*args, **options)
 
     def check(self, *args: Any, **options: Any) -> None:
         """Run the system checks. An invalid schedule defined in code is only a warning."""
@@ -200,12 +200,12 @@ class Command(BaseCommand):
             server = launch.parse_server(options["servers"])
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
-        name = options["name"] or ""
         # Invalid options are refused here. Invalid settings stop only the node.
         with contextlib.suppress(ConfigurationError):
-            name = _config(options).label
+            _config(options)
+        config = _with_options(get_valid_config(), options)
         watcher = self._watch_sources() if options["reload"] else None
-        return launch.run_site(server, watcher, as_json=options["log"] == "json", node_name=name)
+        return launch.run_site(server, config, watcher, as_json=options["log"] == "json")
 
     def _watch_sources(self) -> sources.SourceWatcher:
         return sources.SourceWatcher(lambda text: self.stderr.write(text, str))
@@ -285,6 +285,14 @@ def _epilog() -> str:
 
 
 def _config(options: dict[str, Any]) -> Config:
+    config = _with_options(get_config(), options)
+    for error in consistency_errors(config):
+        # This node's options may conflict with settings that are valid for other nodes.
+        raise CommandError(str(error), returncode=EXIT_USAGE)
+    return config
+
+
+def _with_options(config: Config, options: dict[str, Any]) -> Config:
     overrides = {
         "processes": options["processes"],
         "threads": options["threads"],
@@ -295,10 +303,6 @@ def _config(options: dict[str, Any]) -> Config:
     }
     if options.get("reload") and options["drain_seconds"] is None:
         overrides["drain_seconds"] = _RELOAD_DRAIN_SECONDS
-    config = dataclasses.replace(
-        get_config(), **{key: value for key, value in overrides.items() if value is not None}
+    return dataclasses.replace(
+        config, **{key: value for key, value in overrides.items() if value is not None}
     )
-    for error in consistency_errors(config):
-        # This node's options may conflict with settings that are valid for other nodes.
-        raise CommandError(str(error), returncode=EXIT_USAGE)
-    return config

@@ -1,7 +1,7 @@
 """The parent process of ``runscheduler --reload`` and ``--with``, whose child is the node.
 
-Only ``launch`` and ``sources`` may import Django; see ``slim``. ``system`` has the calls that
-differ between POSIX and Windows.
+Only ``launch``, ``sources`` and ``alert_sender`` may import Django; see ``slim``. ``system`` has
+the calls that differ between POSIX and Windows.
 """
 
 from typing import TYPE_CHECKING

@@ -2,26 +2,33 @@
 
 from __future__ import annotations
 
-import dataclasses
-import json
 import os
+import pickle
 import re
 import shutil
-import sys
+import sysconfig
 from collections.abc import Sequence
 
+from django.conf import settings
 from django.db import connections
 from django.utils.translation import gettext as _
 
+from distcron_app.conf import Config
 from distcron_app.management.parent import posix, slim
+from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
-from distcron_app.management.parent.site_loop import SiteParent
+from distcron_app.management.parent.service import SERVER_ONLY_VARIABLES
+from distcron_app.management.parent.site_loop import Site, SiteParent
 from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
+from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
+# They select the settings, which the server shares with the node. The second is from
+# django-configurations.
+_SETTINGS_VARIABLES = ("DJANGO_SETTINGS_MODULE", "DJANGO_CONFIGURATION")
 
 
 def parse_server(commands: Sequence[str]) -> list[str]:
@@ -36,6 +43,9 @@ def parse_server(commands: Sequence[str]) -> list[str]:
         message = _('%(text)r needs a shell. Use "%(shell)s", or quote it to pass it as text.')
         raise ValueError(message % {"text": syntax[0], "shell": native.SHELL_EXAMPLE})
     if not shutil.which(words[0]):
+        # A process manager does not activate the virtualenv.
+        if program := shutil.which(words[0], path=sysconfig.get_path("scripts")):
+            return [program, *words[1:]]
         message = _("%r was not found or is not executable. Install it, or give its full path.")
         if words[0] in ("manage.py", "runserver"):
             message = _('%r is not a program. Use "python manage.py runserver".')
@@ -45,35 +55,70 @@ def parse_server(commands: Sequence[str]) -> list[str]:
 
 def run_reloader(sources: SourceWatcher) -> int:
     """Be the parent of a node alone, and return the exit code."""
-    return Parent(_node_command(), sources).run()
+    return Parent(original_invocation(), sources).run()
 
 
 def run_site(
-    server: list[str], sources: SourceWatcher | None, *, as_json: bool, node_name: str
+    server: list[str], config: Config, sources: SourceWatcher | None, *, as_json: bool
 ) -> int:
     """Be the parent of a node and a server. Without ``sources``, this replaces the process."""
     connections.close_all()
-    log = ParentLog(messages=_messages(), as_json=as_json, node_name=node_name)
-    if sources or not IS_POSIX:  # Windows cannot replace a process
-        return SiteParent(_node_command(), server, log=log, sources=sources).run()
-    request = json.dumps({"server": server, "log": dataclasses.asdict(log)})
-    python, *arguments = _node_command()
+    log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label)
+    if settings.DEBUG and not sources:
+        log("warning", "debug_enabled", settings=settings.SETTINGS_MODULE)
+    node = original_invocation()
+    for name in SERVER_ONLY_VARIABLES:
+        node.environment.pop(name, None)
+    is_slim = IS_POSIX and not sources  # Windows cannot replace a process
+    site = Site(
+        node=node,
+        server=Invocation(server, _server_environment()),
+        drain_seconds=config.drain_seconds,
+        log=log,
+        alarm=plan_alarm(config, node, log) if is_slim and config.notify else None,
+    )
+    if not is_slim:
+        return SiteParent(site, sources).run()
+    request = posix.scratch_file(pickle.dumps(site))
+    os.set_inheritable(request.fileno(), True)
+    python, *arguments = node.arguments
     # -S leaves out what sitecustomize and .pth files load, such as a tracing agent.
     command = [python, "-S", "-P", slim.__file__, *arguments]
-    posix.replace_process(command, {**os.environ, slim.VARIABLE: request})
+    posix.replace_process(command, {**os.environ, slim.VARIABLE: str(request.fileno())})
 
 
-def _node_command() -> list[str]:
-    """Repeat this command line, because projects put set-up code in ``manage.py``."""
-    return [sys.executable, *sys.orig_argv[1:]]
+def _server_environment() -> dict[str, str]:
+    """Undo what loading has removed or changed, because the server loads the settings again.
+
+    Added variables stay: some projects read their ``.env`` file only in ``manage.py``.
+    """
+    # Without it, uWSGI 2.0 reloads on SIGTERM. A variable also reaches it behind a script.
+    environment = {"UWSGI_DIE_ON_TERM": "1", **os.environ, **original_environment()}
+    for name in _SETTINGS_VARIABLES:
+        if name in os.environ:
+            environment[name] = os.environ[name]
+    return environment
 
 
 def _messages() -> dict[str, str]:
     return {
+        "alert_not_sent": _("cannot send the node's alert to %(recipient)s: %(cause)s"),
+        "debug_enabled": _(
+            "the site runs with DEBUG on, from %(settings)s; "
+            "in production, set DJANGO_SETTINGS_MODULE or pass --settings"
+        ),
         "node_restarting": _("the node exited with code %(code)d; restarting it in %(seconds)d s"),
         "node_not_started": _("cannot start the node: %(cause)s; retrying in %(seconds)d s"),
         "node_stopped": _("the node was drained, and stays stopped until this command restarts"),
         "server_exited": _("the server exited with code %(code)d; draining the node"),
         "server_not_started": _("cannot start the server: %(cause)s; check the program's #! line"),
+        "server_not_stopping": _(
+            "the server is still running %(seconds)d s after SIGTERM; "
+            "send a second stop signal to kill it"
+        ),
         "server_restarting": _("the server exited on SIGHUP; restarting it"),
+        "signal_unhandled": _("ignored %(signal)s, because the server has no handler for it"),
+        "upgrade_refused": _(
+            "ignored SIGUSR2, because the server cannot be replaced in place; restart this command"
+        ),
     }

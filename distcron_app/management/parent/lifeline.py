@@ -1,13 +1,16 @@
-"""Tells a node that it has a parent. The value is the argument of ``system.stop_with_parent``."""
+"""The variables that tell a process why a parent has repeated the command line."""
 
 from __future__ import annotations
 
-import os
+from distcron_app.platforms.origin import take_variable
 
+# For a node: the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
 VARIABLE = "DISTCRON_RELOADER_PIPE"
+# For the process that only sends the node's alert.
+ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
 
 
 def take() -> int | None:
     """Return the value if a parent has started this process, and hide it from the node's jobs."""
-    pipe = os.environ.pop(VARIABLE, "")
+    pipe = take_variable(VARIABLE)
     return int(pipe) if pipe else None

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import queue
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
+from distcron_app.platforms.origin import Invocation
 
 if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher
@@ -20,13 +21,13 @@ _POLL_SECONDS = 0.5
 class Parent:
     """The parent of one node at a time. ``SiteParent`` adds a server."""
 
-    def __init__(self, node_command: Sequence[str], sources: SourceWatcher | None) -> None:
+    def __init__(self, node_command: Invocation, sources: SourceWatcher | None) -> None:
         self._node_command = node_command
         self._sources = sources
         self._clock = Clock()
         # Unlike an Event, it is safe to use in a signal handler.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self._node: system.Child | None = None
+        self._node: system.Node | None = None
         self._node_code = 0
         self._start_at = self._clock.monotonic()
         self._is_node_draining = False
@@ -39,13 +40,17 @@ class Parent:
                 system.wait(self._wakeups, _POLL_SECONDS)
         return self._exit_code()
 
+    @property
+    def _is_node_ready(self) -> bool:
+        return bool(self._node and self._node.report().get("ready"))
+
     def _handlers(self) -> dict[str, Callable[[int, Any], None]]:
         # Handlers forward at once: a node that was also signalled directly would take a late
         # copy for a second request.
         return {
             "SIGTERM": self._on_stop_signal,
             "SIGINT": self._on_stop_signal,
-            "SIGUSR1": self._forward,
+            "SIGUSR1": self._on_status_signal,
             "SIGCHLD": lambda _signum, _frame: self._wakeups.put(None),
         }
 
@@ -57,10 +62,11 @@ class Parent:
     def _tend_node(self) -> bool:
         """Start, stop or restart the node. Return False once it has stopped with the parent."""
         if self._node and self._node.code is not None:
-            self._node_code = self._node.code
+            self._node_code, report = self._node.code, self._node.report()
+            self._node.close()
             self._node = None
             if not (self._is_stopping or self._is_node_draining):
-                self._on_node_exit(self._node_code)
+                self._on_node_exit(self._node_code, report)
         if self._is_stopping:
             self._drain_node()
             return self._node is not None
@@ -76,14 +82,14 @@ class Parent:
             self._sources.reset()
         self._start_at = math.inf
         self._is_node_draining = False
-        self._node = system.start_node(self._node_command)
+        self._node = system.Node(self._node_command)
 
     def _drain_node(self) -> None:
         if self._node and not self._is_node_draining:
             self._is_node_draining = True
             self._node.send(signal.SIGTERM)
 
-    def _on_node_exit(self, code: int) -> None:
+    def _on_node_exit(self, code: int, report: dict[str, Any]) -> None:
         """React to an exit that the parent did not ask for."""
         if code and self._sources:
             self._sources.report_failure(code)
@@ -94,6 +100,10 @@ class Parent:
         self._is_stopping = True
         self._is_node_draining = self._node is not None
         self._forward(signum, frame)
+
+    def _on_status_signal(self, signum: int, frame: object) -> None:
+        if self._is_node_ready:  # it would kill a node that is still loading
+            self._forward(signum, frame)
 
     def _forward(self, signum: int, frame: object) -> None:
         if self._node:

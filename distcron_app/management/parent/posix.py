@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import json
 import os
 import queue
 import select
 import signal
+import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NoReturn
+from typing import Any, BinaryIO, NoReturn
 
 from distcron_app.clock import Clock
 from distcron_app.management.cli.watchdog import CommandWatchdog
 from distcron_app.management.parent import lifeline
+from distcron_app.management.parent.service import PID_VARIABLES
+from distcron_app.platforms import native, signals_named
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.worker_signals import stop_signals
 
 # For processes that outlive the server, such as the child of a shell. gunicorn waits as long.
@@ -60,25 +65,59 @@ class Child:
         self.send_to_group(signal.SIGKILL)
 
 
-class Server(Child):
-    """Keeps the parent's standard streams. A watchdog kills its processes if the parent dies."""
+class Node(Child):
+    """Has a link to the parent, through which it reports and learns that the parent has died."""
 
-    def __init__(self, command: Sequence[str]) -> None:
-        self._is_asked_to_stop = False
+    def __init__(self, command: Invocation) -> None:
+        self._link, theirs = socket.socketpair()
+        self._link.setblocking(False)
+        self._received = b""
+        with theirs:
+            theirs.setblocking(True)  # whatever socket.setdefaulttimeout() says
+            env = {**command.environment, lifeline.VARIABLE: str(theirs.fileno())}
+            fds = [theirs.fileno()]
+            super().__init__(command.arguments, env=env, cwd=command.directory, pass_fds=fds)
+
+    def report(self) -> dict[str, Any]:
+        """Return the fields that the node has passed to ``report_to_parent()`` so far."""
+        with contextlib.suppress(OSError):
+            while data := self._link.recv(65536):
+                self._received += data
+        fields: dict[str, Any] = {}
+        for line in self._received.split(b"\n")[:-1]:
+            fields |= json.loads(line)
+        return fields
+
+    def close(self) -> None:
+        self._link.close()
+
+
+class Server(Child):
+    """Has the descriptors that the command inherited. A watchdog kills it if the parent dies."""
+
+    def __init__(self, command: Invocation) -> None:
         self._leftover_deadline: float | None = None
-        self._watchdog = CommandWatchdog()
+        self._watchdog = CommandWatchdog(command.environment)
+        set_up = functools.partial(_enter_environment, self._watchdog.environment, os.getpid())
         try:
-            super().__init__(command, env=self._watchdog.environment)
+            super().__init__(command.arguments, close_fds=False, preexec_fn=set_up)
         except OSError:
             self._watchdog.close()
             raise
         self._watchdog.watch(self.process.pid)
 
     def stop(self) -> None:
-        """Ask the server, once, to finish its requests. It stops its own workers."""
-        if not self._is_asked_to_stop:
-            self._is_asked_to_stop = True
-            self.send(signal.SIGTERM)
+        """Ask the server to finish its requests. It stops its own workers."""
+        self.send(signal.SIGTERM)
+
+    def send_if_handled(self, signum: int) -> bool:
+        """Send a signal unless it might kill or suspend the server, and return whether it was."""
+        with contextlib.suppress(OSError), open(f"/proc/{self.process.pid}/status", "rb") as status:
+            for line in status:
+                if line.startswith(b"SigCgt:") and int(line.split()[1], 16) >> (signum - 1) & 1:
+                    self.send(signum)
+                    return True
+        return False
 
     def clean_up(self) -> bool:
         """Stop what an exited server has left running; return whether all of it is gone."""
@@ -92,16 +131,19 @@ class Server(Child):
         return True
 
 
-def start_node(command: Sequence[str]) -> Child:
-    pipe = _lifeline_pipe()
-    return Child(command, env={**os.environ, lifeline.VARIABLE: str(pipe)}, pass_fds=[pipe])
+def report_to_parent(pipe: int | None, **fields: object) -> None:
+    """Tell this node's parent, if it has one, that it is ``ready``, or its ``error``."""
+    if pipe is not None:
+        with contextlib.suppress(OSError):
+            os.write(pipe, json.dumps(fields).encode() + b"\n")
 
 
 def stop_with_parent(pipe: int) -> None:
     """Drain this node when its parent ends. This starts a thread, so fork the workers first."""
 
     def watch() -> None:
-        os.read(pipe, 1)
+        with contextlib.suppress(ConnectionResetError):  # it has left a report unread
+            os.read(pipe, 1)
         os.kill(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=watch, name="parent", daemon=True).start()
@@ -121,6 +163,20 @@ def reap(children: Iterable[Child]) -> None:
             pid, status = ended
             if pid in processes:
                 processes[pid].returncode = os.waitstatus_to_exitcode(status)
+
+
+def scratch_file(data: bytes) -> BinaryIO:
+    """Return a file without a name, to read ``data`` from. On Linux, it needs no writable disk."""
+    file: BinaryIO
+    if sys.platform == "linux":
+        file = open(os.memfd_create("distcron"), "r+b")  # noqa: SIM115
+    else:
+        import tempfile  # It would enlarge the parent.
+
+        file = tempfile.TemporaryFile()  # noqa: SIM115
+    file.write(data)
+    file.seek(0)
+    return file
 
 
 def replace_process(command: list[str], environment: Mapping[str, str]) -> NoReturn:
@@ -167,21 +223,24 @@ def terminal_restored() -> Iterator[None]:
 
 def print_if_possible(line: str) -> None:
     """Write a short line to standard output, or drop it if the stream is full or closed."""
-    with contextlib.suppress(OSError):
+    # A terminal can answer a background write with SIGTTOU, which would be passed on.
+    with contextlib.suppress(OSError), native.signals_blocked([signal.SIGTTOU]):
         _readable, writable, _broken = select.select([], [1], [], 0)
         if writable:
             os.write(1, f"{line}\n".encode(sys.stdout.encoding, "replace"))
 
 
-@functools.cache
-def _lifeline_pipe() -> int:
-    """Return the end for the nodes. The other end stays open for as long as this process lives."""
-    pipe, _write_end = os.pipe()
-    return pipe
+def _enter_environment(environment: Mapping[str, str], parent: int) -> None:
+    """Run between fork and exec, the first moment at which the server's pid is known."""
+    os.environ.update(environment)
+    os.environ.pop("LISTEN_PIDFDID", None)  # an optional second check of LISTEN_PID
+    for name in PID_VARIABLES:
+        if environment.get(name) == str(parent):
+            os.environ[name] = str(os.getpid())
 
 
 def _held_signals() -> set[signal.Signals]:
-    return {*stop_signals(), signal.SIGUSR1}
+    return stop_signals() | signals_named("SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGTTIN", "SIGTTOU")
 
 
 def _is_in_foreground() -> bool:

@@ -5,12 +5,13 @@ Its arguments are the node's, so that ``ps`` still shows the command.
 
 from __future__ import annotations
 
-import json
 import os
+import pickle
 import sys
 from pathlib import Path
 from types import ModuleType
 
+# Holds the descriptor of a pickled ``Site``, which has secrets and can be too large for a variable.
 VARIABLE = "DISTCRON_PARENT"
 
 
@@ -20,12 +21,11 @@ def _main() -> int:
         sys.modules[name] = package = ModuleType(name)
         package.__path__ = [str(Path(__file__).parents[3].joinpath(*name.split(".")))]
 
-    from distcron_app.management.parent.log import ParentLog
     from distcron_app.management.parent.site_loop import SiteParent
 
-    request = json.loads(os.environ.pop(VARIABLE))
-    node_command = [sys.executable, *sys.argv[1:]]
-    return SiteParent(node_command, request["server"], log=ParentLog(**request["log"])).run()
+    with open(int(os.environ.pop(VARIABLE)), "rb") as file:
+        site = pickle.load(file)  # noqa: S301 - written by this process, before the exec
+    return SiteParent(site).run()
 
 
 if __name__ == "__main__":

@@ -7,18 +7,18 @@ Both are killed if the parent dies.
 from __future__ import annotations
 
 import contextlib
-import os
 import queue
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from distcron_app.management.parent import lifeline
 from distcron_app.platforms import signals_named
+from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.windows import Interrupt, ProcessTree
 from distcron_app.stop_signals import EXIT_INTERRUPTED
 
@@ -35,10 +35,11 @@ class Child(ProcessTree):
 
 
 class Server(Child):
-    def __init__(self, command: Sequence[str]) -> None:
+    def __init__(self, command: Invocation) -> None:
+        program, *arguments = command.arguments
         # Windows would look beside the base interpreter first, and so leave the virtualenv.
-        program = shutil.which(command[0]) or command[0]
-        super().__init__([program, *command[1:]], gets_ctrl_c=True, stdout=1, stderr=2)
+        argv = [shutil.which(program) or program, *arguments]
+        super().__init__(argv, gets_ctrl_c=True, env=command.environment, stdout=1, stderr=2)
 
     def stop(self) -> None:
         """Do nothing: it has had the same Ctrl-C."""
@@ -48,19 +49,32 @@ class Server(Child):
         return True
 
 
-class _Node(Child):
-    def __init__(self, command: Sequence[str]) -> None:
+class Node(Child):
+    def __init__(self, command: Invocation) -> None:
         self._interrupt = Interrupt()
-        env = {**os.environ, lifeline.VARIABLE: str(self._interrupt.handle)}
+        env = {**command.environment, lifeline.VARIABLE: str(self._interrupt.handle)}
         super().__init__(
-            command, handles=[self._interrupt.handle], env=env, stdin=subprocess.DEVNULL
+            command.arguments,
+            handles=[self._interrupt.handle],
+            env=env,
+            cwd=command.directory,
+            stdin=subprocess.DEVNULL,
         )
 
     def send(self, signum: int) -> None:
         self._interrupt.send()
 
+    def report(self) -> dict[str, Any]:
+        return {}
 
-start_node = _Node
+    def close(self) -> None:
+        """Do nothing: there is no link."""
+
+
+def report_to_parent(pipe: int | None, **fields: object) -> None:
+    """Do nothing: the parent only signals the node."""
+
+
 stop_with_parent = Interrupt.listen
 terminal_restored = contextlib.nullcontext
 

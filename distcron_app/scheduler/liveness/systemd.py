@@ -14,43 +14,43 @@ from pathlib import Path
 
 from distcron_app.clock import Clock
 
+NOTIFY_VARIABLE = "NOTIFY_SOCKET"
 _INTERVAL_SECONDS = 1.0
+
+
+def notify(address: str, *lines: str) -> None:
+    """Send one message to systemd's socket, if there is one. Never blocks or raises."""
+    if not address:
+        return
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+        channel.setblocking(False)
+        # "@" stands for the null byte that starts the name of an abstract socket.
+        name = f"\0{address[1:]}" if address.startswith("@") else address
+        channel.sendto("\n".join(lines).encode(), name)
 
 
 class LivenessNotifier:
     """Uses the socket and the file if the environment names them. Never raises."""
 
     def __init__(self, clock: Clock) -> None:
-        address = os.environ.get("NOTIFY_SOCKET", "")
-        # "@" stands for the null byte that starts the name of an abstract socket.
-        self._address = f"\0{address[1:]}" if address.startswith("@") else address
+        self._address = os.environ.get(NOTIFY_VARIABLE, "")
         self._file = os.environ.get("DISTCRON_ALIVE_FILE", "")
         self._clock = clock
         self._alive_at = -math.inf
 
     def ready(self) -> None:
-        self._notify("READY=1")
+        notify(self._address, "READY=1")
 
     def alive(self, status: str) -> None:
         """Reset systemd's watchdog and set the text of ``systemctl status``. Rate-limited."""
         now = self._clock.monotonic()
         if (self._address or self._file) and now - self._alive_at >= _INTERVAL_SECONDS:
             self._alive_at = now
-            self._notify("WATCHDOG=1", f"STATUS={status}")
+            notify(self._address, "WATCHDOG=1", f"STATUS={status}")
             self._touch()
 
     def stopping(self) -> None:
-        self._notify("STOPPING=1")
-
-    def _notify(self, *lines: str) -> None:
-        if not self._address:
-            return
-        with (
-            contextlib.suppress(OSError),
-            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel,
-        ):
-            channel.setblocking(False)
-            channel.sendto("\n".join(lines).encode(), self._address)
+        notify(self._address, "STOPPING=1")
 
     def _touch(self) -> None:
         if self._file:

@@ -8,10 +8,10 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from distcron_app.jobs.output import capture
+from distcron_app.platforms.origin import Invocation
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import forking
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
@@ -61,11 +61,7 @@ def fork_server(main: WorkerMain) -> ForkServerClient:
 
 
 def spawn_server(
-    command: Sequence[str],
-    options: Any,
-    *,
-    keeps_errors: bool = False,
-    environment: Mapping[str, str] = os.environ,
+    command: Invocation, options: Any, *, keeps_errors: bool = False
 ) -> ForkServerClient:
     """Start a fork server whose workers execute ``command``.
 
@@ -74,9 +70,10 @@ def spawn_server(
     ours, theirs = _control_sockets()
     with theirs:
         theirs.set_inheritable(True)
-        request = json.dumps([theirs.fileno(), command, options, keeps_errors])
+        worker = [command.arguments, command.directory, options]
+        request = json.dumps([theirs.fileno(), *worker, keeps_errors])
         arguments = [*python_command(Server.__module__, "serve_spawned", _EMPTY_PACKAGES), request]
-        return ForkServerClient(os.posix_spawn(arguments[0], arguments, environment), ours)
+        return ForkServerClient(os.posix_spawn(arguments[0], arguments, command.environment), ours)
 
 
 def python_command(module: str, function: str, prelude: str = "") -> list[str]:

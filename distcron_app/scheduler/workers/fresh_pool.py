@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import functools
-import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -16,6 +15,7 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.platforms import IS_POSIX
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
 from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
@@ -30,10 +30,10 @@ class FreshPool(ProcessPool):
     The worker learns of the run only when it is ready. Until then, the run can be taken back.
     """
 
-    def start_spawned(self, command: Sequence[str]) -> None:
+    def start_spawned(self, command: Invocation) -> None:
         options = self._options._replace(is_fresh=True).to_json()
         launch = functools.partial(spawn_server, keeps_errors=True) if IS_POSIX else WindowsLauncher
-        server = launch(command, options, environment=UNBUFFERED | os.environ)
+        server = launch(command._replace(environment=UNBUFFERED | command.environment), options)
         self._connect(server, is_spawning=True)
 
     @property

@@ -24,6 +24,7 @@ from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
 from distcron_app.platforms import SIGKILL, native
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
@@ -136,7 +137,7 @@ class ProcessPool:
         self._connect(fork_server(main), is_spawning=False)
 
     @_synchronized
-    def start_spawned(self, command: Sequence[str]) -> None:
+    def start_spawned(self, command: Invocation) -> None:
         """Start each worker by executing ``command``, and wait until the first ones are ready.
 
         Raise PoolBroken if they are not; the pool can then be started again.

@@ -38,11 +38,13 @@ SPAWN_VARIABLE = "DISTCRON_SPAWNED_WORKER"
 
 
 def serve_spawned() -> None:
-    descriptor, command, options, keeps_errors = json.loads(sys.argv[1])
+    descriptor, command, directory, options, keeps_errors = json.loads(sys.argv[1])
 
     def execute(kind: WorkerKind, link: socket.socket) -> None:
         link.set_inheritable(True)
         os.environ[SPAWN_VARIABLE] = json.dumps([kind, link.fileno(), options])
+        if directory:
+            os.chdir(directory)
         os.execv(command[0], command)  # noqa: S606
 
     run_and_exit(Server(socket.socket(fileno=descriptor), execute, keeps_errors=keeps_errors).serve)

@@ -13,6 +13,7 @@ from django.conf import settings
 
 from distcron_app.lazy import preload
 from distcron_app.platforms import IS_POSIX, native
+from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
 from distcron_app.scheduler.workers.forkserver import python_command
 from distcron_app.scheduler.workers.fresh_worker import FreshWorker
@@ -21,16 +22,17 @@ from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.worker import SharedWorker, WorkerOptions
 
 
-def worker_command(*, from_command_line: bool) -> list[str] | None:
-    """Return the command line of a worker, or None if a new process cannot find the settings.
+def worker_command(*, from_command_line: bool) -> Invocation | None:
+    """Return how to start a worker, or None if a new process cannot find the settings.
 
-    The node's own command line is repeated, because projects put set-up code in ``manage.py``.
-    A script that uses ``call_command()`` may do other work too, so it is not run again.
+    A worker starts as the node did. A script that uses ``call_command()`` may do other work too,
+    so it is not run again, and its workers need the variables that it has set.
     """
     if from_command_line and "runscheduler" in sys.orig_argv:
-        return [sys.executable, *sys.orig_argv[1:]]
+        return original_invocation()
     if settings.SETTINGS_MODULE:
-        return python_command(__name__, "_set_up_and_run")
+        arguments = python_command(__name__, "_set_up_and_run")
+        return Invocation(arguments, original_environment() | os.environ)
     return None
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from django.utils.translation import gettext as _
 
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.forking import close_connections, evident_hazards, fork_hazards
 from distcron_app.scheduler.workers.pool import ProcessPool
@@ -31,7 +32,7 @@ def find_hazards(method: str) -> list[str]:
 def start_workers(
     pool: ProcessPool,
     method: str,
-    command: Sequence[str] | None,
+    command: Invocation | None,
     before_spawn: Callable[[], None] = lambda: None,
 ) -> Started:
     """Start ``pool`` according to ``WORKER_START_METHOD``; ``command`` spawns one worker.

@@ -14,7 +14,6 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -25,6 +24,7 @@ from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
 from distcron_app.platforms import SIGKILL, windows
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.error_pipes import TAIL_BYTES, tail_text
 from distcron_app.scheduler.workers.events import PoolBroken
 from distcron_app.scheduler.workers.forkserver import join_threads
@@ -40,10 +40,8 @@ _LAST_READ_SECONDS = 2.0
 class WindowsLauncher:
     """Takes the place of the fork server, with the same requests and messages."""
 
-    def __init__(
-        self, command: Sequence[str], options: Any, *, environment: Mapping[str, str]
-    ) -> None:
-        self._command, self._options, self._environment = command, options, environment
+    def __init__(self, command: Invocation, options: Any) -> None:
+        self._command, self._options = command, options
         self._workers: dict[int, _WorkerProcess] = {}
         self._reported: list[_WorkerProcess] = []
         self._messages: collections.deque[dict[str, Any]] = collections.deque()
@@ -55,7 +53,7 @@ class WindowsLauncher:
 
     def spawn(self, kind: WorkerKind) -> socket.socket:
         try:
-            worker = _WorkerProcess(self._command, kind, self._options, self._environment)
+            worker = _WorkerProcess(self._command, kind, self._options)
         except OSError as error:
             raise PoolBroken(f"Cannot start a worker process: {error}") from error
         self._workers[worker.pid] = worker
@@ -91,9 +89,7 @@ class WindowsLauncher:
 
 
 class _WorkerProcess(windows.ProcessTree):
-    def __init__(
-        self, command: Sequence[str], kind: WorkerKind, options: Any, env: Mapping[str, str]
-    ) -> None:
+    def __init__(self, command: Invocation, kind: WorkerKind, options: Any) -> None:
         # The node keeps both ends. Otherwise, the worker's exit would reset the connection, and
         # Windows would discard the messages that the node has not read yet.
         self.ours, self.theirs = windows.socket_pair()
@@ -106,9 +102,10 @@ class _WorkerProcess(windows.ProcessTree):
             _INTERRUPT_VARIABLE: str(self._interrupt.handle),
         }
         super().__init__(
-            command,
+            command.arguments,
+            cwd=command.directory,
             handles=[*self._offer.handles, self._interrupt.handle],
-            env={**env, **windows.UTF8_OUTPUT, **request},
+            env={**command.environment, **windows.UTF8_OUTPUT, **request},
             bufsize=0,
             stdin=subprocess.DEVNULL,
             # Not the console: Python's streams for it break when their descriptors are captured.

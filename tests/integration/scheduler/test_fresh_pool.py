@@ -1,9 +1,11 @@
 """A fresh node's pool, with programs in the place of a project that does not load."""
 
+import os
 import sys
 
 import pytest
 
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
 from tests.integration.scheduler.pools import assignment, collect, outcome_of
 
@@ -14,7 +16,7 @@ pytestmark = pytest.mark.tier("ci")
 def start(request):
     def start_run(code):
         pool = FreshPool(processes=1, threads=1, output_limit_bytes=1000)
-        pool.start_spawned([sys.executable, "-I", "-c", code])
+        pool.start_spawned(Invocation([sys.executable, "-I", "-c", code], dict(os.environ)))
         request.addfinalizer(pool.kill)
         pool.submit([assignment(1, password="hunter2-secret")])
         return pool

@@ -24,6 +24,7 @@ from django.test import override_settings
 
 from distcron_app.jobs.context import ParentRun
 from distcron_app.jobs.execution.runner import Assignment
+from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers import (
     Died,
     Ended,
@@ -748,7 +749,7 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
     monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
-    pool._connect(spawn_server(program, None), is_spawning=True)
+    pool._connect(spawn_server(Invocation(program, dict(os.environ)), None), is_spawning=True)
     try:
         pool.submit([own(1, "tests.own_pid")])
         (death,) = collect(pool, bool)

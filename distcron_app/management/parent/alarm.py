@@ -1,0 +1,105 @@
+"""Decide when to report a node that cannot start. ``alert_sender`` does the reporting."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import os
+from collections.abc import Callable
+from typing import Any
+
+from distcron_app.clock import Clock
+from distcron_app.management.parent import posix
+from distcron_app.platforms.origin import Invocation
+
+_FAILING_SECONDS = 60
+# A node that crashes as soon as it is ready has not recovered.
+_RECOVERED_SECONDS = 10
+# The sender runs again after these delays, for the reminders and for failed deliveries.
+_FIRST_DELAY_SECONDS = 30
+_MAX_DELAY_SECONDS = 300
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class AlarmPlan:
+    """The sender's command, and what it needs to know if the project no longer loads.
+
+    ``state_file`` is a descriptor. The file is empty unless a recipient has an open alert.
+    """
+
+    sender: Invocation
+    request: dict[str, Any]
+    state_file: int
+
+
+class NodeAlarm:
+    """Starts the sender while restarts keep failing, and when a node works again."""
+
+    def __init__(self, plan: AlarmPlan, clock: Clock, log: Callable[..., None]) -> None:
+        self._plan = plan
+        self._clock = clock
+        self._log = log
+        self._failure: dict[str, Any] | None = None
+        self._ready_at = math.inf
+        self._has_recovered = False
+        self._send_at = math.inf
+        self._delay_seconds = _FIRST_DELAY_SECONDS
+        self.sender: posix.Child | None = None
+        os.set_inheritable(plan.state_file, False)
+
+    def note_failure(self, *, error: str, code: int | None) -> None:
+        """Record that a node has exited by itself, or could not be created."""
+        if not self._failure:
+            self._failure = {"since": self._clock.now().isoformat()}
+            self._plan_sending(_FAILING_SECONDS)
+        self._failure |= {"error": error, "code": code}
+        self._has_recovered = False
+        self._ready_at = math.inf
+
+    def note_drain(self) -> None:
+        """Stop reporting a failure, because someone has stopped the node on purpose."""
+        if self._failure:
+            self._send_at = self._ready_at = math.inf
+
+    def poll(self, *, has_node: bool, is_node_ready: bool) -> None:
+        now = self._clock.monotonic()
+        if is_node_ready:
+            self._ready_at = min(self._ready_at, now)
+        if now - self._ready_at >= _RECOVERED_SECONDS and not self._has_recovered:
+            # Even without a failure: the usual cure is a deploy, which restarts the command.
+            self._failure, self._has_recovered = None, True
+            self._plan_sending(0)
+        if now < self._send_at or (self.sender and self.sender.code is None):
+            return
+        if self._failure and has_node:
+            return  # this attempt may succeed
+        if not (self._failure or os.fstat(self._plan.state_file).st_size):
+            self._send_at = math.inf
+            return
+        self._send_at = now + self._delay_seconds
+        self._delay_seconds = min(2 * self._delay_seconds, _MAX_DELAY_SECONDS)
+        try:
+            self._start_sender()
+        except OSError as error:
+            self._log("error", "alert_not_sent", recipient="NOTIFY", cause=str(error))
+
+    def close(self) -> None:
+        if self.sender and self.sender.code is None:
+            self.sender.kill_group()
+
+    def _plan_sending(self, seconds: float) -> None:
+        self._send_at = self._clock.monotonic() + seconds
+        self._delay_seconds = _FIRST_DELAY_SECONDS
+
+    def _start_sender(self) -> None:
+        plan = self._plan
+        request = {**plan.request, "failure": self._failure, "state_file": plan.state_file}
+        with posix.scratch_file(json.dumps(request).encode()) as file:
+            self.sender = posix.Child(
+                plan.sender.arguments,
+                env=plan.sender.environment,
+                cwd=plan.sender.directory,
+                stdin=file,
+                pass_fds=[plan.state_file],
+            )

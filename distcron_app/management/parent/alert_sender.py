@@ -1,0 +1,169 @@
+"""The process that reports a node that cannot start, or its recovery, to ``NOTIFY``.
+
+It repeats the node's command, which then sends the messages without checks or queries. If the
+project does not load, it sends them itself, with the settings that the parent started with.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import hashlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any
+
+import django
+from django.conf import global_settings, settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.translation import gettext as _
+
+from distcron_app.conf import Channel, Config
+from distcron_app.conf.config import get_valid_config
+from distcron_app.errors import LockUnavailable
+from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
+from distcron_app.jobs.secrets.masking import find_secrets, mask
+from distcron_app.lazy import deferred
+from distcron_app.management.parent import lifeline, posix
+from distcron_app.management.parent.alarm import AlarmPlan
+from distcron_app.management.parent.log import ParentLog
+from distcron_app.platforms.origin import Invocation, original_environment
+from distcron_app.scheduler.workers.forkserver import python_command
+
+if TYPE_CHECKING:
+    from distcron_app.locks import lock_directory
+    from distcron_app.notifications import node_alerts
+else:  # These need the settings.
+    lock_directory = deferred("distcron_app.locks.lock_directory")
+    node_alerts = deferred("distcron_app.notifications.node_alerts")
+
+_TIMEOUT_SECONDS = 120
+# A project's code may exit with 0 while it loads.
+_EXIT_HANDLED = 86
+_CONFIG_FIELDS = ("notify", "notify_on", "notify_remind_hours", "environment")
+_MAX_DEPTH = 6  # settings may refer to themselves
+_NOT_SECRET = {"AUTH_USER_MODEL": False, "PWD": False}
+
+
+def plan_alarm(config: Config, node: Invocation, log: ParentLog) -> AlarmPlan:
+    """Collect what the sender needs, while the project is loaded."""
+    identity = repr((config.namespace, config.environment, log.node_name, settings.SETTINGS_MODULE))
+    name = f"distcron-node-{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
+    own = _project_settings()
+    request = {
+        "key": name,
+        "command": node.arguments,
+        "log": dataclasses.asdict(log),
+        "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
+        "channels": [dataclasses.asdict(channel) for channel in config.notify_channels],
+        "settings": {key: own[key] for key in own if "MAIL" in key or key == "LANGUAGE_CODE"},
+        "secrets": _secrets(),
+    }
+    return AlarmPlan(
+        sender=node._replace(arguments=python_command(__name__, "main")),
+        # Without the project's own types, which the parent could not unpickle.
+        request=json.loads(json.dumps(request)),
+        state_file=_open_state(config.lock_path, name),
+    )
+
+
+def main() -> None:
+    """Run in a new interpreter, with the request on standard input."""
+    text = sys.stdin.buffer.read()
+    request = json.loads(text)
+    stderr = b""
+    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+        project = subprocess.run(  # noqa: S603
+            request["command"],
+            env={**os.environ, lifeline.ALERT_VARIABLE: "1"},
+            input=text,
+            stderr=subprocess.PIPE,
+            pass_fds=[request["state_file"]],
+            timeout=_TIMEOUT_SECONDS,
+        )
+        if project.returncode == _EXIT_HANDLED:
+            return
+        stderr = project.stderr
+    apps = ["django.contrib.contenttypes", "django.contrib.auth", "distcron_app"]
+    settings.configure(INSTALLED_APPS=apps, **request["settings"])
+    django.setup()
+    channels = tuple(Channel(**fields) for fields in request["channels"])
+    config = Config(notify_channels=channels, **request["config"])
+    _send(request, config, load_error=exception_line(stderr.decode(errors="replace")))
+
+
+def send_from_project() -> int:
+    """Run in the project that ``main`` has started, and return the exit code."""
+    _send(json.load(sys.stdin.buffer), get_valid_config(), load_error="")
+    return _EXIT_HANDLED
+
+
+def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
+    log, failure = ParentLog(**request["log"]), request["failure"]
+    alert = node_alerts.NodeAlert(key=request["key"], node=log.node_name, config=config)
+    state_file = request["state_file"]
+    notified: dict[str, str] = {}
+    with contextlib.suppress(ValueError):
+        notified = json.loads(os.pread(state_file, os.fstat(state_file).st_size, 0))
+    if failure:
+        cause = failure["error"] or load_error or _("exit code %s") % failure["code"]
+        cause = hide_credentials(mask(cause, {"secrets": [*request["secrets"], *_secrets()]}))
+        results = alert.report_failure(notified, cause=cause, since=failure["since"])
+    else:
+        results = alert.report_recovery(notified)
+    for recipient, error in results:
+        _store(state_file, notified)
+        if error:
+            log("error", "alert_not_sent", recipient=recipient, cause=error)
+    _store(state_file, notified)
+
+
+def _store(state_file: int, notified: dict[str, str]) -> None:
+    data = json.dumps(notified).encode() if notified else b""
+    os.pwrite(state_file, data, 0)
+    os.ftruncate(state_file, len(data))
+
+
+def _open_state(directory: str, name: str) -> int:
+    """Return a file that outlives the command if possible, for the recovery after a deploy."""
+    try:
+        lock_directory.prepare_directory(directory)
+        descriptor = os.open(os.path.join(directory, name), os.O_RDWR | os.O_CREAT, 0o600)
+    except (OSError, LockUnavailable):
+        with posix.scratch_file(b"") as file:
+            descriptor = os.dup(file.fileno())
+    os.set_inheritable(descriptor, True)
+    return descriptor
+
+
+def _project_settings() -> dict[str, Any]:
+    """Return the plain data in the settings that differ from Django's defaults."""
+    found = {}
+    for name in filter(str.isupper, dir(settings)):
+        with contextlib.suppress(AttributeError, ImproperlyConfigured):
+            if settings.is_overridden(name):  # type: ignore[misc]
+                value = _plain(getattr(settings, name), _MAX_DEPTH)
+                if value not in (None, getattr(global_settings, name, None)):
+                    found[name] = value
+    return found
+
+
+def _plain(value: Any, depth: int) -> Any:
+    """Replace other objects with None. Even ``isinstance()`` would evaluate a lazy one."""
+    kind = type(value)
+    if depth and issubclass(kind, dict):
+        return {key: _plain(value[key], depth - 1) for key in value if type(key) is str}
+    if depth and issubclass(kind, list | tuple):
+        return [_plain(item, depth - 1) for item in value]
+    if issubclass(kind, PurePath):
+        return str(value)
+    return value if issubclass(kind, str | int | float) else None
+
+
+def _secrets() -> list[str]:
+    """Return the values that an error may quote without the name that marks them as secret."""
+    sources = (_project_settings(), original_environment(), os.environ)
+    return sorted({secret for each in sources for secret in find_secrets(each, _NOT_SECRET)})

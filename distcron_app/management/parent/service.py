@@ -1,0 +1,73 @@
+"""Speak to systemd for the server, because it listens only to the process that it has started.
+
+The node has no say, so that its failure or its drain cannot restart the site.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import struct
+import sys
+
+from distcron_app.clock import Clock
+from distcron_app.scheduler.liveness.systemd import NOTIFY_VARIABLE, notify
+
+# These name the process that the sockets, the watchdog and the journal's stream are meant for.
+PID_VARIABLES = ("LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID")
+SERVER_ONLY_VARIABLES = (
+    *(NOTIFY_VARIABLE, "WATCHDOG_USEC", "WATCHDOG_PID"),
+    *("LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PID"),
+)
+# Most servers never report that they are ready. gunicorn and uWSGI do so sooner.
+_SILENT_SECONDS = 5.0
+# The parent remains the main process, and may start the server again.
+_DROPPED = ("MAINPID", "STOPPING=")
+_CREDENTIALS = struct.Struct("iII")
+
+
+class ServiceRelay:
+    """Passes on the server's messages, and sends those that it leaves out.
+
+    It does nothing unless ``environment`` names systemd's socket. Give ``variables`` to the server.
+    """
+
+    def __init__(self, environment: dict[str, str], clock: Clock) -> None:
+        self._address = environment.get(NOTIFY_VARIABLE, "")
+        self._clock = clock
+        self._ready_at = clock.monotonic() + _SILENT_SECONDS
+        self._sent: set[str] = set()
+        self._socket: socket.socket | None = None
+        self.variables: dict[str, str] = {}
+        if self._address and sys.platform == "linux":
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            self._socket.bind("")  # the kernel chooses an abstract name
+            self.variables[NOTIFY_VARIABLE] = "@" + self._socket.getsockname()[1:].decode()
+
+    def poll(self, server_pid: int | None, *, is_stopping: bool) -> None:
+        """Call this at least once a second."""
+        lines = self._receive(server_pid)
+        self._sent.update(lines)
+        if "WATCHDOG=1" not in self._sent:
+            lines.append("WATCHDOG=1")
+        if is_stopping or self._clock.monotonic() >= self._ready_at:
+            state = "STOPPING=1" if is_stopping else "READY=1"
+            if state not in self._sent:
+                self._sent.add(state)
+                lines.append(state)
+        if lines:
+            notify(self._address, *lines)
+
+    def _receive(self, server_pid: int | None) -> list[str]:
+        lines: list[str] = []
+        with contextlib.suppress(BlockingIOError, ProcessLookupError, PermissionError):
+            while self._socket:
+                size = socket.CMSG_SPACE(_CREDENTIALS.size)
+                data, ancillary, _flags, _address = self._socket.recvmsg(4096, size)
+                sender, _user, _group = _CREDENTIALS.unpack(ancillary[0][2])
+                # Any process on the host can write to an abstract socket.
+                if os.getsid(sender) == server_pid:
+                    lines += data.decode(errors="replace").splitlines()
+        return [line for line in lines if not line.startswith(_DROPPED)]

@@ -13,6 +13,7 @@ dictionary lookup, so user input is never imported or evaluated.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import difflib
 import inspect
@@ -22,6 +23,7 @@ import re
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
+from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast, overload
 
 from asgiref.sync import ThreadSensitiveContext
@@ -347,8 +349,18 @@ def autodiscover() -> None:
                 "distcron imports %(app)s.jobs at startup. If that module has no distcron jobs, "
                 "add '%(app)s' to DISTCRON['AUTODISCOVER_EXCLUDE']."
             )
-            error.add_note(note % {"app": app.name})
+            if not _mentions_distcron(Path(app.path)):
+                error.add_note(note % {"app": app.name})
             raise
+
+
+def _mentions_distcron(app_path: Path) -> bool:
+    """Return whether the source of an app's ``jobs`` module or package names distcron."""
+    for file in (app_path / "jobs.py", *app_path.glob("jobs/**/*.py")):
+        with contextlib.suppress(OSError):
+            if b"distcron_app" in file.read_bytes():
+                return True
+    return False
 
 
 def register_django_tasks() -> None:

@@ -4,11 +4,13 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.docs import example
 from tests.hosts.databases import database_url
 from tests.hosts.environments import STANDARD, Installer
 from tests.hosts.project import Host
+from tests.hosts.with_server import JOBS, SERVERS, URLS
 from tests.mysql import MySQLServer
-from tests.services import MariaServer, postgres_cluster, redis_server
+from tests.services import MariaServer, free_port, postgres_cluster, redis_server
 
 
 @pytest.fixture(scope="session")
@@ -85,3 +87,23 @@ def _host_factory(request, installer, tmp_path_factory):
 
 make_host = pytest.fixture(_host_factory, name="make_host")
 make_module_host = pytest.fixture(_host_factory, name="make_module_host", scope="module")
+
+
+@pytest.fixture
+def make_site(make_host):
+    """Provide a function that creates a ``Host`` for the tests of ``runscheduler --with``."""
+
+    def make(**options):
+        if "database" not in options:
+            options["settings"] = example("docs/quickstart.md", "settings.py, for SQLite")
+        host = make_host(SERVERS, jobs=JOBS, urls=URLS, **options)
+        # Keeps the lock files and gunicorn's control socket apart from those of other tests.
+        host.env.update(HOME=str(host.path), TMPDIR=str(host.path))
+        return host
+
+    return make
+
+
+@pytest.fixture
+def port():
+    return free_port()

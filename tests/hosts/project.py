@@ -10,6 +10,7 @@ from textwrap import dedent
 
 from tests.docs import example
 from tests.hosts.databases import database_settings, query
+from tests.processes import working_in
 from tests.separate_database import GUIDE, ROUTER
 
 TIMEOUT = 180
@@ -229,3 +230,15 @@ class Host:
     def close(self):
         for process in reversed(self.processes):
             process.close()
+
+    def kill_all(self):
+        """Kill every process that works in the project's directory, and wait until none is left."""
+
+        def kill():
+            found = working_in(self.path)
+            for pid in found:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            return not found
+
+        self.wait_for(kill, "all processes to exit")

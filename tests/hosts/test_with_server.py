@@ -1,92 +1,37 @@
 """The documented lines of ``runscheduler --with``, with real servers. Only addresses are added."""
 
-import contextlib
-import http.client
 import json
 import os
 import pty
 import re
-import shlex
 import signal
 import subprocess
 import termios
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from distcron_app.scheduler.workers.processes import process_children
 from tests.docs import code_blocks, example
-from tests.hosts.environments import Environment
-from tests.hosts.project import TIMEOUT
-from tests.hosts.web import is_listening
+from tests.hosts.web import Browser, is_listening
+from tests.hosts.with_server import (
+    GUIDE,
+    assert_exits,
+    child,
+    documented,
+    finish_job,
+    get,
+    nodes,
+    requesting,
+    send,
+    start,
+    start_job,
+    wait_for_new_worker,
+)
 from tests.processes import AS_PROCESS_1, may_unshare, working_in
 from tests.services import HOST, free_port
-
-GUIDE = "docs/how-to/with-server.md"
-SERVERS = Environment("servers", ("gunicorn", "uvicorn"), ("postgres",))
-ADDRESSES = {
-    "gunicorn": f"--bind {HOST}:%d",
-    "uvicorn": f"--host {HOST} --port %d",
-    "runserver": f"{HOST}:%d",
-}
-JOBS = """
-    import pathlib, signal, time
-    from distcron_app import current_context, job
-
-    def hold(name):
-        pathlib.Path(name).touch()
-        while not pathlib.Path("finish").exists():
-            time.sleep(0.05)
-        return "finished"
-
-    @job
-    def wait():
-        hold("started")
-
-    @job
-    def resist():
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        hold("started")
-
-    @job
-    def tick():
-        with open("ticks", "a") as file:
-            print(int(current_context().scheduled_at.timestamp()), file=file)
-"""
-URLS = """
-    import os, subprocess
-    from django.conf import settings
-    from django.http import HttpResponse
-    from shop.jobs import hold
-
-    def debug(request):
-        answer = 42
-        breakpoint()
-        return HttpResponse(answer)
-
-    urlpatterns += [
-        path("pid", lambda request: HttpResponse(os.getpid())),
-        path("settings", lambda request: HttpResponse(settings.SETTINGS_MODULE)),
-        path("slow", lambda request: HttpResponse(hold("requested"))),
-        path("orphan", lambda request: HttpResponse(subprocess.call("sleep 600 &", shell=True))),
-        path("debug", debug),
-    ]
-"""
-
-
-@pytest.fixture
-def make_site(make_host):
-    def make(**options):
-        if "database" not in options:
-            options["settings"] = example("docs/quickstart.md", "settings.py, for SQLite")
-        host = make_host(SERVERS, jobs=JOBS, urls=URLS, **options)
-        # Keeps gunicorn's control socket apart from those of other tests.
-        host.env["HOME"] = str(host.path)
-        return host
-
-    return make
 
 
 @pytest.fixture
@@ -94,85 +39,8 @@ def host(make_site):
     return make_site()
 
 
-@pytest.fixture
-def port():
-    return free_port()
-
-
-def documented(server, port):
-    name, _space, options = server.partition(" ")
-    (line,) = [block for block in code_blocks(GUIDE, "sh") if name in block]
-    *words, command = shlex.split(line)
-    return [*words, f"{command} {ADDRESSES[name] % port} {options}"]
-
-
-def start(host, port, *command, env=None):
-    parent = host.spawn(*command, env=env)
-    host.wait_for(lambda: is_listening(port) or not parent.is_running, "the server")
-    assert parent.is_running, parent.output
-    return parent
-
-
-@contextlib.contextmanager
-def requesting(port, path):
-    """Send a request, and yield a function that waits for its text."""
-
-    def read():
-        response = client.getresponse()
-        assert response.status == 200
-        return response.read().decode()
-
-    with contextlib.closing(http.client.HTTPConnection(HOST, port, TIMEOUT)) as client:
-        client.request("GET", path)
-        yield read
-
-
-def get(port, path="/pid"):
-    with requesting(port, path) as read:
-        return read()
-
-
-def wait_for_new_worker(host, port, old):
-    def is_new():
-        with contextlib.suppress(ConnectionError):
-            return get(port) != old
-
-    host.wait_for(is_new, "a new web worker")
-
-
-def nodes(host, state="active", count=1):
-    """Wait for ``count`` nodes in a state, and return their pids."""
-
-    def pids():
-        rows = host.query("SELECT pid FROM distcron_node WHERE state = %s", [state])
-        return len(rows) >= count and [row["pid"] for row in rows]
-
-    return host.wait_for(pids, f"{count} {state} nodes")
-
-
-def child(parent, name):
-    (pid,) = [
-        pid
-        for pid in process_children(parent)
-        if Path(f"/proc/{pid}/comm").read_text().strip() == name
-    ]
-    return pid
-
-
-def start_job(host, job="shop.wait"):
-    host.create_schedules(waiting=job)
-    host.wait_for((host.path / "started").exists, "the job")
-
-
-def finish_job(host):
-    (host.path / "finish").touch()
-    assert [run["state"] for run in host.wait_for_runs("waiting")] == ["succeeded"]
-
-
-def send(host, pid, target, signum):
-    for each in {"parent": [pid], "group": [-pid], "all": sorted(working_in(host.path))}[target]:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(each, signum)
+def ticks(host):
+    return [int(line) for line in (host.path / "ticks").read_text().split()]
 
 
 def assert_both_drain(host, port, stop):
@@ -181,15 +49,11 @@ def assert_both_drain(host, port, stop):
         host.wait_for((host.path / "requested").exists, "the request")
         stop()
         nodes(host, "draining")
+        finish_job(host)
         stopping = re.compile("Handling signal: term|Shutting down")
         host.wait_for(lambda: stopping.search(host.processes[-1].output), "the server's drain")
-        finish_job(host)
+        (host.path / "respond").touch()
         assert read() == "finished"
-
-
-def assert_exits(host, process, code):
-    assert process.wait(TIMEOUT) == code
-    host.wait_for(lambda: not working_in(host.path), "all processes to exit")
 
 
 @pytest.mark.parametrize(
@@ -206,6 +70,85 @@ def test_one_signal_drains_both(host, port, server, target, signum):
     parent = start(host, port, *documented(server, port))
     assert_both_drain(host, port, lambda: send(host, parent.pid, target, signum))
     assert_exits(host, parent.popen, 0)
+
+
+@pytest.mark.parametrize("server", ["gunicorn", "uvicorn", "uwsgi"])
+def test_the_site_serves_throughout_the_drain_of_a_restart(host, port, server):
+    command = [*documented(server, port), "--drain-seconds=1h"]
+    timing = {"kind": "interval", "interval_seconds": 5, "overlap": "allow", "misfire": "run_all"}
+    host.create_schedules(tick={"job": "shop.tick", "catchup_window_seconds": 3600, **timing})
+    parent = start(host, port, *command)
+    start_job(host)
+    host.wait_for_runs("tick")
+    parent.popen.terminate()
+    nodes(host, "draining")
+    draining_since = time.time()
+    # Long enough for a scheduled time to fall into the drain.
+    host.wait_for(lambda: get(port) and time.time() > draining_since + 5, "requests in the drain")
+    finish_job(host)
+    assert_exits(host, parent.popen, 0)
+
+    parent, restarted_at = start(host, port, *command), time.time()
+    host.wait_for(lambda: max(ticks(host)) > restarted_at, "a run after the restart")
+    assert get(port)
+    assert parent.stop() == 0
+    done = [run for run in host.runs("tick") if run["state"] != "queued"]
+    assert sorted(ticks(host)) == [run["scheduled_at"].timestamp() for run in done]
+    early = sorted(due for due in ticks(host) if due < restarted_at)
+    assert early == list(range(early[0], int(restarted_at) + 1, 5))
+
+
+def test_uwsgi_stops_without_a_master_process(host, port):
+    *words, server = documented("uwsgi", port)
+    parent = start(host, port, *words, server.replace("--master", ""))
+    assert get(port)
+    assert parent.stop() == 0
+
+
+def test_the_server_stops_after_the_drain_period_even_if_the_node_hangs(host, port):
+    parent = start(host, port, *documented("gunicorn", port), "--drain-seconds=1")
+    (node,) = nodes(host)
+    os.kill(node, signal.SIGSTOP)
+    parent.popen.terminate()
+    host.wait_for(lambda: not is_listening(port), "the server's exit")
+    os.kill(node, signal.SIGCONT)
+    assert_exits(host, parent.popen, 0)
+
+
+def test_a_server_that_outlives_sigterm_is_reported_but_not_killed(host):
+    server = "sh -c 'trap \"\" TERM; touch up; until test -e finish; do sleep 0.1; done'"
+    parent = host.spawn("python", "manage.py", "runscheduler", "--log=json", "--with", server)
+    host.wait_for((host.path / "up").exists, "the server")
+    parent.popen.terminate()
+    host.wait_for(lambda: parent.events("server_not_stopping"), "the warning")
+    (host.path / "finish").touch()
+    assert_exits(host, parent.popen, 0)
+
+
+def test_signals_that_the_server_does_not_handle_leave_it_running(host, port):
+    parent = start(host, port, *documented("uvicorn", port), "--log=json")
+    worker = get(port)
+    host.wait_for(lambda: parent.events("started"), "the node")
+    for signum in (signal.SIGWINCH, signal.SIGTTIN, signal.SIGTTOU):
+        os.kill(parent.pid, signum)
+    host.wait_for(lambda: os.kill(parent.pid, signal.SIGUSR1) or parent.events("status"), "status")
+    assert [event["signal"] for event in parent.events("signal_unhandled")] == [
+        "SIGTTIN",
+        "SIGTTOU",
+    ]
+    assert get(port) == worker
+
+
+def test_the_health_view_of_the_guide_notices_a_drained_node(host, port):
+    host.write("mysite/health.py", example(GUIDE, "mysite/health.py"))
+    host.append("mysite/urls.py", "from mysite.health import health")
+    host.append("mysite/urls.py", 'urlpatterns += [path("health", health)]')
+    start(host, port, *documented("gunicorn", port))
+    (node,), browser = nodes(host), Browser(f"http://{HOST}:{port}")
+    assert browser.open("health").status == 200
+    os.kill(node, signal.SIGTERM)
+    nodes(host, "left")
+    assert browser.open("health").status == 503
 
 
 def test_the_container_recipe_reaps_orphans_and_drains_as_process_1(host, port):
@@ -340,10 +283,66 @@ def test_a_drained_node_stays_stopped_even_if_it_killed_a_job(host, port):
 def test_the_server_gets_the_settings_of_the_node(host, port, program):
     host.write("mysite/live.py", "from mysite.settings import *")
     command = [*program.split(), *documented("gunicorn", port)[2:]]
-    start(host, port, *command, "--settings=mysite.live", "--pythonpath=.")
+    env = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
+    parent = start(host, port, *command, "--settings=mysite.live", "--pythonpath=.", env=env)
     assert get(port, "/settings") == "mysite.live"
     start_job(host)
     finish_job(host)
+    assert "  settings: mysite.live\n" in parent.output
+    assert "DEBUG" not in parent.output
+
+
+def test_both_follow_the_configuration_of_django_configurations(host, port):
+    host.write(
+        "mysite/classes.py",
+        """
+        from configurations import Configuration
+        from mysite.settings import *
+
+        class Dev(Configuration):
+            pass
+
+        class Live(Dev):
+            pass
+        """,
+    )
+    for name, module in {"manage.py": "management", "mysite/wsgi.py": "wsgi"}.items():
+        text = (host.path / name).read_text().replace("mysite.settings", "mysite.classes")
+        host.write(name, text.replace(f"django.core.{module}", f"configurations.{module}"))
+    host.append("shop/jobs.py", "from django.conf import settings")
+    host.append("shop/jobs.py", 'job(lambda: print(settings.CONFIGURATION), name="shop.which")')
+    view = "lambda request: HttpResponse(settings.CONFIGURATION)"
+    host.append("mysite/urls.py", f'urlpatterns += [path("which", {view})]')
+    host.env["DJANGO_CONFIGURATION"] = "Dev"
+    host.create_schedules(which="shop.which")
+    start(host, port, *documented("gunicorn", port), "--configuration=Live")
+    (run,) = host.wait_for_runs("which")
+    assert get(port, "/which") == run["output"].strip() == "mysite.classes.Live"
+    assert "exit codes:\n" in host.manage("runscheduler", "--help").stdout
+
+
+def test_debug_is_reported(host, port):
+    host.add_settings("DEBUG = True")
+    parent = start(host, port, *documented("gunicorn", port), "--log=json")
+    (ready,) = host.wait_for(lambda: parent.events("ready"), "the banner")
+    (warning,) = parent.events("debug_enabled")
+    assert ready["settings"] == warning["settings"] == "mysite.settings"
+
+
+def test_a_typo_under_reload_is_reported_once_but_missing_migrations_are_retried(make_site):
+    host = make_site(migrate=False)
+    host.add_settings("DEBUG = True")
+    parent = host.spawn("python", "manage.py", "runscheduler", "--reload", "--with=sleep 600")
+    host.wait_for(lambda: "code 6; restarting" in parent.output, "the missing migrations")
+    host.manage("migrate")
+    node, jobs = nodes(host), (host.path / "shop/jobs.py").read_text()
+    host.append("shop/jobs.py", "def typo(:")
+    host.wait_for(lambda: "Save a Python file" in parent.output, "the wait")
+    host.write("shop/jobs.py", jobs)
+    host.wait_for(lambda: nodes(host) != node, "a new node")
+    assert parent.output.count("SyntaxError") == 1
+    for text in ("code 1; restarting", "AUTODISCOVER_EXCLUDE", "DEBUG"):
+        assert text not in parent.output
 
 
 def test_two_sites_run_each_occurrence_once_and_serve_while_a_node_restarts(make_site):
@@ -375,12 +374,11 @@ def test_two_sites_run_each_occurrence_once_and_serve_while_a_node_restarts(make
 
     runs = host.runs("tick")
     states = {int(run["scheduled_at"].timestamp()): run["state"] for run in runs}
-    ticks = [int(line) for line in (host.path / "ticks").read_text().split()]
     assert len(states) == len(runs)
     assert sorted(states) == list(range(min(states), max(states) + 1, 2))
-    assert len(ticks) == len(set(ticks))
+    assert len(ticks(host)) == len(set(ticks(host)))
     # The kill may cut off a run, and the last drain may leave one in the queue.
-    assert {states[due] for due in states.keys() - ticks} <= {"lost", "queued"}
+    assert {states[due] for due in states.keys() - ticks(host)} <= {"lost", "queued"}
 
 
 class Terminal:

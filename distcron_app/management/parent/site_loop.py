@@ -29,8 +29,9 @@ _EXIT_ERROR = 1
 _EXIT_USAGE = 2
 # A node has these exit codes only if it was told to stop.
 _DRAINED_CODES = (0, EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED)
-# uvicorn raises the stop signal again after its graceful shutdown.
-_STOPPED_CODES = (0, *(128 + signum for signum in STOP_SIGNALS))
+# uvicorn raises the stop signal again after its graceful shutdown, and uWSGI without a master
+# process exits with 30.
+_STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
 _FIRST_DELAY_SECONDS = 1
 _MAX_DELAY_SECONDS = 30
 # A node that has lived this long resets the backoff.

@@ -93,10 +93,10 @@ make_module_host = pytest.fixture(_host_factory, name="make_module_host", scope=
 def make_site(make_host):
     """Provide a function that creates a ``Host`` for the tests of ``runscheduler --with``."""
 
-    def make(**options):
+    def make(environment=SERVERS, **options):
         if "database" not in options:
             options["settings"] = example("docs/quickstart.md", "settings.py, for SQLite")
-        host = make_host(SERVERS, jobs=JOBS, urls=URLS, **options)
+        host = make_host(environment, jobs=JOBS, urls=URLS, **options)
         # Keeps the lock files and gunicorn's control socket apart from those of other tests.
         host.env.update(HOME=str(host.path), TMPDIR=str(host.path))
         return host

@@ -90,7 +90,10 @@ def effect_of(host, process, name):
             return "killed"
         return state_of(process.pid) == "T" and "suspended"
 
-    return host.wait_for(effect, f"the effect of SIG{name}")
+    try:
+        return host.wait_for(effect, timeout=60)
+    except AssertionError:
+        return "none"
 
 
 def observe(host, port, *command):
@@ -119,6 +122,7 @@ def test_the_guide_lists_every_difference(make_site, port):
     host.env["NOTIFY_SOCKET"] = str(host.path / "systemd")
     alone = observe(host, port, "gunicorn", "mysite.wsgi")
     command = ["python", "manage.py", "runscheduler", "--fresh", "--with", "gunicorn mysite.wsgi"]
+    assert "none" not in alone.values()
     wrapped = observe(host, port, *command)
 
     different = {name for name in alone | wrapped if alone.get(name) != wrapped.get(name)}

@@ -18,6 +18,8 @@ from tests.docs import code_blocks, example
 from tests.hosts.web import Browser, is_listening
 from tests.hosts.with_server import (
     GUIDE,
+    SERVERS,
+    UWSGI,
     assert_exits,
     child,
     documented,
@@ -73,7 +75,8 @@ def test_one_signal_drains_both(host, port, server, target, signum):
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn", "uwsgi"])
-def test_the_site_serves_throughout_the_drain_of_a_restart(host, port, server):
+def test_the_site_serves_throughout_the_drain_of_a_restart(make_site, port, server):
+    host = make_site(UWSGI if server == "uwsgi" else SERVERS)
     command = [*documented(server, port), "--drain-seconds=1h"]
     timing = {"kind": "interval", "interval_seconds": 5, "overlap": "allow", "misfire": "run_all"}
     host.create_schedules(tick={"job": "shop.tick", "catchup_window_seconds": 3600, **timing})
@@ -98,7 +101,8 @@ def test_the_site_serves_throughout_the_drain_of_a_restart(host, port, server):
     assert early == list(range(early[0], int(restarted_at) + 1, 5))
 
 
-def test_uwsgi_stops_without_a_master_process(host, port):
+def test_uwsgi_stops_without_a_master_process(make_site, port):
+    host = make_site(UWSGI)
     *words, server = documented("uwsgi", port)
     parent = start(host, port, *words, server.replace("--master", ""))
     assert get(port)
@@ -297,10 +301,9 @@ def test_both_follow_the_configuration_of_django_configurations(host, port):
         "mysite/classes.py",
         """
         from configurations import Configuration
-        from mysite.settings import *
 
         class Dev(Configuration):
-            pass
+            exec("from mysite.settings import *")
 
         class Live(Dev):
             pass

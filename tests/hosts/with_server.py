@@ -15,9 +15,9 @@ from tests.processes import working_in
 from tests.services import HOST
 
 GUIDE = "docs/how-to/with-server.md"
-SERVERS = Environment(
-    "servers", ("gunicorn", "uvicorn", "uwsgi", "django-configurations"), ("postgres",)
-)
+SERVERS = Environment("servers", ("gunicorn", "uvicorn", "django-configurations"), ("postgres",))
+# Apart, because it is compiled on installation.
+UWSGI = Environment("uwsgi", ("uwsgi",))
 ADDRESSES = {
     "gunicorn": f"--bind {HOST}:%d",
     "uvicorn": f"--host {HOST} --port %d",

@@ -8,7 +8,7 @@ sections, whose headings list the values that differ from the defaults.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, cast
 
 from django import forms
@@ -165,18 +165,40 @@ def displayable(
     """Keep those ``excluded`` fields that have a value to read, and mask the arguments."""
     inputs_only = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
 
-    def row(names: Sequence[str]) -> list[str]:
+    def row(_title: object, names: Sequence[str]) -> list[str]:
         return [
             "arguments_shown" if name == "arguments" and name in excluded else name
             for name in names
             if name not in excluded or (name in read_only and name not in inputs_only)
         ]
 
-    def rows(fields: Sequence[Any]) -> list[Any]:
-        kept = (row(_names([each])) for each in fields)
-        return [tuple(each) if len(each) > 1 else each[0] for each in kept if each]
+    return _map_rows(fieldsets, row)
 
-    return [(title, options | {"fields": rows(options["fields"])}) for title, options in fieldsets]
+
+def without_repeats(fieldsets: Sequence[Any], inputs: Collection[str]) -> list[Any]:
+    """Show each of the ``inputs`` once, preferably in a section where the project has put it.
+
+    A subclass may add a field that a later release moves into a section that it keeps. The browser
+    would then post both inputs, and the last one would win.
+    """
+    homes = {name: str(title) for title, each in editable(None) for name in _names(each["fields"])}
+    seen: set[str] = set()
+    moved = {
+        name
+        for title, options in fieldsets
+        for name in _names(options["fields"])
+        if _plain_title(title) != homes.get(name)
+    }
+
+    def is_shown(name: str, title: object) -> bool:
+        if name not in inputs:
+            return True
+        if name in seen or (name in moved and _plain_title(title) == homes.get(name)):
+            return False
+        seen.add(name)
+        return True
+
+    return _map_rows(fieldsets, lambda title, row: [name for name in row if is_shown(name, title)])
 
 
 def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
@@ -208,6 +230,16 @@ def is_advanced_open(fieldsets: Sequence[Any]) -> bool:
     return any(_ADVANCED_CLASS in each and "collapse" not in each for each in classes)
 
 
+def _map_rows(fieldsets: Sequence[Any], change: Callable[[Any, list[str]], list[str]]) -> list[Any]:
+    """Replace each row with ``change(title, names)``, and drop it if that is empty."""
+
+    def rows(title: object, fields: Sequence[Any]) -> list[Any]:
+        kept = (change(title, _names([each])) for each in fields)
+        return [tuple(each) if len(each) > 1 else each[0] for each in kept if each]
+
+    return [(title, each | {"fields": rows(title, each["fields"])}) for title, each in fieldsets]
+
+
 def _open_classes(options: dict[str, Any], invalid: Collection[str]) -> list[str]:
     is_invalid = not set(_names(options["fields"])).isdisjoint(invalid)
     return [each for each in options.get("classes", ()) if each != "collapse" or not is_invalid]
@@ -217,6 +249,10 @@ def _heading(name: object, values: str) -> SafeString | str:
     if not values:
         return str(name)
     return format_html('{} <span class="dc-differs">{}</span>', name, values)
+
+
+def _plain_title(heading: object) -> str:
+    return str(heading).partition(" <span")[0]
 
 
 def _names(fields: Sequence[Any]) -> list[str]:

@@ -467,6 +467,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         form = context["adminform"]
         layout, excluded = _layout_of(form.form), form.form._meta.exclude or ()
         shown = fieldsets.displayable(form.fieldsets, excluded, form.readonly_fields)
+        shown = fieldsets.without_repeats(shown, {*form.form.fields, *DEFINED_FIELDS})
         form.fieldsets = fieldsets.expand_invalid(shown, form.form.errors)
         form.readonly_fields = [*form.readonly_fields, "arguments_shown"]
         context["distcron_has_advanced"] = fieldsets.has_advanced(form.fieldsets)

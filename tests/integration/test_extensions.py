@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from django.conf import settings as project_settings
+from django.contrib.admin.utils import flatten
 from django.http import QueryDict
 from django.test import override_settings
 from django.utils.http import urlencode
@@ -23,7 +24,7 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
 from tests.compatibility import RELEASES
 from tests.compatibility.shop import hooks
-from tests.compatibility.shop.admin import SITES, Trimmed
+from tests.compatibility.shop.admin import SITES, OwnSection, Trimmed
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
 from tests.sizes import sample
@@ -165,6 +166,25 @@ class TestLayouts:
         text = admin_client.get(page).text
         fix = unescape(re.search(r'name="_set" value="([^"]*kind=[^"]*)"', text)[1])
         assert (QueryDict(fix)["kind"], QueryDict(fix)["plain_day"]) == ("daily", "0")
+
+    @ci
+    @pytest.mark.parametrize("position", [1, 9])
+    def test_a_repeated_field_is_shown_where_the_project_put_it(
+        self, admin_client, monkeypatch, position
+    ):
+        monkeypatch.setattr(OwnSection, "position", position)
+        page = admin_client.get(url("OwnSection"))
+        moved = {"starts_at", "backoff_jitter", "backoff_longest_seconds"}
+        sections = page.context["adminform"].fieldsets
+        shown = [title for title, each in sections for x in flatten(each["fields"]) if x in moved]
+        assert shown == ["Ours"] * 3
+        data = inputs(page.text) | {"name": "New", "job": "project.demo.heartbeat"}
+        data["starts_at_date"][0], data["backoff_longest_seconds"][0] = "2090-06-15", "77"
+        data["starts_at_time"][0] = data["plain_at"][0] = "09:00"
+        answer = admin_client.post(url("OwnSection"), data)
+        assert answer.status_code == 302, answer.context["errors"]
+        added = Schedule.objects.get()
+        assert (added.starts_at.year, added.backoff_longest_seconds) == (2090, 77)
 
     @ci
     def test_a_small_form_of_the_project(self, admin_client):

@@ -50,6 +50,19 @@ class Trimmed(ScheduleAdmin):
         ]
 
 
+class OwnSection(ScheduleAdmin):
+    """Replaces the Advanced sections with some of the fields that they had in 0.4.0."""
+
+    position = 1
+
+    def get_fieldsets(self, request, obj=None):
+        usual = super().get_fieldsets(request, obj)
+        kept = [each for each in usual if "collapse" not in each[1].get("classes", ())]
+        fields = ["starts_at", ("backoff_jitter", "backoff_longest_seconds"), "notes"]
+        kept.insert(self.position, ("Ours", {"fields": fields}))
+        return kept
+
+
 class TicketForm(ScheduleForm):
     ticket = forms.CharField(required=False)
 
@@ -145,5 +158,8 @@ SITES = {
     for release in RELEASES
 } | {
     each.__name__: make_site(each.__name__, Schedule=each)
-    for each in (Trimmed, CronOnly, Locked, FixedOnceAdded, Disabled, Guarded, Ruled, OneTeam)
+    for each in (
+        *(Trimmed, OwnSection, CronOnly, Locked, FixedOnceAdded),
+        *(Disabled, Guarded, Ruled, OneTeam),
+    )
 }

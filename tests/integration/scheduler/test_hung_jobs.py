@@ -109,7 +109,7 @@ def test_node_writes_only_what_has_changed(django_assert_num_queries):
 @pytest.mark.every_database
 def test_forced_stop_follows_a_cancellation_and_its_grace_period():
     job = hung()
-    assert "Cancel the run first" in force(job).error
+    assert force(job, "--json").data["outcome"] == "asked"
     cancel(job, ago=timedelta(seconds=9))
     assert "10 s" in force(job).error
     cancel(job)

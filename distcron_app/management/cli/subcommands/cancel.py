@@ -11,7 +11,6 @@ from django.utils.translation import gettext_lazy
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.run_display import show_run
 from distcron_app.management.cli.run_selection import (
@@ -20,6 +19,7 @@ from distcron_app.management.cli.run_selection import (
     change_all,
     selects_all,
 )
+from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, enum, record
 
@@ -52,14 +52,17 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    action = actions.FORCE_STOP if options.get("force") else actions.CANCEL_RUN
+    # Until 0.4.0, --force was short for --force-color, so it must not prevent a cancellation.
+    force = options.get("force")
     if selects_all(options):
-        if action is actions.FORCE_STOP:
-            raise Exit(USAGE, _("--force takes one run, and cannot be used with --all."))
+        if force:
+            console.info(_("--force has no effect with --all. It takes one run."), "yellow")
         change_all(console, options, actions.CANCEL_RUN)
         return
-    user = authorize(options, action)
+    user = authorize(options, actions.CANCEL_RUN)
     run = find_run(options["run"])
+    is_stopping = run.state == Run.State.RUNNING and run.cancel_requested_at is not None
+    action = actions.FORCE_STOP if force and is_stopping else actions.CANCEL_RUN
     dry_run = options["dry_run"]
     with rollback_if_dry_run(console, dry_run):
         result = action.perform(
@@ -74,5 +77,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         }
         is_change = dry_run and result.outcome in previews
         console.info(previews[result.outcome] % run.pk if is_change else result.in_words())
+    if force and result.outcome == "asked":
+        message = _("To kill the job, repeat the command with --force after its grace period.")
+        console.info(message, "yellow")
     run.refresh_from_db()
     show_run(console, "cancel", run, dry_run=dry_run, outcome=result.outcome)

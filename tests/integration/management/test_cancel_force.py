@@ -1,0 +1,26 @@
+"""Until 0.4.0, ``cancel --force`` was short for ``--force-color``, and so cancelled."""
+
+import pytest
+
+from distcron_app.models import AuditEntry
+from tests.factories import make_node, make_run
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.mark.parametrize("selection", ["{run.pk}", "--all --state {run.state} --yes"])
+@pytest.mark.parametrize("state", ["queued", "claimed", "running"])
+def test_force_first_cancels_in_the_usual_way(state, selection):
+    run = make_run(state=state, node=None if state == "queued" else make_node())
+    words = ["cancel", *selection.format(run=run).split(), "--force", "--reason", "wrong month"]
+
+    assert ctl(*words, "--dry-run").code == 0
+    assert not AuditEntry.objects.exists()
+    answer = ctl(*words)
+
+    run.refresh_from_db()
+    assert answer.code == 0
+    assert run.cancel_requested_at if state == "running" else run.state == "cancelled"
+    assert list(AuditEntry.objects.values_list("verb", flat=True)) == ["cancel"]
+    assert ("--force" in answer.error) == (state == "running" or "--all" in words)

@@ -8,6 +8,8 @@ from distcron_app.models import Run, Schedule
 from distcron_app.queries.schedules import schedules_matching
 
 _ID_SUFFIX = re.compile(r"\(ID ([1-9][0-9]{0,18})\)$")
+# Longer than any name. SQLite refuses a LIKE pattern of more than 50,000 bytes.
+_MAX_LENGTH = 1000
 
 
 def with_id(name: str, schedule_id: int) -> str:
@@ -27,7 +29,7 @@ def id_of_name(text: str) -> int | None:
     """
     if match := _ID_SUFFIX.search(text):
         return int(match[1])
-    if not text or "\0" in text or text.isdigit() or id_of_key(text):
+    if not 0 < len(text) <= _MAX_LENGTH or "\0" in text or text.isdigit() or id_of_key(text):
         return None
     ids = list(Schedule.objects.filter(name__iexact=text).values_list("pk", flat=True)[:2])
     return ids[0] if len(ids) == 1 else None

@@ -156,3 +156,8 @@ def test_admin_names_the_schedule_of_the_listed_runs(admin_client):
 def test_run_search_says_that_output_is_not_searched(admin_client, url):
     make_past_run(make_schedule("stock"))
     assert "Output is not searched" in admin_client.get(url).text
+
+
+@pytest.mark.parametrize("name", ["runs", "calendar", "notifications"])
+def test_a_very_long_schedule_name_is_refused(admin_client, name):
+    assert admin_client.get(f"/cron/{name}/", {"schedule": "x" * 60_000}).status_code == 400

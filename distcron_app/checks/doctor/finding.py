@@ -41,7 +41,8 @@ class Finding:
     """One health check result. ``subject`` names a cache alias, node or schedule, if needed.
 
     ``code`` is stable and identifies the check at any level. ``consequence`` and ``fix`` are empty
-    if it passed. ``is_outage`` marks an unreachable database or lock backend.
+    if it passed. ``is_outage`` marks an unreachable database or lock backend. ``is_advice``
+    marks a warning that does not fail ``--strict``.
     """
 
     code: str
@@ -51,6 +52,7 @@ class Finding:
     consequence: str = ""
     fix: str = ""
     is_outage: bool = False
+    is_advice: bool = False
 
     @property
     def area(self) -> str:

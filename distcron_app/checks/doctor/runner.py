@@ -16,6 +16,7 @@ from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.checks.doctor.groups import check_groups
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
+from distcron_app.checks.doctor.log_emails import check_log_emails
 from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, evaluate_clocks
 from distcron_app.checks.doctor.notifications import check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
@@ -65,6 +66,7 @@ def diagnose(
         *redis,
         *(_run_or_warn("nodes", lambda: check_shared_locks(config, clock)) if tables else ()),
         *tables,
+        *check_log_emails(),
         *check_admin(),
         *check_celery(config),
         check_open_files(config),

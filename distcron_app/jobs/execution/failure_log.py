@@ -24,10 +24,8 @@ class FailureRecord(NamedTuple):
     reason: str
     error: str
 
-    def log(self, exception: BaseException | None = None) -> None:
-        """Emit the record in this thread. A broken handler does not affect the run."""
-        # Looked up late, so that "disable_existing_loggers" cannot switch it off.
-        logger = logging.getLogger("distcron.jobs")
+    def record(self) -> logging.LogRecord:
+        logger = failure_logger()
         verb = "was lost" if self.state == "lost" else "failed"
         record = logger.makeRecord(
             *(logger.name, logging.ERROR, __file__, 0),
@@ -37,6 +35,11 @@ class FailureRecord(NamedTuple):
         )
         # Not extra=, which raises if the project's record factory sets one of these names.
         vars(record).update(self._asdict())
+        return record
+
+    def log(self, exception: BaseException | None = None) -> None:
+        """Emit the record in this thread. A broken handler does not affect the run."""
+        logger, record = failure_logger(), self.record()
         if exception is not None:
             record.exc_info = (type(exception), exception, exception.__traceback__)
         try:
@@ -52,6 +55,11 @@ class FailureRecord(NamedTuple):
             _executor(os.getpid()).submit(self.log, exception)
         except RuntimeError:  # the interpreter is shutting down
             self.log(exception)
+
+
+def failure_logger() -> logging.Logger:
+    """Look the logger up late, so that "disable_existing_loggers" cannot switch it off."""
+    return logging.getLogger("distcron.jobs")
 
 
 @contextlib.contextmanager

@@ -98,7 +98,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["deploy"]:
         findings += run_deployment_checks()
     counts = {level: _count(findings, level) for level in _LEVEL_STYLES}
-    healthy = not counts[PROBLEM] and not (options["strict"] and counts[WARNING])
+    has_warnings = any(each.level == WARNING and not each.is_advice for each in findings)
+    healthy = not counts[PROBLEM] and not (options["strict"] and has_warnings)
     if console.options.as_json:
         _show_json(console, findings, counts, healthy=healthy)
     elif options["fix_hints"]:

@@ -47,7 +47,12 @@ from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
-from distcron_app.views.actions.results import show_results, summarize, why_unchanged
+from distcron_app.views.actions.results import (
+    show_results,
+    summarize,
+    warn_about_options,
+    why_unchanged,
+)
 from distcron_app.views.actions.schedules import selected_batch
 
 if TYPE_CHECKING:
@@ -180,6 +185,7 @@ class _ConfirmationPage:
 
     def submit(self) -> HttpResponse:
         """Perform the action, unless the form has errors or its preview is not confirmed."""
+        warn_about_options(self.request)
         form = self._form(data=self.request.POST)
         if "change" in self.request.POST or not form.is_valid():
             return self._render_form(form)

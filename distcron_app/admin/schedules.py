@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
     from distcron_app.transfer import deploy_problems
+    from distcron_app.views.actions import results
     from distcron_app.views.actions import schedules as selection
 else:
     timetable_warnings = deferred("distcron_app.timetable.text.warnings")
@@ -63,6 +64,7 @@ else:
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
     deploy_problems = deferred("distcron_app.transfer.deploy_problems")
+    results = deferred("distcron_app.views.actions.results")
     selection = deferred("distcron_app.views.actions.schedules")
 
 
@@ -299,6 +301,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             schedule = super().get_object(request, object_id)
             if schedule is not None and schedule.is_in_code:
                 return self._reject_edit(request, schedule)
+        results.warn_about_options(request)
         try:
             return self._duplicate_response(request) or super().changeform_view(
                 request, object_id, form_url, extra_context

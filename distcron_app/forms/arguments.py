@@ -31,7 +31,12 @@ from distcron_app.jobs.arguments import (
     is_too_deep,
     parse_json,
 )
-from distcron_app.jobs.commands.command_names import join_args, line_problem, split_args
+from distcron_app.jobs.commands.command_names import (
+    join_args,
+    line_problem,
+    shell_warning,
+    split_args,
+)
 from distcron_app.jobs.commands.command_parser import describe_command
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter, ValueType, to_json
 from distcron_app.jobs.registry import Job
@@ -136,6 +141,16 @@ def refuse_conflicts(data: Mapping[str, Any]) -> None:
     if name := data.get(_CONFLICT):
         message = _("“%s” has one value in its field and another in the JSON. Make them agree.")
         raise ValidationError(message % name, code="conflict")
+
+
+def options_warning(data: Mapping[str, Any]) -> str:
+    """Return a warning if the posted options of a command have shell syntax.
+
+    Stored options give none, because their input shows them in single quotes.
+    """
+    choice = data.get(_BUILT_FOR, "")
+    is_in_use = commands.command_name(choice) and data.get("job", choice) == choice
+    return shell_warning(data.get(_COMMAND_LINE, "")) if is_in_use else ""
 
 
 def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> ArgumentsPanel:

@@ -165,6 +165,7 @@ class _Call:
             # All at once and by id, since the batches of the write follow their keys.
             lock_rows(Schedule, ["id"], [*plan.ids, *others])
             for result in self._results(plan.pending, {}, dry_run=False):
+                upserts.log_job_warning(result)
                 outcomes[result.wanted.key] = result.outcome
                 unchanged.pop(result.wanted.key, None)
             # Last, because each statement above may have waited for another writer to commit.

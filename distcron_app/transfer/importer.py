@@ -23,7 +23,12 @@ from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
-from distcron_app.jobs.commands.command_names import command_arguments, is_command, stored_job
+from distcron_app.jobs.commands.command_names import (
+    command_arguments,
+    is_command,
+    shell_warning,
+    stored_job,
+)
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
@@ -129,6 +134,13 @@ class ImportResult:
     def is_accepted(self) -> bool:
         """Return whether the entry was accepted."""
         return self.outcome != "refused"
+
+    @property
+    def job_warning(self) -> str:
+        """Return a warning about a newly given job name, or ""."""
+        name = self.wanted.columns.get("job")
+        is_new = self.outcome == "created" or "arguments" in self.changed
+        return shell_warning(str(name)) if is_new and is_command(name) else ""
 
     @property
     def checked(self) -> Checked | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -35,6 +36,8 @@ from distcron_app.transfer.values import as_text, field_value
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
+logger = logging.getLogger("distcron.operations")
+
 Mode = Literal["create", "update", "upsert"]
 
 
@@ -45,6 +48,7 @@ class SaveResult:
     schedule: Schedule
     created: bool
     changed: tuple[str, ...]
+    warning: str = ""
 
 
 def upsert_schedule(
@@ -128,7 +132,15 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
     if result.changed == ("starts",):
         # A new version, so that concurrent edits of the links conflict too.
         schedule.save(update_fields=["version"])
-    return SaveResult(schedule, created=result.before is None, changed=result.changed)
+    log_job_warning(result)
+    is_new = result.before is None
+    return SaveResult(schedule, created=is_new, changed=result.changed, warning=result.job_warning)
+
+
+def log_job_warning(result: ImportResult) -> None:
+    """Log it, because ``warnings.warn()`` would raise in a project that makes warnings errors."""
+    if warning := result.job_warning:
+        logger.warning("shell_syntax key=%s warning=%s", result.wanted.key, warning)
 
 
 def _refuse(entry: ImportEntry, error: DatabaseError | ValidationError) -> ImportResult:

@@ -22,6 +22,14 @@ PREFIX = "manage.py "
 # shlex takes quadratic time for a long word. Quoting turns one character into at most five.
 MAX_LINE_LENGTH = 5 * SIZE_LIMIT_BYTES
 _SPELLINGS = re.compile(r"\s*+(?:python[0-9.]*+\s++)?(?:\./)?manage\.py(?:\s++|\Z)")
+_SUBSTITUTION = r"`|\$(?=[\w{(?!#@*$-])"
+# The first group is the text in double quotes, and the second is unquoted syntax.
+_QUOTED_OR_SYNTAX = re.compile(
+    r"""\\.|'[^']*+'|"((?:\\.|[^"\\])*+)"|"""
+    rf"([|&;<>]{{1,2}}|[()*?\[]|{_SUBSTITUTION}|(?<![^\s=])~|(?<!\S)#)",
+    re.DOTALL,
+)
+_ESCAPE_OR_SUBSTITUTION = re.compile(rf"\\.|({_SUBSTITUTION})", re.DOTALL)
 
 
 def is_command(name: object) -> bool:
@@ -127,6 +135,30 @@ def line_problem(line: str) -> str:
     if split_args(line) is None:
         return _("Close the quotation mark, or remove the final backslash.")
     return ""
+
+
+def shell_syntax(line: str) -> str:
+    """Return the first symbol of a valid line that a shell would act on, or "".
+
+    >>> shell_syntax('dumpdata -o "db-$(date +%F).json"'), shell_syntax("report --title '> $5'")
+    ('$', '')
+    """
+    for match in _QUOTED_OR_SYNTAX.finditer(line):
+        in_quotes = _ESCAPE_OR_SUBSTITUTION.findall(match[1] or "")
+        if symbol := match[2] or next(filter(None, in_quotes), ""):
+            return str(symbol)
+    return ""
+
+
+def shell_warning(line: str) -> str:
+    """Return a warning if a typed line has shell syntax. It quotes no word, which may be secret."""
+    if line_problem(line) or not (symbol := shell_syntax(line)):
+        return ""
+    message = _(
+        "The command gets “%s” as plain text, because no shell runs it. If you need a shell, "
+        "schedule a script instead. Otherwise, put the text in single quotes to hide this warning."
+    )
+    return message % symbol
 
 
 def allowed_commands(text: str = "") -> list[str]:

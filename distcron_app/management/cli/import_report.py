@@ -172,7 +172,7 @@ def _row(result: ImportResult, *, dry_run: bool) -> list[Cell | str]:
 
 
 def _notes(result: ImportResult) -> str:
-    notes = [*result.problems, *result.wanted.notes, *_pause_notes(result)]
+    notes = [*result.problems, *_remarks(result)]
     if result.outcome == "created" and result.wanted.paused:
         notes.insert(0, _("Created paused."))
     if result.changed:
@@ -188,8 +188,12 @@ def _serialize(result: ImportResult) -> dict[str, Any]:
         "words": result.words,
         "changed": list(result.changed),
         "problems": list(result.problems),
-        "notes": [*result.wanted.notes, *_pause_notes(result)],
+        "notes": _remarks(result),
     }
+
+
+def _remarks(result: ImportResult) -> list[str]:
+    return [*result.wanted.notes, *filter(None, [result.job_warning]), *_pause_notes(result)]
 
 
 def _pause_notes(result: ImportResult) -> list[str]:

@@ -75,6 +75,12 @@ def warn_about_cron(console: Console, result: ImportResult) -> None:
     warn_about_old_nodes(console, result)
 
 
+def warn_about_job(console: Console, result: ImportResult) -> None:
+    """Print a warning if a newly typed job name has shell syntax."""
+    if warning := result.job_warning:
+        console.info(f"⚠ {warning}", "yellow")
+
+
 def warn_about_old_nodes(console: Console, result: ImportResult) -> None:
     """Print a warning if a live node cannot read the schedule."""
     if result.after and result.is_accepted and (warning := old_node_warning(result.after)):

@@ -12,6 +12,7 @@ from django.utils.safestring import SafeData, SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
+from distcron_app.forms.arguments import options_warning
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
@@ -24,6 +25,12 @@ Message = tuple[int, str]
 
 # Further results are reported as counts.
 _MAX_MESSAGES = 20
+
+
+def warn_about_options(request: HttpRequest) -> None:
+    """Warn about shell syntax even if nothing is saved: the form shows it again in quotes."""
+    if warning := options_warning(request.POST):
+        add_message(request, warning, level=messages.WARNING)
 
 
 def change_schedules(

@@ -6,7 +6,7 @@ import functools
 from datetime import datetime
 from typing import Any
 
-from django.http import HttpResponse, QueryDict
+from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -29,7 +29,12 @@ from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.batches import BatchView
-from distcron_app.views.actions.results import change_schedules, run_schedules, why_unchanged
+from distcron_app.views.actions.results import (
+    change_schedules,
+    run_schedules,
+    warn_about_options,
+    why_unchanged,
+)
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import add_message
 
@@ -135,6 +140,10 @@ class BatchActionView(BatchView):
 class RunSchedules(BatchActionView):
     action = actions.RUN_NOW
     template = "distcron_app/actions/run_now.html"
+
+    def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
+        warn_about_options(request)
+        return super().post(request, **kwargs)
 
     def form_kwargs(self) -> dict[str, Any]:
         run, kwargs = self.earlier_run, super().form_kwargs()

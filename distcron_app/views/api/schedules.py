@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from django.core.exceptions import ValidationError
@@ -27,7 +27,7 @@ from distcron_app.queries.serializers import (
 )
 from distcron_app.transfer import COLUMNS
 from distcron_app.transfer.deploy_problems import problems_of
-from distcron_app.transfer.upserts import upsert_schedule
+from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input, json_response
@@ -69,9 +69,8 @@ class ScheduleList(Endpoint):
         if not key or not isinstance(key, str):
             code = "invalid" if key else "required"
             raise invalid_input([Problem("key", code, _("A key is required."), key)])
-        if not self.is_replay:
-            _save(self, key, fields, mode="create")
-        response = _schedule_response(self, "add", find_schedule(key), status=201)
+        notes = {} if self.is_replay else _warnings(_save(self, key, fields, mode="create"))
+        response = _schedule_response(self, "add", find_schedule(key), status=201, **notes)
         response["Location"] = request.build_absolute_uri(f"{request.path}/{key}")
         return response
 
@@ -118,11 +117,12 @@ class ScheduleDetail(Endpoint):
         return json_response("delete", deleted=[key])
 
     def _update(self, key: str, *, replace: bool) -> HttpResponse:
-        changed: Sequence[str] = ()
+        payload: dict[str, Any] = {"changed": ()}
         if not self.is_replay:
             fields = _writable_fields(self.body, self._lock(key))
-            changed = _save(self, key, fields, mode="update", replace=replace)
-        return _schedule_response(self, "edit", find_schedule(key), changed=changed)
+            saved = _save(self, key, fields, mode="update", replace=replace)
+            payload = {"changed": saved.changed, **_warnings(saved)}
+        return _schedule_response(self, "edit", find_schedule(key), **payload)
 
     def _lock(self, key: str) -> Schedule:
         """Lock the schedule until the request ends, and check If-Match."""
@@ -182,14 +182,14 @@ def _writable_fields(body: Mapping[str, Any], schedule: Schedule) -> dict[str, A
     return fields
 
 
-def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> Sequence[str]:
-    """Save a schedule as the token's user, and return the names of the changed fields."""
+def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> SaveResult:
+    """Save a schedule as the token's user."""
     user: Any = view.request.user
     reason = fields.pop("reason", None)
     if not isinstance(reason, str | None):
         raise invalid_input([Problem("reason", "invalid", _("Must be a string."), reason)])
     try:
-        result = upsert_schedule(
+        return upsert_schedule(
             key,
             fields,
             reason=reason or "",
@@ -202,7 +202,10 @@ def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> S
         problems = field_problems(error, view.body)
         conflicts = {"unique": "already_exists", "defined_in_code": "defined_in_code"}
         raise invalid_input(problems, conflicts.get(problems[0].code, "invalid_input")) from None
-    return result.changed
+
+
+def _warnings(saved: SaveResult) -> dict[str, Any]:
+    return {"warnings": [saved.warning]} if saved.warning else {}
 
 
 def _schedule_response(

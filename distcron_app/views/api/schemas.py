@@ -119,10 +119,11 @@ ERROR = optional(
     blocked_by=INTEGER,
 )
 # The optional keys and the tracebacks depend on the user's permissions.
-SAVED = optional(record(key=STRING, etag=STRING), schedule=shared.SCHEDULE, settings=OBJECT)
+_STORED = optional(record(key=STRING, etag=STRING), schedule=shared.SCHEDULE, settings=OBJECT)
+SAVED = optional(_STORED, warnings=array(STRING))
 UPDATED = optional(SAVED, changed=array(STRING))
 SCHEDULE_DETAILS = optional(
-    record(SAVED["properties"], occurrences=array(shared.OCCURRENCE), problems=array(STRING)),
+    record(_STORED["properties"], occurrences=array(shared.OCCURRENCE), problems=array(STRING)),
     runs=array(shared.RUN),
     changes=array(shared.AUDIT_ENTRY),
 )

@@ -36,6 +36,7 @@ from distcron_app.management.cli.schedule_fields import (
     permitted_actor,
     validate_cron_lines,
     warn_about_cron,
+    warn_about_job,
     warn_about_zones,
     warn_without_runs,
 )
@@ -111,6 +112,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     (result,) = import_schedules([_import_entry(key, options)], actor, dry_run=dry_run)
     if result.problems or result.after is None:
         raise Exit(USAGE, " ".join(result.problems))
+    warn_about_job(console, result)
     warn_about_cron(console, result)
     warn_about_zones(console, result)
     warn_without_runs(console, result, dry_run=dry_run)

@@ -33,6 +33,7 @@ from distcron_app.management.cli.schedule_fields import (
     parse_assignments,
     permitted_actor,
     warn_about_cron,
+    warn_about_job,
     warn_about_zones,
     warn_without_runs,
 )
@@ -107,6 +108,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     else:
         result = _edit_interactively(console, schedule, actor, dry_run=options["dry_run"])
     _show(console, result, dry_run=options["dry_run"])
+    warn_about_job(console, result)
     warn_about_cron(console, result)
     warn_about_zones(console, result)
     warn_without_runs(console, result, dry_run=options["dry_run"])

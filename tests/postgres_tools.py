@@ -7,10 +7,13 @@ import subprocess
 from tests.services import PostgresCluster, _postgres_programs
 
 
+def tool_directory():
+    return (_postgres_programs() / "initdb").resolve().parent
+
+
 def run_tool(name, *arguments):
     """Run a program of the server's version, such as pg_dump, and require it to succeed."""
-    program = (_postgres_programs() / "initdb").resolve().with_name(name)
-    result = subprocess.run([program, *arguments], capture_output=True, text=True)
+    result = subprocess.run([tool_directory() / name, *arguments], capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
 
 

@@ -3,12 +3,14 @@
 import json
 import re
 from textwrap import dedent
+from urllib.parse import urlsplit
 
 import pytest
 
 from tests.docs import code_blocks, example
-from tests.hosts.databases import database_url, query
+from tests.hosts.databases import database_settings, database_url, query
 from tests.hosts.surveys import doctor_codes, quorum_settings
+from tests.postgres_tools import tool_directory
 from tests.receivers import webhook_server
 from tests.separate_database import GUIDE, ROUTER
 
@@ -22,6 +24,7 @@ EVERY_DATABASE = pytest.mark.parametrize(
         ("mysql", "sqlite"),
     ],
 )
+ALIASES = ["default", "scheduler"]
 JOBS = """
 import os
 from django.contrib.auth.models import Group
@@ -227,7 +230,7 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     shell(host, "schedules.delete('gone', reason='test')")
     before = json.loads(host.manage("dumpdata", "distcron").stdout)
 
-    setup, dump, load = code_blocks(GUIDE, "sh")
+    setup, dump, load, *_dumps = code_blocks(GUIDE, "sh")
     host.run("sh", "-ec", dump)
     host.use_separate_database(database_url(request, separate))
     host.run("sh", "-ec", load)
@@ -246,6 +249,95 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     old, new = host.runs("close")
     assert new["fencing_token"] > old["fencing_token"]
     assert written(host) == 2
+
+
+@pytest.mark.parametrize(("old", "new"), [("sqlite", "postgresql"), ("postgresql", "mariadb")])
+def test_the_guide_dumps_and_loads_both_databases(request, make_host, old, new):
+    model = """
+        from django.db import models
+
+        class Report(models.Model):
+            source = models.ForeignKey("distcron.Schedule", models.DO_NOTHING, db_constraint=False)
+    """
+    host = make_host(database=old, separate=old, jobs=JOBS)
+    host.write("shop/models.py", model)
+    host.manage("makemigrations", "shop")
+    host.manage("migrate")
+    code = """
+        from django.contrib.auth.models import Group
+        from shop.models import Report
+
+        new_user("gone")[0].delete()  # A gap in the IDs.
+        Group.objects.earliest("pk").delete()
+        user, token = new_user("siti")
+        user.groups.set(Group.objects.all())
+        new_user("root")
+        schedule = add("close", user=user)
+        Report.objects.create(source_id=schedule.pk)
+        schedules.run_now("close", user=user)
+        print(token)
+    """
+    token = shell(host, code)
+
+    def contents():
+        return [json.loads(host.manage("dumpdata", f"--database={x}").stdout) for x in ALIASES]
+
+    before = contents()
+    *_others, dump, load = code_blocks(GUIDE, "sh")
+    host.run("sh", "-ec", dump)
+    host.use_separate_database(database_url(request, new))
+    host.add_settings(f'DATABASES["default"] = {database_settings(database_url(request, new))!r}')
+    host.run("sh", "-ec", load)
+
+    assert contents() == before
+    code = f"print(operations.authenticate_token({token!r}).user, status({token!r}))"
+    assert shell(host, code).split() == ["siti", "200"]
+    host.start_node("--processes=1")
+    assert host.wait_for_runs("close")[0]["state"] == "succeeded"
+
+
+@pytest.mark.parametrize("restored", [["default"], ["scheduler"], ALIASES], ids="-".join)
+def test_the_guide_restores_a_backup_and_no_token_changes_hands(make_host, restored):
+    host = make_host(database="postgresql", separate="postgresql", jobs=JOBS)
+    urls = dict(zip(ALIASES, map(urlsplit, [host.project_database, host.database]), strict=True))
+    backup, restore, tokens = (
+        code_blocks("docs/how-to/deployment.md", "sh", start)[0]
+        for start in ("pg_dump", "psql", "python manage.py schedulerctl token")
+    )
+    restore, after_restore = restore.split("python", 1)
+
+    def follow(alias, commands):
+        url = urls[alias]
+        env = {"PGHOST": url.hostname, "PGPORT": str(url.port), "PGUSER": url.username}
+        env["PATH"] = f"{tool_directory()}:{host.env['PATH']}"
+        commands = commands.replace("--owner=distcron", f"--owner={url.username}")
+        host.run("sh", "-ec", commands.replace("distcron", url.path[1:]), env=env)
+
+    kept, leaver = shell(host, "for name in 'ab': print(new_user(name)[1])").split()
+    host.create_schedules(close="shop.write")
+    follow("default", backup)
+    later = shell(host, "print(new_user('later')[1])")
+    follow("scheduler", backup)
+    shell(host, "User.objects.get(username='b').delete()")
+
+    for alias in restored:
+        follow(alias, restore)
+    if "scheduler" in restored:
+        host.run("sh", "-ec", f"python{after_restore}")
+        assert host.runs("close")[0]["state"] == "cancelled"
+    listing, revoke = tokens.splitlines()
+    for token in json.loads(host.run("sh", "-ec", f"{listing} --json").stdout)["tokens"]:
+        if not token["user"]:
+            host.run("sh", "-ec", revoke.replace("ID", str(token["id"])))
+
+    code = f"new_user('next'); print(*map(status, {[kept, leaver, later]!r}))"
+    assert shell(host, code).split() == [
+        "200",
+        "200" if restored == ALIASES else "401",
+        "401" if "default" in restored else "200",
+    ]
+    host.start_node("--processes=1")
+    host.manage("schedulerctl", "run", "close", "--wait")
 
 
 def test_on_sqlite_a_long_transaction_holds_up_no_other_run(make_host):

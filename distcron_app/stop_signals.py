@@ -17,7 +17,10 @@ from typing import NoReturn
 
 from distcron_app.clock import Clock
 
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+# SIGBREAK is Ctrl-Break on Windows.
+STOP_SIGNALS = tuple(
+    each for each in signal.Signals if each.name in ("SIGTERM", "SIGINT", "SIGBREAK")
+)
 EXIT_DRAIN_TIMEOUT = 3
 EXIT_INTERRUPTED = 130
 # Longer than the 0.2 s by which uv delays a SIGINT, and too short to read a message and react.
@@ -53,7 +56,7 @@ def exit_now(*_signal: object) -> NoReturn:
 
 
 def exit_on_stop_signals(*, only_if_discarded: bool = False) -> None:
-    """Exit on SIGTERM and SIGINT, until the node installs its own handlers.
+    """Exit on a stop signal, until the node installs its own handlers.
 
     Pass ``only_if_discarded`` if the process may have other work than running the node.
     """

@@ -15,6 +15,7 @@ import re
 import shlex
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -31,6 +32,7 @@ UTF8_OUTPUT = {"PYTHONIOENCODING": "utf-8"}
 
 _POLL_SECONDS = 0.02
 _KILL_WAIT_SECONDS = 2.0
+_ERROR_MORE_DATA = 234
 # Windows ignores dots and spaces at the end of a file name.
 _BATCH_FILE = re.compile(r"\.(bat|cmd)[. ]*$", re.IGNORECASE)
 _PLAIN_ARGUMENT = re.compile(r"[\w.:/\\-]+", re.ASCII)
@@ -43,14 +45,20 @@ def library(name: str) -> Any:
 
 msvcrt, psutil, win32api, win32con = map(library, ["msvcrt", "psutil", "win32api", "win32con"])
 win32event, win32job, win32pipe = map(library, ["win32event", "win32job", "win32pipe"])
-win32process = library("win32process")
+ctypes, win32process = map(library, ["ctypes", "win32process"])
+kernel32: Any = Deferred(lambda: ctypes.WinDLL("kernel32", use_last_error=True))
 
 
 class ProcessTree:
     """A child and its descendants, which die when this object or this process does.
 
     In a virtualenv, the child is a launcher that passes ``handles`` on to the interpreter.
+
+    Ctrl-Break reaches every process of a console, and a process cannot make its children ignore it.
+    A child therefore gets a hidden console of its own, unless it ``shares_console``.
     """
+
+    shares_console = False
 
     def __init__(
         self,
@@ -68,6 +76,8 @@ class ProcessTree:
         startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": list(handles)})
         # Suspended, so that it starts no process before it is in the job object.
         flags = win32con.CREATE_SUSPENDED
+        if not self.shares_console:
+            flags |= win32con.CREATE_NO_WINDOW
         if not gets_ctrl_c:
             flags |= win32con.CREATE_NEW_PROCESS_GROUP
         for handle in handles:
@@ -114,11 +124,12 @@ class ProcessTree:
             clock.wait(threading.Event(), _POLL_SECONDS)
 
     def _descendants(self) -> set[int]:
-        kind = win32job.JobObjectBasicProcessIdList
-        return set(win32job.QueryInformationJobObject(self._job, kind)) - {self.pid}
+        return _members(int(self._job)) - {self.pid}
 
 
 class Program(ProcessTree):
+    shares_console = True  # that of its worker
+
     def __init__(
         self, argv: Sequence[str], env: Mapping[str, str], cwd: str | None, output: int
     ) -> None:
@@ -155,6 +166,8 @@ class Interrupt:
                 signal.raise_signal(signal.SIGINT)  # the only signal that ends time.sleep()
                 then()
 
+        # The parent forwards Ctrl-Break up to a poll later, when it would seem a second request.
+        win32api.SetConsoleCtrlHandler(lambda event: event == win32con.CTRL_BREAK_EVENT, True)
         os.set_handle_inheritable(handle, False)
         threading.Thread(target=watch, name="signals", daemon=True).start()
 
@@ -285,6 +298,22 @@ def resident_bytes(pid: int) -> int | None:
     with contextlib.suppress(psutil.Error, OSError):
         return int(psutil.Process(pid).memory_info().rss)
     return None
+
+
+def _members(job: int, room: int = 64) -> set[int]:
+    """Return the pids in a job object.
+
+    pywin32's call trusts the count of assigned processes. It returns a corrupt tuple if fewer are
+    listed, and never returns if Windows reports none for a buffer that is too small.
+    """
+    layout = struct.Struct(f"II{room}P")  # JOBOBJECT_BASIC_PROCESS_ID_LIST
+    buffer, kind = ctypes.create_string_buffer(layout.size), win32job.JobObjectBasicProcessIdList
+    if kernel32.QueryInformationJobObject(ctypes.c_void_p(job), kind, buffer, layout.size, None):
+        _assigned, listed, *pids = layout.unpack(buffer)
+        return set(pids[:listed])
+    if (code := ctypes.get_last_error()) != _ERROR_MORE_DATA:
+        raise ctypes.WinError(code)
+    return _members(job, 4 * room)
 
 
 def _is_readable(pipe: int) -> bool:

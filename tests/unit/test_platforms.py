@@ -1,7 +1,10 @@
 """The Windows rules that need no Windows. tests/windows has the rest."""
 
+import ctypes
 import inspect
 import socket
+import struct
+from types import SimpleNamespace
 
 import pytest
 
@@ -58,3 +61,22 @@ def test_sockets_that_lead_elsewhere_are_refused(monkeypatch):
         monkeypatch.setattr(socket, "socketpair", lambda: pair)
         with pytest.raises(ConnectionError):
             windows.socket_pair()
+
+
+@pytest.mark.parametrize(("listed", "exiting"), [(0, 1), (2, 1), (300, 0)])
+def test_a_job_object_is_listed_whatever_its_count_of_processes(monkeypatch, listed, exiting):
+    """Wine shows neither an exiting process nor the empty answer of Windows 10 to a full buffer."""
+    pids = range(4, 4 + listed)
+    answer = struct.pack(f"II{listed}P", listed + exiting, listed, *pids)
+
+    def query(job, kind, buffer, size, length):
+        if len(answer) <= size:
+            buffer[: len(answer)] = answer
+        return len(answer) <= size
+
+    monkeypatch.setattr(windows, "kernel32", SimpleNamespace(QueryInformationJobObject=query))
+    monkeypatch.setattr(windows, "win32job", SimpleNamespace(JobObjectBasicProcessIdList=3))
+    monkeypatch.setattr(
+        windows, "ctypes", SimpleNamespace(**vars(ctypes), get_last_error=lambda: 234)
+    )
+    assert windows._members(1) == set(pids)

@@ -1,7 +1,7 @@
 """The parent's system calls on Windows, with the names of ``posix``.
 
-The only stop request is Ctrl-C. The server gets it from the console, and the node from its parent.
-Both are killed if the parent dies.
+The stop requests are Ctrl-C and Ctrl-Break. The server gets them from the console, and the node
+from its parent. Both are killed if the parent dies.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ _STATUS_CONTROL_C_EXIT = 0xC000013A
 
 class Child(ProcessTree):
     has_died_of_hangup = False
+    shares_console = True
 
     @property
     def code(self) -> int | None:
@@ -41,7 +42,7 @@ class Server(Child):
         super().__init__([program, *command[1:]], gets_ctrl_c=True, stdout=1, stderr=2)
 
     def stop(self) -> None:
-        """Do nothing: it has had the same Ctrl-C."""
+        """Do nothing: it has had the same key press."""
 
     def clean_up(self) -> bool:
         self.kill_group()
@@ -76,10 +77,12 @@ def reap(children: Iterable[Child]) -> None:
 
 @contextlib.contextmanager
 def handling(handlers: Mapping[str, Callable[[int, Any], None]]) -> Iterator[None]:
+    handlers = {"SIGBREAK": handlers["SIGINT"], **handlers}
     for signum in signals_named(*handlers):
         signal.signal(signum, handlers[signum.name])
     yield
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    for signum in signals_named("SIGINT", "SIGBREAK"):
+        signal.signal(signum, signal.SIG_IGN)
 
 
 def is_under_nohup() -> bool:

@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import psutil
 import pytest
-from site_driver import TIMEOUT, Site
+from site_driver import IS_WINDOWS, TIMEOUT, Site
 
 README = Path(__file__).parents[3] / "README.md"
 IDLE_SERVER = f'"{sys.executable}" shop/family.py server'
@@ -37,15 +37,16 @@ def test_once_runs_what_is_due(site):
     assert "1 succeeded" in site.manage("runscheduler", "--once")
 
 
+@pytest.mark.parametrize("key", ["ctrl_c", "ctrl_break"] if IS_WINDOWS else ["ctrl_c"])
 @pytest.mark.parametrize("arguments", [[], ["--with", IDLE_SERVER]], ids=["alone", "with"])
-def test_ctrl_c_drains(site, arguments):
+def test_a_stop_key_drains(site, arguments, key):
     site.queue(polite={})
     node = site.start_node(*arguments)
     alive = site.processes_of("polite")
 
-    node.press_ctrl_c()
-    site.wait_for(lambda: "draining" in node.output)
-    assert len(alive()) == 2
+    getattr(node, f"press_{key}")()
+    site.wait_for(lambda: "draining" in node.output or node.poll() is not None)
+    assert len(alive()) == 2, node.output
     site.append("release")
 
     assert node.wait(TIMEOUT) == 0, node.output

@@ -36,6 +36,20 @@ win32console.AttachConsole(int(sys.argv[1]))
 win32api.SetConsoleCtrlHandler(None, True)
 win32console.GenerateConsoleCtrlEvent(win32console.CTRL_C_EVENT, 0)
 """
+# Wine 8 cannot send this event. For each process of the console, Windows starts such a thread.
+_PRESS_CTRL_BREAK = """
+import ctypes, os, sys, win32api, win32con, win32console, win32process
+win32console.FreeConsole()
+win32console.AttachConsole(int(sys.argv[1]))
+routine = ctypes.cast(ctypes.windll.kernelbase.CtrlRoutine, ctypes.c_void_p).value
+event, threads = win32con.CTRL_BREAK_EVENT, []
+for pid in set(win32console.GetConsoleProcessList()) - {os.getpid()}:
+    process = win32api.OpenProcess(win32con.PROCESS_ALL_ACCESS, False, pid)
+    start = process, None, 0, routine, event, win32con.CREATE_SUSPENDED
+    threads.append(win32process.CreateRemoteThread(*start)[0])
+for thread in threads:
+    win32process.ResumeThread(thread)
+"""
 _ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith(("DJANGO", "PYTHON"))
 } | {"PATH": os.path.dirname(sys.executable) + os.pathsep + os.environ["PATH"]}
@@ -72,6 +86,9 @@ class Process(subprocess.Popen):
             subprocess.run([sys.executable, "-c", _PRESS_CTRL_C, str(self.pid)], check=True)
         else:
             os.killpg(self.pid, signal.SIGINT)
+
+    def press_ctrl_break(self):
+        subprocess.run([sys.executable, "-c", _PRESS_CTRL_BREAK, str(self.pid)], check=True)
 
     def stop(self):
         self.press_ctrl_c()

@@ -34,6 +34,7 @@ from distcron_app.lifecycle.policies.overlap import (
 )
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.models.runs import IS_JITTER_PENDING
+from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 # Validation rejects cycles, but rows written without it may contain one.
 MAX_CHAIN_DEPTH = 50
@@ -47,7 +48,7 @@ _PARENT_FIELDS = (
 )
 _FOLLOWER_FIELDS = (
     *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
-    *("state", "environments", *OVERLAP_FIELDS),
+    *("environments", *PAUSE_FIELDS, *OVERLAP_FIELDS),
 )
 
 _EVENTS = {
@@ -241,7 +242,7 @@ class _FollowerBatch:
             )
         if environment is not None and not environment.runs(schedule.environments):
             _skip(run, Run.Reason.ENVIRONMENT)
-        elif schedule.state == Schedule.State.PAUSED:
+        elif schedule.is_paused_at(self._now):
             _skip(run, Run.Reason.PAUSED)
         elif schedule.state == Schedule.State.INVALID:
             _skip(run, Run.Reason.INVALID)

@@ -58,7 +58,7 @@ def _skipped_run(schedule: Schedule, span: timetable.Span, reason: str, at: date
 
 
 def last_consecutive_failure(schedule: Schedule, count: int) -> Run | None:
-    """Return the latest run if the last ``count`` runs all failed or were lost, otherwise None.
+    """Return the last to end of the latest ``count`` runs, if all failed or were lost.
 
     Manual runs do not count, nor do runs that ended before the schedule's last state change.
     """
@@ -67,4 +67,5 @@ def last_consecutive_failure(schedule: Schedule, count: int) -> Run | None:
     since = schedule.state_at
     if len(newest) < count or failure_streaks(newest, since) != [newest]:
         return None
-    return newest[0] if since is None or (newest[0].finished_at or since) > since else None
+    last = max(newest, key=lambda run: run.finished_at or run.due_at)
+    return last if since is None or (last.finished_at or since) > since else None

@@ -32,9 +32,9 @@ class Prediction:
         self._schedule = schedule
         self.resumes_at = resumes_at(schedule, now)
         self._after = self.resumes_at or (now if from_now else None)
-        # The times missed during the pause that still run, oldest first, with their due times.
+        # The times before the resume that still run, oldest first, with their due times.
         self.catch_up: dict[datetime, datetime] = {}
-        if self.resumes_at and schedule.on_resume == schedule.OnResume.MISFIRE:
+        if self.resumes_at:
             self._plan_catch_up(self.resumes_at)
 
     def __iter__(self) -> Iterator[datetime]:
@@ -73,9 +73,11 @@ class Prediction:
     def _plan_catch_up(self, now: datetime) -> None:
         """Take the steps of a node that resumes the schedule at ``now``."""
         schedule, rules = self._schedule, SchedulingRules.of(self._schedule)
+        due = schedule.first_after(pending_after(schedule, now) or now)
+        if due is None or due > now:
+            return
         grace = get_config().allowed_delay_seconds(rules.misfire_grace_seconds)
         planner = SchedulePlanner(schedule.pk, rules, schedule.timetable(), self._exclusions, grace)
-        due = schedule.first_after(schedule.planned_from or now)
         while due is not None and due <= now and self.runs_left != 0:
             step = planner.step(due, now, self.runs_left)
             if step.run is not None:
@@ -91,6 +93,15 @@ def resumes_at(schedule: Schedule, now: datetime | None = None) -> datetime | No
     if schedule.state != schedule.State.PAUSED or until is None or schedule.waits_for_code:
         return None
     return max(until, now or utc_now())
+
+
+def pending_after(paused: Schedule, now: datetime) -> datetime | None:
+    """Return the time after which a resume leaves the past times to the misfire policy, if any."""
+    start: datetime | None = paused.planned_from
+    if paused.on_resume == paused.OnResume.MISFIRE:
+        return start
+    end = paused.pause_ended_at(now)
+    return end and max(end, start or end)
 
 
 def times_from(schedule: Schedule, at: datetime | None, runs: int | None) -> Iterator[datetime]:

@@ -8,6 +8,7 @@ recorded as skipped, in the same transaction.
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -102,6 +103,8 @@ def settle_due(
     calendar_changed: bool = False,
 ) -> datetime:
     """Note the occurrences that an edit drops, and return the new ``planned_from``."""
+    if end := before.pause_ended_at(now):
+        before = _resumed_at(end, before, after.on_resume, now, history)
     changed = changed_fields(before, after) - {"state"}
     is_same = not changed and not calendar_changed
     is_resumed = before.state == before.State.PAUSED and after.state == after.State.ACTIVE
@@ -117,6 +120,19 @@ def settle_due(
         _drop_missed_one_off(after, now, history)
         return initial_start(after, now)
     return now
+
+
+def _resumed_at(
+    end: datetime, paused: Schedule, on_resume: str, now: datetime, history: History
+) -> Schedule:
+    """Return a copy of the schedule as a punctual node would have left it at ``end``."""
+    resumed = copy.copy(paused)
+    resumed.state, resumed.next_run_at = paused.State.ACTIVE, None
+    if on_resume != paused.OnResume.MISFIRE:
+        if missed := _undecided(paused, end, history):
+            history.drop(paused, missed, _SKIP_REASONS[paused.state], now)
+        resumed.planned_from = max(end, paused.planned_from or end)
+    return resumed
 
 
 def initial_start(schedule: Schedule, now: datetime) -> datetime:

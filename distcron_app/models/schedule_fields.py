@@ -65,6 +65,8 @@ EDITABLE_FIELDS = (
     "state_at",
     "paused_until",
 )
+# Read by ``Schedule.is_paused_at()``.
+PAUSE_FIELDS = ("state", "state_at", "paused_until", "left_code_at")
 # Written when the next run is computed.
 PLAN_FIELDS = frozenset(
     {

@@ -516,6 +516,15 @@ class Schedule(Policies):
         left, since = self.left_code_at, self.state_at
         return left is not None and (since is None or since <= left)
 
+    def pause_ended_at(self, now: datetime) -> datetime | None:
+        """Return the end of a timed pause that is over, although no node has resumed it yet."""
+        end: datetime | None = self.paused_until if self.state == self.State.PAUSED else None
+        return end if end is not None and end <= now and not self.waits_for_code else None
+
+    def is_paused_at(self, now: datetime) -> bool:
+        """Return whether it has a pause that is not over."""
+        return self.state == self.State.PAUSED and self.pause_ended_at(now) is None
+
     @property
     def is_paused_by_code(self) -> bool:
         """Return whether removal from the code paused it, so that restoring it resumes it."""
@@ -640,6 +649,10 @@ class Schedule(Policies):
         edited = self._applied_to(stored, fields)
         if calendar is not None and calendar.pk == edited.calendar_id:
             edited.calendar = calendar
+        if stored.waits_for_code and edited.pause_ended_at(now):
+            # The removal from the code has prolonged the pause.
+            self.paused_until = edited.paused_until = now
+            fields.add("paused_until")
         if edited.reactivate() or replanning.changed_fields(stored, edited):
             edited.replan(replanning.settle_due(stored, edited, now, history), history)
             for name in PLAN_FIELDS:

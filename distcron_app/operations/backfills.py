@@ -16,6 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
+from distcron_app.models.predictions import pending_after
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.queries.dropped_work import followers_that_may_skip
@@ -117,7 +118,7 @@ def plan_backfill(schedule: Schedule, request: BackfillRequest) -> BackfillPlan:
     included: list[datetime] = []
     instants = _scheduled_times(schedule, request, now)
     runs = _states(schedule, instants)
-    pending_from = _pending_from(schedule)
+    pending_from = _pending_from(schedule, now)
     for at in instants:
         if not _is_within(schedule, at):
             category = "outside"
@@ -245,20 +246,15 @@ def _states(schedule: Schedule, instants: Iterable[datetime]) -> dict[datetime, 
     return states
 
 
-def _pending_from(schedule: Schedule) -> datetime | None:
+def _pending_from(schedule: Schedule, now: datetime) -> datetime | None:
     """Return the first time that the scheduler has yet to handle, or None."""
     if not schedule.runs_here:
         return None
     if schedule.state == Schedule.State.ACTIVE:
         next_run_at: datetime | None = schedule.next_run_at
         return next_run_at
-    uses_misfire_policy = schedule.on_resume == Schedule.OnResume.MISFIRE
-    if (
-        schedule.state == Schedule.State.PAUSED
-        and uses_misfire_policy
-        and schedule.planned_from is not None
-    ):
-        return schedule.planning_start(schedule.planned_from) + _MICROSECOND
+    if schedule.state == Schedule.State.PAUSED and (after := pending_after(schedule, now)):
+        return max(after, schedule.planning_start(after)) + _MICROSECOND
     return None
 
 

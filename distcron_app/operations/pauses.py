@@ -8,6 +8,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from django.utils.translation import gettext as _
+
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, on_commit
 from distcron_app.lifecycle import audit
@@ -60,13 +62,25 @@ def pause(
     """
     require_reason(reason)
     check_until(until)
-    author = Actor(actor, user, via, reason)
+    return pause_as(Actor(actor, user, via, reason), schedules, until, only_if, idempotency_key)
+
+
+def pause_as(
+    author: Actor,
+    schedules: Iterable[Schedule],
+    until: datetime | None,
+    only_if: Guard | None,
+    idempotency_key: str | None = None,
+) -> StateChange:
+    """Do as ``pause()``, but accept an ``until`` that has passed."""
 
     def stop(rows: Locked) -> list[Schedule]:
-        chosen = [row for row in rows if not _is_paused(row) and (only_if is None or only_if(row))]
-        if chosen:
-            now = database_now()
-            save_with_audit(prepare_pause(row, author, now, until, key=rows[row]) for row in chosen)
+        now = database_now()
+        chosen = [
+            row for row in rows if not row.is_paused_at(now) and (only_if is None or only_if(row))
+        ]
+        _end_pauses(chosen, now)
+        save_with_audit(prepare_pause(row, author, now, until, key=rows[row]) for row in chosen)
         return chosen
 
     return change_in_batches(schedules, "pause", stop, idempotency_key)
@@ -90,6 +104,7 @@ def resume(
     them. If that raises InvalidBackfill, UnknownJob or InvalidArguments, the schedules in the same
     transaction stay paused.
 
+    Times after the end of a timed pause follow the misfire policy, unless they are backfilled.
     ``only_if`` is called for each schedule while its row is locked.
     """
     is_catch_up = missed in Schedule.CatchUp.values
@@ -102,6 +117,11 @@ def resume(
             return chosen
         plans = {row: plan_catch_up(row, missed) for row in chosen if is_catch_up}
         now = database_now()
+        for row in plans:
+            if row.pause_ended_at(now):
+                # The backfill has the times up to now, so the misfire policy must not get them.
+                row.paused_until = None
+                row.save(update_fields=["paused_until"])
         writes = [prepare_resume(row, author, now, on_resume, key=rows[row]) for row in chosen]
         save_with_audit(writes)
         for row, write in zip(chosen, writes, strict=True):
@@ -136,7 +156,8 @@ def prepare_resume(
     values = {"state": Schedule.State.ACTIVE, "state_reason": ""}
     # Only for planning the next run; this field is not saved.
     override = {"on_resume": on_resume or schedule.on_resume}
-    return _prepare("resume", schedule, values | override, author, now, key)
+    at = schedule.pause_ended_at(now) or now
+    return _prepare("resume", schedule, values | override, author, at, key)
 
 
 def missed_while_paused(schedule: Schedule) -> Span | None:
@@ -162,7 +183,7 @@ def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
             first = times.previous_before(first) or period.first
     # Otherwise the plan would leave these times to the misfire policy.
     resumed = copy.copy(schedule)
-    resumed.on_resume = Schedule.OnResume.FROM_NOW
+    resumed.on_resume, resumed.paused_until = Schedule.OnResume.FROM_NOW, None
     plan = plan_backfill(resumed, BackfillRequest(first_at=first, last_at=period.last))
     return plan if plan.count else None
 
@@ -203,6 +224,12 @@ def _not_repeated(rows: Iterable[Schedule], verb: str, idempotency_key: str | No
     entries = AuditEntry.objects.filter(idempotency_key__in=keys.values()).order_by()
     used = set(entries.values_list("idempotency_key", flat=True))
     return {row: key for row, key in keys.items() if key not in used}
+
+
+def _end_pauses(locked: Iterable[Schedule], now: datetime) -> None:
+    """Resume those whose pause is over, as the next sweep would."""
+    author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _("The pause is over."))
+    save_with_audit(prepare_resume(row, author, now) for row in locked if row.pause_ended_at(now))
 
 
 def _is_paused(schedule: Schedule) -> bool:

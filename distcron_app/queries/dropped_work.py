@@ -19,7 +19,7 @@ from distcron_app.models import ChainLink, Schedule
 from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
 from distcron_app.timetable.text.phrases import group_digits
 
-_MISFIRE_FIELDS = ("pk", "now", "run_at", "on_resume", *POLICY_COLUMNS)
+_MISFIRE_FIELDS = ("pk", "now", "run_at", "on_resume", "paused_until", *POLICY_COLUMNS)
 _MAX_NAMED = 20
 
 
@@ -34,12 +34,13 @@ def count_dropped_one_offs(ids: Collection[int], missed: str = "") -> int:
         run_at__gt=F("planned_from"),
         run_at__lte=DatabaseNow(),
     )
-    if missed == Schedule.OnResume.FROM_NOW:
-        return passed.count()
     rows = passed.annotate(now=DatabaseNow()).order_by().values_list(*_MISFIRE_FIELDS, named=True)
-    return sum(
-        (missed or row.on_resume) == Schedule.OnResume.FROM_NOW or _is_too_late(row) for row in rows
-    )
+    return sum(_is_skipped_by_pause(row, missed) or _is_too_late(row) for row in rows)
+
+
+def _is_skipped_by_pause(row: Any, missed: str) -> bool:
+    is_within = row.run_at <= (row.paused_until or row.now)
+    return bool(is_within and (missed or row.on_resume) == Schedule.OnResume.FROM_NOW)
 
 
 def _is_too_late(row: Any) -> bool:

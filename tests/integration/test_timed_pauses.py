@@ -101,11 +101,12 @@ def test_a_schedule_that_left_the_code_during_the_pause_has_no_runs():
     assert Schedule.objects.get().upcoming(3) == []
 
 
-def test_a_pause_that_no_node_has_ended_has_no_runs_in_the_past(clock):
+def test_a_pause_that_no_node_has_ended_has_the_missed_run_after_its_end(clock):
     schedule = paused()
     clock.move_to(END)
 
-    assert next_effective_run(schedule) == datetime(2090, 3, 6, 6, tzinfo=UTC)
+    assert [at.hour for at in schedule.upcoming(2)] == [5, 6]
+    assert next_effective_run(schedule) == END
 
 
 @pytest.mark.tier("ci")

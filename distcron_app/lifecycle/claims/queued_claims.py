@@ -40,6 +40,7 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
+from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 
 def claim_queued(
@@ -107,11 +108,10 @@ class _Batch:
         """Claim the run, skip it or leave it queued."""
         schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
         backfill_id = run.backfill_id or 0
-        is_paused = schedule.state == Schedule.State.PAUSED
-        if is_paused and run.is_undecided:
+        if schedule.is_paused_at(self.now) and run.is_undecided:
             self._skip(run, Run.Reason.PAUSED, None)
             return
-        if is_paused and run.waits_during_pause:
+        if schedule.state == Schedule.State.PAUSED and run.waits_during_pause:
             return
         if run.waits_in_backfill and not backfill_may_start(
             self.backfills[backfill_id], existing, self.backfill_counts[backfill_id]
@@ -203,7 +203,7 @@ def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]
     rows = (
         Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
         .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
-        .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, "state", "fencing_token")
+        .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, *PAUSE_FIELDS, "fencing_token")
         .order_by("pk")
     )
     return {schedule.pk: schedule for schedule in rows}

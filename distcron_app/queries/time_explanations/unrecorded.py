@@ -63,18 +63,24 @@ def explain_before_edit(inquiry: Inquiry, entry: AuditEntry) -> TimeExplanation:
 
 def explain_pause(inquiry: Inquiry) -> TimeExplanation | None:
     """Explain a pause at the time from the audit log, or return None."""
+    if (end := inquiry.schedule.pause_ended_at(inquiry.now)) and inquiry.at > end:
+        return None
     changes = [entry for entry in inquiry.entries if "state" in (entry.after or {})]
     earlier = [entry for entry in changes if entry.at <= inquiry.at]
     if not earlier or (earlier[-1].after or {})["state"] != Schedule.State.PAUSED:
         return _explain_current_pause(inquiry) if not changes else None
+    entry = earlier[-1]
+    until = next((each.at for each in changes if each.at > inquiry.at), None)
+    if until is not None and (planned := (entry.after or {}).get("paused_until")):
+        # The entry of the resume has the time at which a node noticed the end.
+        until = min(until, datetime.fromisoformat(planned))
+        if until < inquiry.at:
+            return None
     if not inquiry.with_audit:
         why = _("Not scheduled: the schedule was paused.")
         return _explain_current_pause(inquiry) or TimeExplanation(
             at=inquiry.at, code="paused", sentence=why
         )
-    entry = earlier[-1]
-    resumed = next((each for each in changes if each.at > inquiry.at), None)
-    until = None if resumed is None else resumed.at
     reason = entry.reason or str((entry.after or {}).get("state_reason", ""))
     return _paused(inquiry, since=entry.at, by=entry.actor, reason=reason, until=until)
 
@@ -115,7 +121,8 @@ def explain_environment(inquiry: Inquiry) -> TimeExplanation | None:
 def explain_past(inquiry: Inquiry) -> TimeExplanation:
     schedule, at = inquiry.schedule, inquiry.at
     is_planned = schedule.state == Schedule.State.ACTIVE and schedule.next_run_at is not None
-    if is_planned and schedule.next_run_at <= at:
+    is_after_pause = at > (schedule.pause_ended_at(inquiry.now) or at)
+    if is_after_pause or (is_planned and schedule.next_run_at <= at):
         return _explain_due(inquiry)
     oldest, newest = _history_bounds(schedule)
     is_limited = runs_left(schedule.max_runs, schedule.runs_planned) == 0

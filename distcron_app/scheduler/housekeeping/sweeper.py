@@ -8,7 +8,7 @@ import logging
 import random
 import threading
 from collections.abc import Collection
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
@@ -32,6 +32,8 @@ from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
+from distcron_app.operations import pauses
+from distcron_app.operations.actor import Actor
 from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
@@ -193,8 +195,9 @@ class Sweeper:
             expired=expired,
             invalid=step("plan", lambda: replanning.plan_unplanned(slices), no_keys)
             + step("zones", lambda: self._plan_with_newer_zones(slices), no_keys),
-            resumed=_resume_expired_pauses(self._blocked, slices),
+            # In this order, because a pause that is noticed late may already be over.
             paused=self._pause_failing(slices),
+            resumed=_resume_expired_pauses(self._blocked, slices),
             replanned=step("clock", self._clock_repair.repair, no_keys),
             # A draining node would not claim them, and they would turn invalid again.
             reactivated=()
@@ -344,14 +347,9 @@ def _resume(expired: Collection[Schedule]) -> tuple[str, ...]:
         reason=_("The pause is over."),
         actor=Schedule.SCHEDULER_ACTOR,
         via="scheduler",
-        only_if=lambda row: _pause_has_expired(row, now),
+        only_if=lambda row: not row.is_paused_at(now),
     )
     return tuple(schedule.key for schedule in result.changed)
-
-
-def _pause_has_expired(schedule: Schedule, now: datetime) -> bool:
-    end = schedule.paused_until
-    return end is not None and end <= now and not schedule.waits_for_code
 
 
 def _pause(schedule: Schedule) -> bool:
@@ -362,15 +360,11 @@ def _pause(schedule: Schedule) -> bool:
         return False
     until = None
     if schedule.auto_pause_minutes:
-        until = database_now() + timedelta(minutes=schedule.auto_pause_minutes)
-    result = operations.pause(
-        [schedule],
-        reason=_auto_pause_reason(count, newest),
-        actor=Schedule.SCHEDULER_ACTOR,
-        via="scheduler",
-        until=until,
-        only_if=_still_fails,
-    )
+        # A later edit may have set the limit. A clock that was set back must not prolong the pause.
+        since = max(newest.finished_at or schedule.updated_at, schedule.updated_at)
+        until = min(since, database_now()) + timedelta(minutes=schedule.auto_pause_minutes)
+    author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _auto_pause_reason(count, newest))
+    result = pauses.pause_as(author, [schedule], until, _still_fails)
     for paused in result.changed:
         signals.emit(
             signals.schedule_paused,

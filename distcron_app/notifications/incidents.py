@@ -93,8 +93,9 @@ def check_incidents(config: Config) -> None:
 
 def _compare(members: Membership, config: Config) -> _Changes:
     now, changes = members.now, _Changes()
-    stalls = find_stalls(members, config)
     incidents, taken = _read_incidents()
+    stalled = {pk for pk, each in incidents.items() if each.alerted_at and not each.cleared_at}
+    stalls = find_stalls(members, config, alerted=stalled)
     due: dict[int, BaseIncident] = {}
     alerted: dict[int, BaseIncident] = {}
     for pk, stall in stalls.items():

@@ -18,6 +18,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import Incident, Run, Schedule
+from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.reasons import translate_reason
 
@@ -30,8 +31,8 @@ Problem = Incident.Problem
 
 # A timestamp further ahead than this means that the database clock was set back.
 CLOCK_TOLERANCE = timedelta(minutes=1)
-# Celery queues are shared with other tasks, so a run may wait there for more grace periods.
-_CELERY_GRACE_PERIODS = 10
+# A claimed run waits in a Celery queue that other tasks share, or for its worker to load.
+_CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
 # The last run of a finished schedule can still be open.
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
@@ -51,12 +52,8 @@ class Cause(enum.IntEnum):
 
 
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
-_EXPECTED_IN_MAINTENANCE = (
-    Cause.UNSERVED_QUEUE,
-    Cause.FOREIGN_LOCK,
-    Cause.UNCLAIMED,
-    Cause.NOT_STARTED,
-)
+_WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
+_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
     Cause.FOREIGN_LOCK: gettext_lazy(
@@ -132,14 +129,27 @@ class Stall(NamedTuple):
 
 
 @without_jit()
-def find_stalls(members: Membership, config: Config) -> dict[int, Stall]:
-    """Return the stalled schedules by id. Takes one query, and more to confirm suspects."""
+def find_stalls(
+    members: Membership, config: Config, *, alerted: Collection[int] = ()
+) -> dict[int, Stall]:
+    """Return the stalled schedules by id. Takes one query, and more to confirm suspects.
+
+    The ``alerted`` ones stay stalled while they wait, so that a queue that moves now and then does
+    not alert again and again.
+    """
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     served = members.served
-    rows = _candidates(served, now, config)
+    rows = list(_candidates(served, now, config))
+    in_turn = awaiting_turn(
+        [pk for cause, pk, _run in rows if cause == Cause.UNCLAIMED],
+        [run_id for cause, _pk, run_id in rows if cause == Cause.NOT_STARTED],
+        members,
+        config,
+    )
     suspects: dict[int, dict[int, int]] = {cause: {} for cause in Cause}
     for cause, pk, run_id in sorted(rows):
-        suspects[cause].setdefault(pk, run_id)
+        if cause not in _WAITING or pk in alerted or (pk, run_id) not in in_turn:
+            suspects[cause].setdefault(pk, run_id)
     suspects[Cause.CLOCK_STEP] = dict.fromkeys(_delayed(list(suspects[Cause.CLOCK_STEP]), now), 0)
     if waiting := suspects[Cause.FOREIGN_LOCK]:
         suspects[Cause.FOREIGN_LOCK] = {pk: waiting[pk] for pk in foreign.held_up(waiting)}
@@ -197,14 +207,16 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     """Return rows of (cause, schedule id, run id or 0)."""
     # Plain values, so that the planner can estimate how few rows they select.
     late = now - timedelta(seconds=config.allowed_delay_seconds())
-    celery_seconds = _CELERY_GRACE_PERIODS * config.misfire_grace_seconds
-    celery_late = now - timedelta(seconds=config.allowed_delay_seconds(celery_seconds))
+    claimed_seconds = _CLAIMED_GRACE_PERIODS * config.misfire_grace_seconds
+    very_late = now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds))
     ahead = now + CLOCK_TOLERANCE
     here = Schedule.objects.here()
     active = here.filter(state=Schedule.State.ACTIVE)
     runs = Run.objects.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
-    in_celery = runs.filter(state=Run.State.CLAIMED, node=None, due_at__lt=celery_late)
+    claimed = runs.filter(
+        Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
+    )
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
     # Only these can be held up; reading the history of every schedule would be slow.
     busy = Run.objects.active().monitored()
@@ -231,7 +243,7 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
         _rows(Cause.NOT_STARTED, _unclaimed(runs, late), run="pk"),
-        _rows(Cause.NOT_STARTED, in_celery, run="pk"),
+        _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
         _rows(Cause.SKIPPED, _last_held_up(busy, "schedule")),
@@ -303,11 +315,12 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
 
 
 def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:
-    """Return the schedules whose running attempts all take no longer than was allowed for."""
-    running = Run.objects.filter(schedule__in=ids, state=Run.State.RUNNING).order_by()
+    """Return the schedules whose attempts are all loading, or within the time allowed for them."""
+    active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
+    active = active.exclude(state=Run.State.CLAIMED, node=None)
     within, others = set(), set()
-    for run in running.select_related("schedule").defer("arguments", "checkpoint", "result"):
-        ends_at = timeout_at(run)
+    for run in active.select_related("schedule").defer("arguments", "checkpoint", "result"):
+        ends_at = since if run.state == Run.State.CLAIMED else timeout_at(run)
         if ends_at is not None and ends_at >= since:
             within.add(run.schedule_id or 0)
         else:

@@ -1,0 +1,143 @@
+"""Tell overdue work that only waits for its turn from work that is stalled.
+
+Work waits for its turn if a node that can run it has, within the grace period, started or finished
+a run that was due no later. Claims do not count, because a claimed run may never start.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import Count, Min, Q
+
+from distcron_app.conf import Config
+from distcron_app.database.bulk import inline_ids
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.queries.nodes import Membership
+
+# In grace periods: the time over which a backlog must shrink, and the longest wait in any queue.
+_TREND_PERIODS = 10
+_LONGEST_WAIT_PERIODS = 120
+
+
+class _Waiting(NamedTuple):
+    """A queued run, or a due schedule without one (``run_id`` 0)."""
+
+    schedule_id: int
+    run_id: int
+    queue: str
+    job: str
+    due_at: datetime
+    # The wait has already made the schedule's own options skip this time.
+    is_lost: bool = False
+
+
+def awaiting_turn(
+    schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
+) -> set[tuple[int, int]]:
+    """Of overdue schedules and runs, return (schedule id, run id or 0) for those not stalled."""
+    active = (node for node in members.alive if node.state == Node.State.ACTIVE)
+    nodes = [*active, *members.waiting]
+    if not (nodes and (schedule_ids or run_ids)):
+        return set()
+    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
+    oldest = now - _LONGEST_WAIT_PERIODS * grace
+    # Nodes send these to the broker without needing a slot.
+    waiting = [
+        each
+        for each in _read_waiting(schedule_ids, run_ids, now, config)
+        if each.queue not in config.celery_queues
+    ]
+    hopeful = [each for each in waiting if each.due_at >= oldest and not each.is_lost]
+    if not hopeful:
+        return set()
+    reached = _reached(nodes, oldest, max(each.due_at for each in hopeful), now - grace)
+    moving = [
+        each
+        for each in hopeful
+        if any(
+            node.pk in reached
+            and reached[node.pk] <= each.due_at
+            and node.may_run(each.job, each.queue)
+            for node in nodes
+        )
+    ]
+    behind = _falling_behind(waiting, oldest, now, grace) if moving else set()
+    return {(each.schedule_id, each.run_id) for each in moving if each.queue not in behind}
+
+
+def _read_waiting(
+    schedule_ids: Collection[int], run_ids: Collection[int], now: datetime, config: Config
+) -> Iterator[_Waiting]:
+    runs = Run.objects.filter(pk__in=inline_ids(run_ids), state=Run.State.QUEUED).order_by()
+    yield from itertools.starmap(
+        _Waiting, runs.values_list("schedule", "pk", "queue", "job", "due_at")
+    )
+    schedules = Schedule.objects.filter(pk__in=inline_ids(schedule_ids), next_run_at__lt=now)
+    options = ("misfire_grace_seconds", "catchup_window_seconds", "start_deadline_seconds")
+    rows = schedules.order_by().values_list(
+        "pk", "queue", "job", "next_run_at", "misfire", *options
+    )
+    for pk, queue, job, due_at, misfire, grace, window, deadline in rows:
+        allowed = config.allowed_delay_seconds(grace)
+        limit = allowed if misfire == Schedule.Misfire.SKIP else window and max(window, allowed)
+        seconds = (now - due_at).total_seconds()
+        is_lost = any(seconds > each for each in (limit, deadline) if each)
+        yield _Waiting(pk, 0, queue, job, due_at, is_lost)
+
+
+def _reached(
+    nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
+) -> dict[UUID, datetime]:
+    """Return each node's earliest due time among the runs that it has just started or finished."""
+    runs = Run.objects.filter(
+        Q(started_at__gte=since) | Q(finished_at__gte=since, started_at__isnull=False),
+        due_at__gte=oldest,
+        due_at__lte=newest,
+        node__in=[node.pk for node in nodes],
+        backfill=None,
+    )
+    return dict(runs.order_by().values_list("node").annotate(Min("due_at")))
+
+
+def _falling_behind(
+    waiting: Sequence[_Waiting], oldest: datetime, now: datetime, grace: timedelta
+) -> set[str]:
+    """Return the queues that had overdue work throughout the trend period, and keep getting more.
+
+    New work has then taken at least half of the places that became free. After a burst, it has not.
+    """
+    start = now - _TREND_PERIODS * grace
+    moments = [start + count * grace for count in range(_TREND_PERIODS)]
+    is_missed = Q(state=Run.State.SKIPPED, reason__in=Run.MISSED_REASONS)
+    counts = (
+        Count(
+            "schedule",
+            distinct=True,
+            filter=Q(due_at__lt=at - grace)
+            & (Q(started_at__gt=at) | Q(is_missed, finished_at__gt=at)),
+        )
+        for at in moments
+    )
+    runs = Run.objects.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
+    # For each moment, the schedules whose work was overdue then and has since left the queue.
+    rows = runs.values_list("queue").annotate(**{f"at_{n}": each for n, each in enumerate(counts)})
+    served = {queue: values for queue, *values in rows}
+    first_due: dict[str, datetime] = {}
+    arrived = defaultdict[str, set[int]](set)
+    for each in waiting:
+        first_due[each.queue] = min(each.due_at, first_due.get(each.queue, now))
+        if each.due_at >= start - grace:
+            arrived[each.queue].add(each.schedule_id)
+    return {
+        queue
+        for queue, schedules in arrived.items()
+        for values in [served.get(queue, [0] * _TREND_PERIODS)]
+        if 2 * len(schedules) >= values[0]
+        if all(n or first_due[queue] < at - grace for n, at in zip(values, moments, strict=True))
+    }

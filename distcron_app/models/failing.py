@@ -77,7 +77,9 @@ def unresolved_misses(run_model: Any) -> Any:
         schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD)
     )
     is_current = Q(schedule__state_at=None) | Q(schedule__state_at__lt=F("finished_at"))
-    later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")))
+    # The runs that were caught up beside it are not later.
+    is_later = Q(scheduled_at=None) | Q(scheduled_at__gt=OuterRef("finished_at"))
+    later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")), is_later)
     # Read apart: in a join, PostgreSQL may go through all misfires once for each schedule.
     ids = list(run_model.objects.missed().order_by().values_list("pk", flat=True))
     missed = run_model.objects.filter(pk__in=ids).monitored().filter(counts, is_current)

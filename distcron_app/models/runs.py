@@ -134,6 +134,10 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         misfires = self.filter(reason=Run.Reason.MISFIRE).exclude(reason="")
         return misfires.filter(details__has_key=Run.MISSED)
 
+    def needing_backfill(self) -> RunQuerySet:
+        """Return those of ``missed()`` whose misfire policy was ``run_all``."""
+        return self.missed().filter(state=Run.State.SKIPPED, details__has_key=Run.NEEDS_BACKFILL)
+
     def skipped_while_catching_up(self) -> RunQuerySet:
         """Return runs that were skipped as overlapping only because of a catch-up or backfill."""
         return self.filter(
@@ -391,6 +395,8 @@ class Run(PrimaryModel):
     CATCHING_UP = "catching_up"
     # A key in the details of a misfire that nobody asked for and that no other run makes up for.
     MISSED = "missed"
+    # A further key if its schedule runs every time, so that no later run does its work either.
+    NEEDS_BACKFILL = "needs_backfill"
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
@@ -680,6 +686,11 @@ class Run(PrimaryModel):
     def is_missed(self) -> bool:
         """Return whether ``RunQuerySet.missed()`` includes the run."""
         return isinstance(self.details, dict) and self.MISSED in self.details
+
+    @property
+    def needs_backfill(self) -> bool:
+        """Return whether ``RunQuerySet.needing_backfill()`` includes the run."""
+        return isinstance(self.details, dict) and self.NEEDS_BACKFILL in self.details
 
     @property
     def is_final(self) -> bool:

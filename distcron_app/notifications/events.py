@@ -24,8 +24,10 @@ from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet,
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
 from distcron_app.models.runs import unindexed
+from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
+from distcron_app.timetable import Span
 
 Event = Notification.Event
 
@@ -54,6 +56,8 @@ class DetectedEvent:
     run_id: int | None = None
     # Set if the run's fingerprint or reason does not give the cause.
     cause: str = ""
+    # The scheduled times that need a backfill.
+    dropped: Span | None = None
 
 
 class _PastNotification(NamedTuple):
@@ -75,6 +79,11 @@ class _Failure(NamedTuple):
     pk: int
     trigger: str
     fingerprint: str | None
+    details: Any
+
+    @property
+    def is_dropped(self) -> bool:
+        return isinstance(self.details, dict) and Run.NEEDS_BACKFILL in self.details
 
 
 def has_recipients(config: Config) -> bool:
@@ -121,7 +130,13 @@ class _Search:
         """Return the recoveries, failures and late runs."""
         recovered = list(self._recoveries())
         recovered_at = {each.schedule_id: each.at for each in recovered}
-        return [*self._failures(recovered_at), *recovered, *self._late_events()]
+        failures = self._unsilenced(self._failed_run_ids())
+        return [
+            *self._dropped([run.pk for run in failures if run.is_dropped], recovered_at),
+            *self._failures([run for run in failures if not run.is_dropped], recovered_at),
+            *recovered,
+            *self._late_events(),
+        ]
 
     def pauses(self) -> Iterator[DetectedEvent]:
         """Yield the automatic pauses."""
@@ -161,12 +176,38 @@ class _Search:
             finished_at__lte=_PRESENT,
         )
 
-    def _failures(self, recovered_at: Mapping[int, datetime]) -> Iterator[DetectedEvent]:
+    def _dropped(
+        self, run_ids: Collection[int], recovered_at: Mapping[int, datetime]
+    ) -> Iterator[DetectedEvent]:
+        """Yield the times that run_all has lost. No open alert covers them: it has other times."""
+        rows = Run.objects.filter(pk__in=inline_ids(run_ids)).order_by("finished_at", "pk")
+        by_schedule = defaultdict[int, list[Run]](list)
+        for run in rows.only("schedule", "scheduled_at", "finished_at", "details"):
+            by_schedule[run.schedule_id or 0].append(run)
+        audience, history = self._audience(by_schedule), self._history(by_schedule)
+        for pk, runs in by_schedule.items():
+            told = [each.at for each in history[pk] if each.cause == Run.NEEDS_BACKFILL]
+            new = [run for run in runs if all(at < run.finished_at for at in told)]
+            if new and (names := audience[pk].of(Event.FAILED)):
+                at = new[-1].finished_at
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=Event.FAILED,
+                    at=at,
+                    recipients=dict.fromkeys(names),
+                    ended_at=_ended_at(at, recovered_at.get(pk)),
+                    run_id=new[-1].pk,
+                    cause=Run.NEEDS_BACKFILL,
+                    dropped=span_of(new),
+                )
+
+    def _failures(
+        self, failures: Sequence[_Failure], recovered_at: Mapping[int, datetime]
+    ) -> Iterator[DetectedEvent]:
         """Yield the failures that open an alert or are due for a reminder.
 
         ``recovered_at`` maps schedules that have just recovered to the time of recovery.
         """
-        failures = self._unsilenced(self._failed_run_ids())
         audience = self._audience({run.schedule_id for run in failures})
         newest: dict[tuple[int, str], tuple[datetime, int]] = {}
         for run in _reportable(failures, audience):
@@ -174,10 +215,14 @@ class _Search:
             newest[run.schedule_id, event] = run.finished_at, run.pk
         history = self._history({pk for pk, _event in newest})
         for (pk, event), (at, run_id) in newest.items():
-            alerts = [each for each in history[pk] if each.event in Notification.FAILURE_EVENTS]
+            alerts = [
+                each
+                for each in history[pk]
+                if each.event in Notification.FAILURE_EVENTS and each.cause != Run.NEEDS_BACKFILL
+            ]
             if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
                 continue  # part of an alert that is already resolved
-            ended_at = recovered_at[pk] if pk in recovered_at and at <= recovered_at[pk] else None
+            ended_at = _ended_at(at, recovered_at.get(pk))
             told = {
                 each.recipient
                 for each in alerts
@@ -303,6 +348,8 @@ class _Search:
             .filter(fails=False)
         )
         recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
+        catching_up = among_catch_ups([run_id for _pk, run_id, *_rest in recovered])
+        recovered = [each for each in recovered if each[1] not in catching_up]
         ids = {pk for pk, *_rest in recovered}
         audience, history = self._audience(ids), self._history(ids)
         for pk, run_id, at, failed_recently in recovered:
@@ -442,6 +489,10 @@ def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience])
     limits = {pk: audience[pk].alert_after for pk in first_runs}
     held = counted.keys() - reportable_failures(first_runs, limits)
     return [run for run in failures if run.pk not in held]
+
+
+def _ended_at(at: datetime, recovered_at: datetime | None) -> datetime | None:
+    return recovered_at if recovered_at is not None and at <= recovered_at else None
 
 
 def _opened_at(alerts: Iterable[_PastNotification], recipient: str) -> datetime | None:

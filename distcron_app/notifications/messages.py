@@ -194,7 +194,8 @@ class _EventFormatter:
         return "\n".join(filter(None, (self.headline, self.cause, *lines)))
 
     def line(self) -> ChatLine:
-        return ChatLine(template=self._template, name=self.name, cause=self.cause, url=self._url)
+        cause = " ".join(filter(None, (self.cause, _one_line(self._data.get("command", "")))))
+        return ChatLine(template=self._template, name=self.name, cause=cause, url=self._url)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -220,6 +221,8 @@ class _EventFormatter:
         yield _("Command"), self._command()
 
     def _command(self) -> str:
+        if command := self._data.get("command"):
+            return _one_line(command)
         if self.event in Problem.values:
             return f"python manage.py schedulerctl show {self._run or self._data['key']}"
         if self.event == Event.PAUSED:
@@ -302,8 +305,10 @@ def _summarize(events: Sequence[_EventFormatter], config: Config) -> Sequence[_E
     for each in events:
         outages[each.topic, each.row.job_label, each.row.cause].append(each)
     entries: dict[_EventFormatter, _Entry] = {}
-    for (_topic, job, _cause), alike in outages.items():
-        if job and len({each.row.schedule_id for each in alike}) > _MAX_EXAMPLES:
+    for (_topic, job, cause), alike in outages.items():
+        is_large = len({each.row.schedule_id for each in alike}) > _MAX_EXAMPLES
+        # Each of those has its own times and command.
+        if job and is_large and cause != Run.NEEDS_BACKFILL:
             entries[alike[-1]] = _OutageFormatter(alike, config)
         else:
             entries |= {each: each for each in alike}

@@ -37,6 +37,7 @@ from distcron_app.models.environments import runs_elsewhere
 from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.models.relations import unprotected
 from distcron_app.notifications import storing
+from distcron_app.notifications.dropped_times import describe_dropped
 from distcron_app.notifications.events import DetectedEvent, find_events, has_recipients
 from distcron_app.notifications.handover import release_unused_labels
 
@@ -296,6 +297,9 @@ def _event_details(
             "node": node.name if node else "",
             "node_id": str(node.pk) if node else "",
         }
+    if detected.dropped is not None:
+        with translation.override(settings.LANGUAGE_CODE):
+            details |= describe_dropped(schedule, detected.dropped)
     if detected.cause == Run.CATCHING_UP:
         # As the error, which every format shows, also if an older node sends the message.
         with translation.override(settings.LANGUAGE_CODE):

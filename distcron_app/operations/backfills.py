@@ -21,13 +21,14 @@ from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.queries.dropped_work import followers_that_may_skip
 from distcron_app.queries.serializers import iso
+from distcron_app.timetable import limits
 from distcron_app.timetable.text.phrases import group_digits
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
 
-MAX_BACKFILL = 10_000  # scheduled times per backfill, all inserted in one transaction
+MAX_BACKFILL = limits.MAX_BACKFILL
 MAX_PER_MINUTE = 6000
 MAX_CONCURRENT_RUNS = 1000
 _MICROSECOND = timedelta(microseconds=1)

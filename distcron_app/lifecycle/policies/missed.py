@@ -13,6 +13,7 @@ from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.lifecycle.types import Decision, SkippedRun
 from distcron_app.models import Run, Schedule
+from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 
 def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) -> None:
@@ -20,25 +21,29 @@ def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) ->
     misfires = [run.run_id for run in skipped if run.reason == Run.Reason.MISFIRE]
     if not misfires:
         return
-    unreplaced = {each.schedule_id for each in decisions if not (each.run_at or each.queue)}
-    if not unreplaced:
-        return
-    runs = Run.objects.filter(pk__in=inline_ids(misfires)).select_related("schedule").order_by()
-    marked = [run for run in runs if run.schedule_id in unreplaced and not _was_chosen(run)]
-    for run in marked:
-        run.details = (run.details or {}) | {Run.MISSED: True}
+    kept = {each.schedule_id: bool(each.run_at) + len(each.queue) for each in decisions}
+    runs = Run.objects.filter(pk__in=inline_ids(misfires), schedule__catchup_window_seconds=None)
+    marked = []
+    for run in runs.select_related("schedule").order_by():
+        if marks := _marks(run, kept[run.schedule_id or 0]):
+            run.details = (run.details or {}) | dict.fromkeys(marks, True)
+            marked.append(run)
     update_instances(marked, ["details"])
 
 
-def _was_chosen(run: Run) -> bool:
-    """Return whether a pause or one of the schedule's options accounts for the misfire."""
+def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
+    """Return the marks of a misfire under the default window, beside which some times run."""
     schedule, last = run.schedule, last_occurrence(run)
     assert schedule is not None  # noqa: S101 - the claim has locked it
-    if schedule.misfire == Schedule.Misfire.SKIP or schedule.catchup_window_seconds is not None:
-        return True
-    if schedule.state_at is not None and last <= schedule.state_at:
-        return True  # it was due before the last resume
-    if schedule.start_deadline_seconds is None:
-        return False
-    deadline = schedule.spread(last) + timedelta(seconds=schedule.start_deadline_seconds)
-    return bool(run.finished_at > deadline)
+    if schedule.misfire == Schedule.Misfire.SKIP:
+        return ()
+    if (seconds := schedule.start_deadline_seconds) is not None and (
+        run.finished_at > schedule.spread(last) + timedelta(seconds=seconds)
+    ):
+        return ()
+    if schedule.misfire == Schedule.Misfire.RUN_ALL and schedule.kind != Schedule.Kind.ONCE:
+        # The user's own limit would have dropped these times in any window.
+        is_limited = kept_count == schedule.catchup_max != DEFAULT_CATCHUP_MAX
+        return () if is_limited else (Run.MISSED, Run.NEEDS_BACKFILL)
+    was_paused = schedule.state_at is not None and last <= schedule.state_at
+    return () if kept_count or was_paused else (Run.MISSED,)

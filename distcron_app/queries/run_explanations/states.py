@@ -237,6 +237,15 @@ def _explain_skipped(run: Run) -> Explanation:
             why=_("Skipped: coalesced into a later run that was also due."),
             stretch=stretch,
         )
+    if run.needs_backfill:
+        return Explanation(
+            why=_("Missed: no node picked up the run within the default catch-up window."),
+            advice=_(
+                "Backfill these times if the work is still needed. To catch up after longer "
+                "outages, increase the catch-up window (catchup_window_seconds)."
+            ),
+            stretch=stretch,
+        )
     if run.is_missed:
         return Explanation(
             why=_("Missed: no node picked up the run within the default catch-up window."),

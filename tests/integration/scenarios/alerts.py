@@ -34,6 +34,12 @@ class Outcome:
     noticed_at: datetime | None = None
     heard_at: dict[str, datetime] = field(default_factory=dict)
 
+    @property
+    def needs_backfill(self) -> bool:
+        """No other alert stands for the times that run_all has dropped, nor does this for any."""
+        run = self.run
+        return run.reason == "misfire" and run.schedule["misfire"] == "run_all"
+
     def __str__(self) -> str:
         return f"'{self.event}' of {self.run} (at {show(self.at)})"
 
@@ -83,7 +89,7 @@ class Alerts:
                 self._lose_count(run.schedule)
 
     def missed(self, run: Run) -> None:
-        """The default catch-up window has left a repeating schedule without a run."""
+        """The default catch-up window has left a schedule without a run, or run_all without one."""
         self._owe(Outcome(run, "failed", run.finished_at))
 
     def paused(self, last_failure: Run, now: datetime) -> None:
@@ -236,7 +242,9 @@ class Alerts:
             expect(is_open, f"{recipient} heard {outcome}, but there was no alert.")
         if outcome.event == "late":
             expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
-        if outcome.event not in ("recovered", "paused"):
+        if outcome.needs_backfill and not (schedule.is_one_off or schedule.is_deleted):
+            expect("schedulerctl backfill" in message.text, f"No backfill in: {message.text}")
+        elif outcome.event not in ("recovered", "paused"):
             self._check_frequency(recipient, outcome, now)
         outcome.heard_at[recipient] = now
 
@@ -249,7 +257,8 @@ class Alerts:
     def _check_frequency(self, recipient: str, outcome: Outcome, now: datetime) -> None:
         history = self._of(outcome.run.schedule)
         for earlier in history[: history.index(outcome)]:
-            if earlier.event == outcome.event and recipient in earlier.heard_at:
+            is_alike = earlier.event == outcome.event and not earlier.needs_backfill
+            if is_alike and recipient in earlier.heard_at:
                 is_resolved = outcome.event != "late" and any(
                     each.event == "recovered" for each in history[history.index(earlier) :]
                 )
@@ -260,8 +269,16 @@ class Alerts:
 
     def _knows(self, recipient: str, outcome: Outcome) -> bool:
         """Return whether it heard of this or a later one, or has a recent alert that is open."""
-        history = self._of(outcome.run.schedule)
+        history = [
+            each
+            for each in self._of(outcome.run.schedule)
+            if each.needs_backfill == outcome.needs_backfill
+        ]
         position = history.index(outcome)
+        if outcome.needs_backfill:
+            # The alert of a later one has the times of all that no node had noticed.
+            alike = (e for e in history[position:] if e.noticed_at == outcome.noticed_at)
+            return any(recipient in each.heard_at for each in alike)
         later = {each.event for each in history[position:] if recipient in each.heard_at}
         if outcome.event in later:
             return True

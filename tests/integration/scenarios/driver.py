@@ -287,6 +287,9 @@ class Driver:
     def deploy(self, fleet: Fleet) -> None:
         self._stop_nodes()
         self._fleet = fleet
+        seconds = int(fleet.trigger_interval.total_seconds())
+        changed = settings.DISTCRON | {"TRIGGER_INTERVAL_SECONDS": seconds}
+        self._stack.enter_context(override_settings(DISTCRON=changed))
 
     def crash(self) -> None:
         self._stop_nodes()

@@ -49,6 +49,7 @@ _CONGESTION_SUBJECTS = ("limit", "limit", "keys", "concurrency", "retries")
 _ACTIONS = (
     *("run_now", "run_at", "backfill", "retry", "pause", "edit", "reschedule", "delete"),
     *("prune", "silence", "environment", "short_break", "long_break", "deploy", "timed_pause"),
+    "pause_into_outage",
 )
 # Most of a scenario's time goes into these.
 _NODE_TURNS = (4, 5, 6, 8)
@@ -95,14 +96,20 @@ class Generator:
         # The default catch-up window drops a run only if the times are sparse or clustered.
         self._is_sparse = is_plain and not self._is_stuck and self._chance(0.2)
         self._hang_rate = 0.7 if self._is_stuck else rng.choice((0, 0, 0.1))
+        # A trigger starts the nodes, and they leave when nothing is due.
+        self._is_triggered = is_plain and not self._is_stuck and self._chance(0.25)
         # Elsewhere, users also act while a message is on its way.
-        self.waits_for_alerts = self._is_stuck or self._is_sparse
+        self.waits_for_alerts = self._is_stuck or self._is_sparse or self._is_triggered
         if self.waits_for_alerts:
             # The alert of a failure would cover for a missing one.
             self.checks_alerts, self._failure_rate, self._crash_rate = True, 0.15, 0
             self._action_counts = (0, 0, 0, 1)
         if self._is_stuck:
             self._is_shared, self._turns = False, max(_NODE_TURNS)
+        if self._is_triggered:
+            self._hang_rate = self._overrun_rate = self._weights[_ACTIONS.index("deploy")] = 0
+            self._weights[_ACTIONS.index("timed_pause")] = 12
+            self._action_counts = (0, 1)
         # Some users leave a hung job alone until its alert has arrived.
         self._ignored_skips = BLOCKED_AFTER_SKIPS * (self._is_stuck and self._chance(0.4))
 
@@ -118,7 +125,7 @@ class Generator:
             yield from self._disturb_jobs()
             if self._is_sparse and self._chance(0.35):
                 yield from self._long_break()
-            yield self._work()
+            yield from self._visit() if self._is_triggered else [self._work()]
 
     def behaviour(self, run: Run) -> Behaviour:
         if self._chance(self._hang_rate):
@@ -160,7 +167,11 @@ class Generator:
 
     def _set_up(self) -> Iterator[Step]:
         rng, schedules = self._random, []
-        yield Step("deploy", Fleet(rng.choice((1, 2)), has_strict_locks=self._chance(0.3)))
+        fleet = Fleet(rng.choice((1, 2)), has_strict_locks=self._chance(0.3))
+        if self._is_triggered:
+            interval = rng.choice((10, 15, 30)) * MINUTE
+            fleet = replace(fleet, interval=interval, declares_interval=self._chance(0.5))
+        yield Step("deploy", fleet)
         for key in ("a", "b", "c")[: 3 if self._is_outage else rng.choice((1, 1, 2, 2, 3))]:
             schedules.append(self._schedule(key, ROOT_JOBS[0], self._when()))
             yield Step("create", schedules[-1])
@@ -188,7 +199,7 @@ class Generator:
         options.choose(schedule, self._random, self._subjects, self.start)
         if self._is_outage:
             schedule.options.pop("max_attempts", None)
-        if self._is_sparse and self._chance(0.7):
+        if (self._is_sparse or self._is_triggered) and self._chance(0.7):
             schedule.options.pop("catchup_window_seconds", None)
         if self._is_stuck and self._chance(0.25):
             schedule.options |= self._timeout_change(schedule)
@@ -223,6 +234,13 @@ class Generator:
         if self._chance(self._late_rate):
             at += self._random.choice((7, 7, 20, 100, 680)) * SECOND
         return Step("work", at, self._chance(0.7) or self.waits_for_alerts)
+
+    def _visit(self) -> Iterator[Step]:
+        """Start the nodes at the next trigger, which is always a little late."""
+        now, interval = self._model.now, self._model.fleet.interval
+        at = now + (self.start - now) % interval + 7 * SECOND
+        yield Step("stay_down_until", at)
+        yield Step("work", at, True)
 
     def _follow_up(self) -> Iterator[Step]:
         """Take the steps that only make sense in a state that does not last."""
@@ -291,12 +309,26 @@ class Generator:
             yield Step("retry", run)
 
     def _pause(self, until: datetime | None = None) -> Iterator[Step]:
-        for each in self._pick([each for each in self._existing() if not each.is_paused]):
+        for each in self._pick(self._unpaused()):
             yield Step("pause", each, until)
+
+    def _unpaused(self) -> list[Schedule]:
+        now = self._model.now
+        return [e for e in self._existing() if not e.is_paused or e.pause_has_ended(now)]
 
     def _timed_pause(self) -> Iterator[Step]:
         duration = self._random.choice((6, 12, 25)) * MINUTE + GRID / 2
         yield from self._pause(self._on_grid(self._model.now) + duration)
+
+    def _pause_into_outage(self) -> Iterator[Step]:
+        """End a pause just before a scheduled time, while no node runs."""
+        soon = self._on_grid(self._model.now) + MINUTE
+        for each in self._pick(self._unpaused()):
+            at = self._random.choice(between(each, soon, soon + 2 * DAY)[:3] or [soon])
+            yield Step("pause", each, at - GRID / 2)
+            yield Step("stay_down_until", at + self._random.choice((1, 6, 70, 400)) * GRID)
+            if self._chance(0.3):
+                yield from self._random.choice((self._timed_pause, self._reschedule))()
 
     def _deploy(self) -> Iterator[Step]:
         fleet = self._model.fleet

@@ -93,6 +93,8 @@ class Model:
             self.covered.add("hung job cancelled")
 
     def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
+        if schedule.pause_has_ended(self.now):
+            self._resume(schedule, schedule["on_resume"])
         self._plan_again(schedule)
         schedule.paused_by_user_at = self.now
         schedule.is_paused, schedule.paused_until, schedule.disturbed_at = True, until, self.now
@@ -107,8 +109,10 @@ class Model:
     def edit(self, schedule: Schedule, options: dict[str, Any]) -> None:
         self._cover("edit", self.open_runs(schedule))
         current = {name: each.default for name, each in OPTIONS.items()} | schedule.options
-        if current | options != current and not schedule.is_paused:
-            self._plan_again(schedule)
+        if current | options != current:
+            schedule.edited_at = self.now
+            if not schedule.is_paused:
+                self._plan_again(schedule)
         self._cover_timeouts(schedule, options)
         if "environments" in options:
             schedule.turned_on_at = self.now
@@ -121,11 +125,14 @@ class Model:
 
     def reschedule(self, schedule: Schedule, when: timedelta | datetime) -> None:
         self._cover("edit", self.open_runs(schedule))
+        is_paused = schedule.is_paused and not schedule.pause_has_ended(self.now)
+        if schedule.pause_has_ended(self.now) and schedule["on_resume"] == "from_now":
+            self._drop_paused(schedule, schedule.paused_until)
         due = self.due_times(schedule)
-        schedule.when, schedule.disturbed_at = when, self.now
+        schedule.when, schedule.disturbed_at, schedule.edited_at = when, self.now, self.now
         is_unaffected = due and between(schedule, due[0] - TICK, self.now) == due
         if due and not is_unaffected:
-            self._drop(schedule, due[0], "paused" if schedule.is_paused else "edited")
+            self._drop(schedule, due[0], "paused" if is_paused else "edited")
         schedule.decided_until = due[0] - TICK if is_unaffected else self.now
 
     def delete(self, schedule: Schedule) -> None:
@@ -185,15 +192,11 @@ class Model:
             self._skip(run, "expired")
         self.fire_links()
         for each in filter(self._is_here, self.schedules):
-            if each.paused_until and each.paused_until <= self.now:
+            if self._must_pause(each):
+                self._pause_automatically(each)
+            if each.pause_has_ended(self.now):
                 self._note_delay(each, each.paused_until)
                 self._resume(each, each["on_resume"])
-            if self._must_pause(each):
-                minutes = each["auto_pause_minutes"]
-                self.pause(each, minutes and self.now + minutes * MINUTE)
-                each.paused_by_user_at = None
-                for alerts in self.alerts.values():
-                    alerts.paused(self.failures(each)[0], self.now)
 
     def decide(self, schedule: Schedule) -> None:
         """Decide on the oldest due time, and on those that are skipped or caught up with it."""
@@ -292,7 +295,7 @@ class Model:
     def needs_sweep(self) -> bool:
         checks = (_is_orphaned, _is_abandoned, self._has_expired)
         return any(check(run) for run in self.open_runs() for check in checks) or any(
-            self._must_pause(each) or (each.paused_until and each.paused_until <= self.now)
+            self._must_pause(each) or each.pause_has_ended(self.now)
             for each in filter(self._is_here, self.schedules)
         )
 
@@ -421,21 +424,39 @@ class Model:
 
     def _resume(self, schedule: Schedule, missed: str) -> None:
         self._plan_again(schedule)
+        # A catch-up that a user asks for includes the times after the end.
+        is_late = schedule.pause_has_ended(self.now) and missed not in ("latest", "all")
+        end = schedule.paused_until if is_late else self.now
         if schedule.is_paused_by_user:
-            schedule.turned_on_at = self.now
-        schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, self.now
+            schedule.turned_on_at = end
+        schedule.is_paused, schedule.paused_until, schedule.resumed_at = False, None, end
         for alerts in self.alerts.values():
             alerts.pause_ended(schedule)
-        times = self.due_times(schedule)
-        if missed == "misfire" or not times:
+        if any(at > end for at in self.due_times(schedule)):
+            self.covered.add("time due after a pause that ended in an outage")
+        if missed == "misfire":
             return
-        schedule.decided_until = self.now
-        self._drop(schedule, times[0], "paused")
-        times = [at for at in times if not is_holiday(schedule, at)]
+        times = [at for at in self._drop_paused(schedule, end) if not is_holiday(schedule, at)]
         if missed != "from_now" and times:
             for alerts in self.alerts.values():
                 alerts.caught_up(self.runs[-1])
             self.backfill(schedule, times[-1 if missed == "latest" else 0], times[-1])
+
+    def _drop_paused(self, schedule: Schedule, end: datetime) -> list[datetime]:
+        if times := [at for at in self.due_times(schedule) if at <= end]:
+            schedule.decided_until = end
+            self._drop(schedule, times[0], "paused")
+        return times
+
+    def _pause_automatically(self, schedule: Schedule) -> None:
+        """The minutes count from the failure, or from a later edit."""
+        failures = self.failures(schedule)[: schedule["auto_pause_after"]]
+        since = max(schedule.edited_at, *(run.finished_at for run in failures))
+        minutes = schedule["auto_pause_minutes"]
+        self.pause(schedule, minutes and since + minutes * MINUTE)
+        schedule.paused_by_user_at = None
+        for alerts in self.alerts.values():
+            alerts.paused(failures[0], self.now)
 
     def failures(self, schedule: Schedule) -> list[Run]:
         """Return its consecutive failed or lost runs since the last resume, latest first."""
@@ -476,7 +497,8 @@ class Model:
         return next(itertools.chain.from_iterable(periods), None)
 
     def _is_missed(self, schedule: Schedule, at: datetime) -> bool:
-        return self.now - at > schedule.duration("misfire_grace_seconds")
+        grace = schedule.duration("misfire_grace_seconds")
+        return self.now - at > grace + self.fleet.trigger_interval
 
     def _apply_misfire(self, schedule: Schedule, times: list[datetime]) -> list[datetime]:
         """Skip the missed times that do not run, and return the times that run now."""
@@ -485,6 +507,8 @@ class Model:
         if not missed:
             schedule.decided_until = times[0]
             return times[:1]
+        if self.fleet.interval:
+            self.covered.add("time missed between two visits of a node")
         window = schedule.duration("catchup_window_seconds")
         window = window or default_window(schedule, times[0])
         kept = [at for at in times if self.now - at <= window or at not in missed]
@@ -497,13 +521,25 @@ class Model:
             run = self._add_scheduled(schedule, times[0])
             run.last_time = times[-1 - len(kept)]
             run.is_past_deadline = self._is_past_deadline(schedule, run.last_time)
+            run.is_beyond_catchup_max = len(kept) == schedule.options.get("catchup_max")
             self._skip(run, "misfire")
-            if not kept:
+            if policy == "run_all":
+                self._report_dropped(run, is_partial=bool(kept))
+            elif not kept:
                 self._report_missed(run)
         if policy == "run_latest" and len(kept) > 1:
             self._skip(self._add_scheduled(schedule, kept[0]), "coalesced")
             return kept[-1:]
         return kept
+
+    def _report_dropped(self, run: Run, *, is_partial: bool) -> None:
+        is_chosen = run.schedule["catchup_window_seconds"] or run.is_beyond_catchup_max
+        if not (is_chosen or run.is_past_deadline or run.schedule.is_one_off):
+            self.alerts[self.environment].missed(run)
+            if is_partial:
+                self.covered.add("run_all partly dropped")
+            elif self.now - run.scheduled_at > 2 * DAY:
+                self.covered.add("run dropped by an outage of days")
 
     def _report_missed(self, run: Run) -> None:
         schedule = run.schedule
@@ -668,7 +704,7 @@ class Model:
         _bind(run, parent.environment)
         if not follower.runs_in(run.environment):
             self._skip(run, "environment")
-        elif follower.is_paused:
+        elif follower.is_paused and not follower.pause_has_ended(self.now):
             self._skip(run, "paused")
         else:
             self._apply_overlap(run)

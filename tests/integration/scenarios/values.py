@@ -30,7 +30,8 @@ TIMINGS = ("no jitter", "after jitter", "later than jitter")
 HAZARDS = (
     *("run dropped by an outage of days", "blocked by a hung job", "hung job cancelled"),
     *("timeout added", "timeout changed", "timeout removed", "run held by a pause"),
-    "blocked despite a new timeout",
+    *("blocked despite a new timeout", "time due after a pause that ended in an outage"),
+    *("run_all partly dropped", "time missed between two visits of a node"),
 )
 BLOCKED_AFTER_SKIPS = 3
 # The duration of a job that hangs.
@@ -70,7 +71,9 @@ class Schedule:
     paused_by_user_at: datetime | None = None
     # Of its automatic runs in any environment, the last to succeed, fail or be lost.
     last_outcome: Run | None = None
+    # When its last pause ended, which a node may have noticed later.
     resumed_at: datetime = times.EPOCH
+    edited_at: datetime = times.EPOCH
     # When a user's pause, or a limit to other environments, last ended.
     turned_on_at: datetime = times.EPOCH
     # When something last happened that no prediction could know.
@@ -110,6 +113,10 @@ class Schedule:
     def is_paused_by_user(self) -> bool:
         return self.is_paused and self.paused_by_user_at is not None
 
+    def pause_has_ended(self, now: datetime) -> bool:
+        """Return whether it only waits for a node to resume it."""
+        return self.paused_until is not None and self.paused_until <= now
+
     @property
     def is_one_off(self) -> bool:
         return isinstance(self.when, datetime)
@@ -144,6 +151,8 @@ class Run:
     # later run that was created with them.
     last_time: datetime | None = None
     is_past_deadline: bool = False
+    # The user's catchup_max left no room for them.
+    is_beyond_catchup_max: bool = False
     made_up_by: Run | None = None
     # Retry jitter chooses a time from this one to ``due_at``.
     earliest_retry_at: datetime | None = None
@@ -230,6 +239,13 @@ class Fleet:
     has_strict_locks: bool = False
     # Empty for all queues.
     queues: tuple[str, ...] = ()
+    # If the nodes appear only at intervals: how often, and whether the settings say so.
+    interval: timedelta | None = None
+    declares_interval: bool = False
+
+    @property
+    def trigger_interval(self) -> timedelta:
+        return self.interval if self.declares_interval else timedelta()
 
     def serves(self, queue: str) -> bool:
         return not self.queues or queue in self.queues

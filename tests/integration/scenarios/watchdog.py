@@ -1,12 +1,14 @@
 """The general rule for alerts, checked against the messages that were sent.
 
 A schedule that was due and has not succeeded since has an unresolved alert, unless one of the
-``EXCUSES`` applies. The rule does not know which events alert, so it also finds a gap that the
-product and the model share. The alerts guide has the same list: change them together.
+``EXCUSES`` applies. With run_all, no later run or earlier alert makes up for a missed time. The
+rule does not know which events alert, so it also finds a gap that the product and the model share.
+The alerts guide has the same list: change them together.
 """
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -33,6 +35,12 @@ class Unreported(Mismatch):
     """A schedule's work is not done, and nobody knows."""
 
 
+def _is_owed(run: Run) -> bool:
+    """Return whether it was missed although the user asked for every time to run."""
+    schedule = run.schedule
+    return run.reason == "misfire" and schedule["misfire"] == "run_all" and not schedule.is_one_off
+
+
 def _is_silenced(model: Model, run: Run) -> bool:
     """In a scenario, each schedule has recipients for the default events."""
     return run.is_broken and model.alerts[run.environment].has_silenced(run)
@@ -42,7 +50,7 @@ def _was_stopped_by_user(model: Model, run: Run) -> bool:
     schedule = run.schedule
     return (
         _is_turned_off(model, schedule)
-        or (not run.is_open and run.became_due_at <= schedule.turned_on_at)
+        or (not (run.is_open or _is_owed(run)) and run.became_due_at <= schedule.turned_on_at)
         or run.reason in ("edited", "environment")
         or (run.state == "cancelled" and not run.is_replaced)
     )
@@ -52,7 +60,7 @@ def _was_ended_by_option(_model: Model, run: Run) -> bool:
     schedule = run.schedule
     if run.reason == "misfire":
         is_chosen = schedule["misfire"] == "skip" or schedule["catchup_window_seconds"]
-        return bool(is_chosen) or run.is_past_deadline
+        return bool(is_chosen) or run.is_past_deadline or run.is_beyond_catchup_max
     return run.reason in ("calendar", "expired") or (run.state == "cancelled" and run.is_replaced)
 
 
@@ -80,7 +88,8 @@ EXCUSES: dict[str, Callable[[Model, Run], bool]] = {
     "A user paused, deleted or rescheduled it, limited it to other environments, "
     "or cancelled the run.": _was_stopped_by_user,
     "An option skipped or ended the run: a holiday calendar, misfire='skip', "
-    "catchup_window_seconds, a start deadline or overlap='replace'.": _was_ended_by_option,
+    "catchup_window_seconds, catchup_max, a start deadline "
+    "or overlap='replace'.": _was_ended_by_option,
     "Fewer than alert_after runs have failed.": _is_below_alert_after,
     "The run is waiting or running, or was skipped for overlap, "
     "and the schedule is not blocked yet.": _is_not_blocked_yet,
@@ -98,7 +107,11 @@ def _unexcused(model: Model, schedule: Schedule) -> Iterator[str]:
     runs = [run for run in model.runs if run.schedule is schedule]
     successes = [run.finished_at for run in runs if run.state == "succeeded"]
     for run in runs:
-        if run.is_automatic and all(at < run.became_due_at for at in successes):
+        if (
+            run.is_automatic
+            and not _is_owed(run)
+            and all(at < run.became_due_at for at in successes)
+        ):
             # One run does the work of all the times that were missed with it.
             actual = run.made_up_by or run
             if not any(applies(model, actual) for applies in EXCUSES.values()):
@@ -121,6 +134,8 @@ class Watchdog:
         self._model = model
         # The unresolved alerts: the schedule's key, environment, recipient, and if it is a stall.
         self._open: set[tuple[str, str, str, bool]] = set()
+        # The runs that an alert was about.
+        self._reported: set[int | None] = set()
         self._suspicions: dict[str, dict[Schedule, _Suspicion]] = {e: {} for e in model.alerts}
 
     @property
@@ -142,6 +157,7 @@ class Watchdog:
             # Nothing resolves a late event, so it would excuse the schedule for good.
             elif each.event != "late":
                 self._open.add(alert)
+                self._reported.add(each.run_id)
                 for suspicions in self._suspicions.values():
                     for schedule in [e for e in suspicions if e.key == each.key]:
                         del suspicions[schedule]
@@ -151,6 +167,7 @@ class Watchdog:
         now, alerted = self._model.now, {key for key, *_rest in self._open}
         for schedule in self._model.schedules:
             cause = schedule.key not in alerted and next(_unexcused(self._model, schedule), "")
+            cause = cause or next(self._unreported_times(schedule), "")
             known = self._here.get(schedule)
             if not cause:
                 self._here.pop(schedule, None)
@@ -158,6 +175,12 @@ class Watchdog:
                 self._here[schedule] = _Suspicion(cause, now)
             elif known.looks < LOOKS and now - known.looked_at >= LOOK_INTERVAL:
                 self._here[schedule] = _Suspicion(cause, now, known.looks + 1)
+
+    def _unreported_times(self, schedule: Schedule) -> Iterator[str]:
+        owed = [run for run in self._model.runs if run.schedule is schedule and _is_owed(run)]
+        for run in itertools.takewhile(lambda run: run.id not in self._reported, reversed(owed)):
+            if not any(applies(self._model, run) for applies in EXCUSES.values()):
+                yield f"run_all has dropped {run}"
 
     def check(self) -> None:
         """Raise Unreported if the nodes have had enough time to send a missing alert."""

@@ -348,7 +348,7 @@ def test_a_pause_with_an_end_does_not_end_after_the_schedule_left_the_code(code:
     assert list(Schedule.objects.pause_expired()) == []
     assert sweeper._resume_expired_pauses(BlockedRows(Clock()), TimeSlices(Clock())) == ()
     # Simulate a sweep that read the row before it was removed from the code.
-    assert not sweeper._pause_has_expired(row(), database_now())
+    assert row().is_paused_at(database_now())
     assert row().state == "paused"
     code.define(DAILY)
     synced()

@@ -51,6 +51,7 @@ _COLUMNS = (
     "state_by",
     "state_at",
     "paused_until",
+    "left_code_at",
 )
 
 
@@ -63,10 +64,13 @@ def change_state(
     dry_run, refused = options["dry_run"], Batch(ids=[])
     selected = selected_schedules(options)
     is_named_pause = action is actions.PAUSE and not options["all"]
-    unfinished = _unfinished_one_offs(selected) if is_named_pause else set()
-    eligible = [each for each in selected if each.state in action.states or each.pk in unfinished]
+    further = _unfinished_one_offs(selected) if is_named_pause else set()
+    if action is actions.PAUSE:
+        now = database_now()
+        further |= {each.pk for each in selected if each.pause_ended_at(now)}
+    eligible = [each for each in selected if each.state in action.states or each.pk in further]
     eligible = action.permitted(action_options["user"], eligible, refused)
-    paused = [schedule for schedule in eligible if schedule.state == Schedule.State.PAUSED]
+    paused = eligible if action is actions.RESUME else []
     reasons = Counter(schedule.state_reason for schedule in paused).most_common()
     if options["all"]:
         text = ngettext("%s schedule matches.", "%s schedules match.", len(selected))

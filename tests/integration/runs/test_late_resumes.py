@@ -172,3 +172,10 @@ def test_a_silence_covers_the_failures_before_its_end(clock, failed_at, count):
     ended(schedule, ago=clock.now - failed_at)
     scan_now()
     assert Notification.objects.count() == count
+
+
+@pytest.mark.parametrize("words", [["sync"], ["--all", "--yes"]])
+def test_the_command_pauses_a_schedule_whose_pause_is_over(clock, words):
+    paused_past_its_end(clock)
+    ctl("pause", *words, "--reason", "again")
+    assert schedules.get("sync").state_reason == "again"

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from django.conf import settings
 from django.db import connections
+from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
@@ -63,7 +64,9 @@ def run_site(
 ) -> int:
     """Be the parent of a node and a server. Without ``sources``, this replaces the process."""
     connections.close_all()
-    log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label)
+    # Django puts TIME_ZONE in the environment, except on Windows.
+    zone = None if IS_POSIX else timezone.get_default_timezone()
+    log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
     if settings.DEBUG and not sources:
         log("warning", "debug_enabled", settings=settings.SETTINGS_MODULE)
     node = original_invocation()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+from datetime import tzinfo
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
@@ -18,6 +19,7 @@ class ParentLog:
     messages: dict[str, str]
     as_json: bool
     node_name: str
+    zone: tzinfo | None = None
 
     def __call__(self, level: str, event: str, **fields: object) -> None:
         now = Clock().now()
@@ -26,7 +28,6 @@ class ParentLog:
             entry = {"at": at, "event": event, "level": level, "severity": level}
             line = json.dumps({**entry, "node": None, "node_name": self.node_name, **fields})
         else:
-            # Django has put TIME_ZONE in the environment.
-            at = now.astimezone().replace(tzinfo=None).isoformat(" ", "milliseconds")
+            at = now.astimezone(self.zone).replace(tzinfo=None).isoformat(" ", "milliseconds")
             line = f"{at} {level.upper():<7} {_SYMBOLS[level]} {self.messages[event] % fields}"
         system.print_if_possible(line)

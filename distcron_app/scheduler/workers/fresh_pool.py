@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import os
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -12,6 +11,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.errors import JobError
 from distcron_app.jobs.execution.error_text import ERROR_LENGTH, exception_names
+from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED
@@ -21,9 +21,7 @@ from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
 from distcron_app.scheduler.workers.pool import ProcessPool
 from distcron_app.scheduler.workers.windows import WindowsLauncher
-
-# The first line after the frames of a traceback. Exit handlers may write more after it.
-_EXCEPTION_LINE = re.compile(r'^  File ".*\n(?: .*\n)*(\S.*)', re.MULTILINE)
+from distcron_app.scheduler.workers.worker import UPGRADED
 
 
 class FreshPool(ProcessPool):
@@ -88,10 +86,12 @@ class FreshPool(ProcessPool):
 
 
 def _load_failure(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
-    """Return an ordinary failure, so that the retry policy can bridge a deploy."""
-    text = clean_text(assignment.masker()(stderr))
-    causes = _EXCEPTION_LINE.findall(text) or text.strip().splitlines()
-    cause = causes[-1] if causes else _("exit code %s") % exit_code
+    """Return an ordinary failure, so that the retry policy can bridge a deploy.
+
+    The error is visible without ``view_output``, so of the output it has only the exception.
+    """
+    text = clean_text(hide_credentials(assignment.masker()(stderr)))
+    cause = UPGRADED if UPGRADED in text else exception_line(text) or _("exit code %s") % exit_code
     return Outcome(
         run_id=assignment.run_id,
         fencing_token=assignment.fencing_token,

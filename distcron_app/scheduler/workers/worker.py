@@ -40,6 +40,7 @@ from distcron_app.scheduler.workers.progress import ProgressReporter
 _PROTOCOL = " ".join(("2", *Assignment._fields, *Outcome._fields))
 # Its nodes send fewer commands and options, and know no "broken" event.
 _PREVIOUS_PROTOCOL = f"1{_PROTOCOL[1:]}"
+UPGRADED = "distcron was upgraded while this node was running. Restart the node."
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4
 
@@ -65,7 +66,7 @@ class WorkerOptions(NamedTuple):
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
         if values[0] not in (_PROTOCOL, _PREVIOUS_PROTOCOL):
-            raise SystemExit("distcron was upgraded while this node was running. Restart the node.")
+            raise SystemExit(UPGRADED)
         threads, output_limit_bytes, path = values[1:4]
         is_current = values[0] == _PROTOCOL
         transact = path and deferred(":".join(path.rsplit(".", 1)))

@@ -30,6 +30,20 @@ def test_a_failure_to_load_has_its_masked_traceback(start):
     assert "hunter2" not in outcome.error + outcome.traceback
 
 
+@pytest.mark.parametrize(
+    ("code", "cause"),
+    [
+        ("raise OSError('postgres://app:letmein@db/shop')", "postgres://app:••••@db/shop"),
+        ("raise SystemExit('raw output of postgres://app:letmein@db/shop')", "exit code 1"),
+        ("raise ExceptionGroup('token=letmein', [KeyError()])", "ExceptionGroup: token=••••"),
+    ],
+)
+def test_a_failure_to_load_shows_no_credentials_and_no_raw_output(start, code, cause):
+    outcome = outcome_of(start(code), 1)
+    assert cause in outcome.error and "raw output" not in outcome.error
+    assert "••••" in outcome.traceback and "letmein" not in outcome.error + outcome.traceback
+
+
 def test_a_kill_while_loading_does_not_make_the_schedule_a_suspect(start):
     (death,) = collect(start("import os; os.kill(os.getpid(), 9)"), bool)
     assert (death.run_ids, death.is_crash) == ((1,), False)

@@ -39,6 +39,7 @@ from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import skip_fields
+from distcron_app.scheduler.runs.loading import SpawningSupervisor
 from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
@@ -70,7 +71,7 @@ class Scheduler:
         )
         self._sweeper = Sweeper(config=config, clock=clock)
         self._gate = LockGate(config, clock, find_level)
-        self._supervisor = RunSupervisor(
+        self._supervisor = (SpawningSupervisor if pool.is_spawning else RunSupervisor)(
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
         )
         loop_jobs = () if self._supervisor.is_fresh else loop_job_names()
@@ -144,7 +145,7 @@ class Scheduler:
             clock=session.clock,
             find_level=find_level,
             leases=session.leases,
-            may_start=not supervisor.is_fresh,
+            may_start=not self._pool.is_spawning,
             lane=lane,
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
@@ -169,7 +170,8 @@ class Scheduler:
             except (DatabaseError, InterfaceError) as error:
                 timeout = self._health.database_failed(error)
             if not self._shutdown.is_draining and self._should_drain():
-                self._shutdown.begin_drain()
+                # Otherwise, a time limit below the load time would let no run start, ever.
+                self._shutdown.begin_drain(keeps_loading=not self._health.is_stalled)
             if (exit_code := self._shutdown.finish_drain()) is not None:
                 return EXIT_BROKEN if self._health.is_stalled else exit_code
 
@@ -191,8 +193,10 @@ class Scheduler:
             self._sweeper.request_sweep()
         if not self._is_claim_near():
             self._sweep_if_due()
+        if self._in_maintenance:
+            self._supervisor.requeue_waiting()
         for slots in self._supervisor.all_slots:
-            if self._in_maintenance or slots.is_blocked:
+            if slots.is_blocked:
                 self._supervisor.requeue_waiting(slots)
         if self._heartbeat.may_claim:
             self._supervisor.start_ready()
@@ -216,7 +220,8 @@ class Scheduler:
 
     def _publish_status(self) -> None:
         """Update the process manager and the heartbeat. Must work without the database."""
-        running, claimed = self._pool.in_flight, len(self._supervisor.waiting)
+        running = self._pool.in_flight - len(self._supervisor.loading)
+        claimed = len(self._supervisor.waiting)
         if not self._health.is_stalled:
             self._liveness.alive(f"{running} running, {claimed} claimed")
         self._health.update_sharing(self._gate.refused.sharing, self._publisher.lock_sharing)
@@ -346,6 +351,7 @@ class Scheduler:
         timeout = claimer.wait_seconds(tick)
         if overflow := claimer.queue_overflow():
             self._record_tick(Claimed(), overflow)
+            self._supervisor.start_ready()  # that poll may have read a worker's "ready"
             timeout = min(timeout, overflow.wait_seconds)
         return 0.0 if self._woken.is_set() else timeout
 

@@ -78,18 +78,27 @@ class Shutdown:
             return EXIT_INTERRUPTED
         if count and not self.is_draining:
             self.begin_drain()
+        elif count:
+            self._requeue(self._supervisor.loading)
         return None
 
-    def begin_drain(self) -> None:
-        """Stop claiming and requeue the runs that have not started. Running jobs may finish."""
+    def begin_drain(self, *, keeps_loading: bool = False) -> None:
+        """Stop claiming and requeue the runs that have not started. Running jobs may finish.
+
+        With ``keeps_loading``, a run whose worker is loading may start during the drain period.
+        """
         session, seconds = self._session, self._session.config.drain_seconds
         now = self._clock.monotonic()
         self._deadline = (self._signalled_at or now) + seconds
-        session.log("draining", running=self._pool.in_flight, seconds=seconds)
+        loading = self._supervisor.loading
+        session.log("draining", running=self._pool.in_flight - len(loading), seconds=seconds)
         self._on_drain()
         try:
             nodes.drain(session.node_id, within_seconds=max(0.0, self._deadline - now))
-            self._supervisor.requeue_waiting()
+            kept = {run.run_id for run in loading if keeps_loading}
+            self._supervisor.requeue(
+                [run for run in self._supervisor.waiting if run.run_id not in kept]
+            )
         except (DatabaseError, InterfaceError) as error:
             # Other nodes recover the claims when this node's lease expires.
             self._health.database_failed(error)
@@ -125,6 +134,13 @@ class Shutdown:
         self._deregister()
         return is_written
 
+    def _requeue(self, runs: Sequence[ClaimedRun]) -> None:
+        try:
+            self._supervisor.requeue(runs)
+        except (DatabaseError, InterfaceError) as error:
+            self._health.database_failed(error)
+            self._supervisor.drop_waiting({run.run_id for run in runs})
+
     def _has_work(self) -> bool:
         return bool(
             self._pool.in_flight
@@ -136,6 +152,7 @@ class Shutdown:
     def _interrupt_jobs(self) -> int:
         """Cancel the jobs, wait for a grace period and kill the rest; return the exit code."""
         self._cancel_jobs()
+        self._requeue(self._supervisor.loading)
         deadline = self._clock.monotonic() + CANCEL_GRACE_SECONDS
         while self._pool.in_flight and self._clock.monotonic() < deadline:
             self._supervisor.handle_events(self._pool.poll(FLUSH_SECONDS))

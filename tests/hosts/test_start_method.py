@@ -159,7 +159,7 @@ def test_runs_wait_for_one_loading_worker_per_core_and_start_afterwards(spawning
     def runs():
         return [run for run in spawning.runs() if run["key"] in schedules]
 
-    spawning.wait_for(lambda: [run["state"] for run in runs()] == ["running"] * 3)
+    spawning.wait_for(lambda: [run["state"] for run in runs()] == ["claimed"] * 3)
     spawning.create_schedules(thread="shop.nothing")
     spawning.wait_for_runs("thread")
     assert len(spawning.wait_for(lambda: list(spawning.path.glob("loading-*")))) == 1

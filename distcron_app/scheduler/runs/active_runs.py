@@ -19,10 +19,6 @@ class ActiveRun:
     is_starting: bool = False
     # Monotonic time of the first submission. A worker can return a run that it has not started.
     submitted_at: float | None = None
-    # Monotonic time until which it waited for a worker to load the project.
-    delayed_until: float | None = None
-    # For such a run, the time from then until the node learned of its end.
-    seconds_after_delay: float | None = None
     duration_seconds: float = 0.0
     # The latest request to stop the job.
     stop_reason: str = ""
@@ -90,10 +86,6 @@ class ActiveRuns:
                 first_time.append(claim)
         return first_time
 
-    def mark_delayed(self, run_ids: Iterable[int], until: float) -> None:
-        for run in filter(None, map(self._runs.get, run_ids)):
-            run.delayed_until = until
-
     def mark_returned(self, run_id: int) -> ClaimedRun:
         """Return the claim, updated so that its start is not committed a second time."""
         run = self._runs[run_id]
@@ -123,9 +115,7 @@ class ActiveRuns:
         if run is None:
             return None
         run.is_overdue = False
-        run.duration_seconds = seconds or now - (run.delayed_until or run.submitted_at or now)
-        if run.delayed_until is not None:
-            run.seconds_after_delay = max(seconds, now - run.delayed_until)
+        run.duration_seconds = seconds or now - (run.submitted_at or now)
         return run.claim
 
     def mark_recovered(self, run_id: int, state: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -131,7 +131,6 @@ class OutcomeWriter:
     def _write(self, reports: Sequence[Finished]) -> None:
         # The last checkpoints can be stored only while their runs are still running.
         self._progress.write(self._runs.tokens, now={report.run_id for report in reports})
-        self._correct_starts(reports)
         for report in filter(self._needs_recovery, reports):
             self._recover(report)
         detached = {report.run_id for report in detach_sent(reports)}
@@ -154,16 +153,6 @@ class OutcomeWriter:
         return report._replace(
             state="failed", reason=reason, error=error, result=None, committed=False
         )
-
-    def _correct_starts(self, reports: Sequence[Finished]) -> None:
-        """Count the wait for a spawned worker as start delay, not as duration."""
-        starts = {
-            report.run_id: report.finished_at - timedelta(seconds=seconds)
-            for report in reports
-            if (seconds := self._runs[report.run_id].seconds_after_delay) is not None
-        }
-        if starts:
-            lifecycle.record_late_starts(starts, self._runs.tokens(starts))
 
     def _write_reduced(self, report: Finished, cause: str) -> None:
         if not store_reduced(report, cause, lambda reduced: self._write([reduced])):

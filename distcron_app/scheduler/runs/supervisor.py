@@ -25,7 +25,6 @@ from distcron_app.scheduler.runs.isolation import IsolationPolicy
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import (
     Broken,
-    Delayed,
     Died,
     Ended,
     OverLimit,
@@ -66,8 +65,13 @@ class RunSupervisor:
 
     @property
     def waiting(self) -> list[ClaimedRun]:
-        """Return the claimed runs without a slot."""
-        return [*self.slots.waiting, *self.loop_slots.waiting]
+        """Return the claimed runs that wait for a slot or for their worker."""
+        return [*self.slots.waiting, *self.loop_slots.waiting, *self.loading]
+
+    @property
+    def loading(self) -> list[ClaimedRun]:
+        """Return the claimed runs that have a slot, but no worker that has loaded the project."""
+        return []
 
     def accept(self, runs: Sequence[ClaimedRun], slots: Slots) -> None:
         """Let newly claimed runs wait for a slot."""
@@ -115,18 +119,23 @@ class RunSupervisor:
                 self._session.forget([claim.run_id])
             elif run.state == Run.State.RUNNING:
                 # Only the response was lost; nothing has been executed yet.
-                self._submit([run], self._starting_in)
+                self._starting_in.put_back(self._runs.mark_returned(claim.run_id))
             else:
                 self._starting_in.put_back(claim)
 
     def requeue_waiting(self, slots: Slots | None = None) -> list[int]:
-        """Return the runs that wait for ``slots``, or for any, to the queue; return their ids."""
-        waiting = list(slots.waiting) if slots else self.waiting
+        """Return the runs that wait for ``slots``, or all that wait, to the queue."""
+        return self.requeue(list(slots.waiting) if slots else self.waiting)
+
+    def requeue(self, waiting: Sequence[ClaimedRun]) -> list[int]:
+        """Return these waiting runs to the queue; return their ids."""
+        if not waiting:
+            return []
         self._session.blocked.write(waiting, lifecycle.requeue_unstarted)
         return self.drop_waiting({run.run_id for run in waiting})
 
     def drop_waiting(self, run_ids: Collection[int]) -> list[int]:
-        """Forget those of the runs that are waiting for a slot; return their ids."""
+        """Forget those of the runs that are waiting; return their ids."""
         dropped = {run.run_id for run in self.waiting if run.run_id in run_ids}
         for slots in self.all_slots:
             slots.drop(dropped)
@@ -164,16 +173,18 @@ class RunSupervisor:
             for run in reversed(runs):
                 slots.put_back(self._runs.mark_returned(run.run_id))
         elif runs:
-            if not self.is_fresh:  # there, a job starts when its worker has loaded the project
-                self._session.record_starts(runs)
+            self._session.record_starts(runs)
             slots.occupy(runs)
-            if slots is self.loop_slots:
-                self._pool.submit_to_loops(
-                    map(self.isolation.apply_on_loop, self._assignments(runs))
-                )
-            else:
-                self._pool.submit(map(self.isolation.apply, self._assignments(runs)))
-            self._session.resend_stops([run.run_id for run in runs])
+            self._hand_over(self._assignments(runs), slots)
+            self._session.resend_stops([run.run_id for run in runs if run.run_id in self._runs])
+
+    def _hand_over(self, assignments: Iterable[Assignment], slots: Slots) -> None:
+        submit = self._pool.submit_to_loops if slots is self.loop_slots else self._pool.submit
+        submit(self._isolated(assignments, slots))
+
+    def _isolated(self, assignments: Iterable[Assignment], slots: Slots) -> Iterator[Assignment]:
+        apply = self.isolation.apply_on_loop if slots is self.loop_slots else self.isolation.apply
+        return map(apply, assignments)
 
     def _assignments(self, runs: Sequence[ClaimedRun]) -> Iterator[Assignment]:
         """Yield an assignment for each run, but fail those past their total timeout."""
@@ -196,9 +207,6 @@ class RunSupervisor:
     def _handle_event(self, event: WorkerEvent) -> None:
         if isinstance(event, Died):
             self._handle_crash(event)
-        elif isinstance(event, Delayed):
-            self._runs.mark_delayed(event.run_ids, event.until)
-            self._session.record_starts(self._runs.claims(event.run_ids))
         elif isinstance(event, OverLimit):
             self._session.record_timeout(event.run_id, event.cause)
         elif isinstance(event, Stuck):
@@ -216,9 +224,9 @@ class RunSupervisor:
         self.prefetch.reset()
         self.loop_slots.release(assignment.run_id for assignment in event.assignments)
         slots = self.loop_slots if event.from_loop else self.slots
-        for assignment in reversed(event.assignments):
-            if assignment.run_id in self._runs:
-                slots.put_back(self._runs.mark_returned(assignment.run_id))
+        for run in self._runs.claims(each.run_id for each in reversed(event.assignments)):
+            was_started = self._runs[run.run_id].submitted_at is not None
+            slots.put_back(self._runs.mark_returned(run.run_id) if was_started else run)
 
     def _handle_crash(self, crash: Died) -> None:
         session = self._session

@@ -26,7 +26,7 @@ class Ended(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Delayed:
-    """These runs had to wait for a spawned worker until the monotonic time ``until``."""
+    """No longer reported, because a run starts when its worker is ready. Kept for imports."""
 
     run_ids: tuple[int, ...]
     until: float

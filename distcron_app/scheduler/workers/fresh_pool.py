@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -16,19 +16,16 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.platforms import IS_POSIX
-from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
+from distcron_app.scheduler.workers.events import Ended, WorkerEvent
 from distcron_app.scheduler.workers.forkserver import spawn_server
-from distcron_app.scheduler.workers.handle import StopRequest, WorkerHandle
+from distcron_app.scheduler.workers.handle import WorkerHandle
 from distcron_app.scheduler.workers.pool import ProcessPool
 from distcron_app.scheduler.workers.windows import WindowsLauncher
 from distcron_app.scheduler.workers.worker import UPGRADED
 
 
 class FreshPool(ProcessPool):
-    """A run has its worker from the start, so it never gets one that loaded before it was due.
-
-    The worker learns of the run only when it is ready. Until then, the run can be taken back.
-    """
+    """A run has its worker from the start, so it never gets one that loaded before it was due."""
 
     def start_spawned(self, command: Sequence[str]) -> None:
         options = self._options._replace(is_fresh=True).to_json()
@@ -48,44 +45,37 @@ class FreshPool(ProcessPool):
     def submit(self, assignments: Iterable[Assignment]) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)
 
-    def cancel(
-        self, causes: Mapping[int, str], *, reason: str, within: float | None = None
-    ) -> None:
-        with self._mutex:
-            super().cancel(causes, reason=reason, within=within)
-            for run_id, cause in causes.items():
-                worker = self._worker_by_run.get(run_id)
-                if worker is not None and not (worker.is_ready or worker.is_retired):
-                    stop = StopRequest(reason, cause)
-                    worker.retire_with(stop.outcome(worker.running[run_id], "it had not started"))
-                    self._timeouts.kill_after(run_id, 0)
-
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
         return []
 
     def _start_waiting(self) -> None:
         for assignment in self._waiting.first(self._workers.idle_slots()):
             if self._may_start():
-                self._assign(self._spawn("own"), self._waiting.pop(assignment.run_id))
+                worker = self._spawn("own")
+                self._assign(worker, self._waiting.pop(assignment.run_id))
+                self._send(worker, [assignment])
+
+    def _unplace(self, run_id: int) -> None:
+        worker = self._worker_by_run.get(run_id)
+        super()._unplace(run_id)
+        if worker is not None:
+            worker.abandon()
+            self._check_at = 0.0
 
     def _handle_message(self, worker: WorkerHandle, message: list[Any]) -> WorkerEvent | None:
         match message:
-            case ["ready"] if not worker.is_retired:
-                worker.connection.send("run", [each.to_wire() for each in worker.running.values()])
             case ["final_output", text]:
                 worker.outcome = worker.outcome and worker.outcome._replace(output=text)
                 return None
         return super()._handle_message(worker, message)
 
-    def _handle_exit(self, worker: WorkerHandle, exit_code: int) -> list[WorkerEvent]:
-        (assignment,) = worker.running.values()
-        events = super()._handle_exit(worker, exit_code)
-        if not worker.is_ready and exit_code >= 0 and isinstance(events[-1], Died):
-            return [Ended(_load_failure(assignment, worker.stderr, exit_code))]
-        return events
+    def _load_failure(self, worker: WorkerHandle, run: Assignment, exit_code: int) -> WorkerEvent:
+        if exit_code < 0:
+            return super()._load_failure(worker, run, exit_code)
+        return Ended(_failed_outcome(run, worker.stderr, exit_code))
 
 
-def _load_failure(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
+def _failed_outcome(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
     """Return an ordinary failure, so that the retry policy can bridge a deploy.
 
     The error is visible without ``view_output``, so of the output it has only the exception.

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 import selectors
 import signal
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 from django.utils.translation import gettext as _
@@ -150,6 +151,11 @@ class WorkerHandle:
             self._exit_by = self._clock.monotonic() + EXIT_SECONDS
             self.connection.send("stop")
 
+    def abandon(self) -> None:
+        """Retire a worker without runs. If it is still loading, it counts as hung."""
+        self._ready_by = -math.inf
+        self.retire()
+
     def retire_with(self, outcome: Outcome) -> None:
         """Ask the worker to exit, and hold back its outcome until then."""
         if self.stop is not None and outcome.reason == WORKER_DIED:
@@ -186,10 +192,7 @@ class WorkerHandle:
                 for run_id, stop in self.stops.items()
             ]
         if self.stop is None:
-            how = self._describe_exit(exit_code)
-            if self.killed_programs:
-                how += f"; its processes were killed ({', '.join(self.killed_programs)})"
-            return [Died(tuple(sorted(self.running)), how, is_crash=self.is_ready)]
+            return [self.died(sorted(self.running), exit_code)]
         if self._killed_at is not None and exit_code == -SIGKILL:
             seconds = self._killed_at - self.stop.requested_at
             how = f"{native.KILLED} after {seconds:.0f} s"
@@ -198,6 +201,12 @@ class WorkerHandle:
         else:
             how = self._describe_exit(exit_code)
         return [self.ended(self.stop.outcome(each, how)) for each in self.running.values()]
+
+    def died(self, run_ids: Iterable[int], exit_code: int) -> Died:
+        how = self._describe_exit(exit_code)
+        if self.killed_programs:
+            how += f"; its processes were killed ({', '.join(self.killed_programs)})"
+        return Died(tuple(run_ids), how, is_crash=self.is_ready)
 
     def _describe_exit(self, exit_code: int) -> str:
         process = "worker process" if self.kind in SHARED_KINDS else "the job's own process"

@@ -8,11 +8,12 @@ is blocked.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import selectors
 import signal
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from django.utils.translation import gettext as _
@@ -27,7 +28,6 @@ from distcron_app.platforms import SIGKILL, native
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
-    Delayed,
     Ended,
     PoolBroken,
     Recycled,
@@ -57,6 +57,8 @@ MAX_STARTING = 4
 IDLE_SECONDS = 120.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
+# A reserved run fails once this many of its workers were killed while loading.
+LOAD_CRASHES = 3
 CHECK_SECONDS = 2.0
 PROBE_SECONDS = 0.5
 # How long the node's alert names a worker that ran out of file descriptors.
@@ -81,6 +83,13 @@ def _synchronized(
 
 def _process_kind(assignment: Assignment) -> WorkerKind:
     return "own" if assignment.own_process else "dedicated"
+
+
+@dataclasses.dataclass(slots=True)
+class _Reservation:
+    assignment: Assignment
+    on_loop: bool
+    crashes: int = 0
 
 
 class ProcessPool:
@@ -115,8 +124,11 @@ class ProcessPool:
         self._process_jobs: set[str] = set()
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
-        # When a worker last became ready.
-        self._loaded_at = 0.0
+        self._is_spawning = False
+        # The runs that are not sent to their worker until ``begin``.
+        self._reserved: dict[int, _Reservation] = {}
+        # Those of them that were cancelled, or whose worker could not load the project.
+        self._early_ends: dict[int, WorkerEvent] = {}
         self._check_at = 0.0
         self._probe_at = 0.0
         self._last_leak: tuple[Broken, float] | None = None
@@ -153,15 +165,30 @@ class ProcessPool:
             raise
 
     @property
+    def is_spawning(self) -> bool:
+        """Return True if each new worker has to load the project."""
+        return self._is_spawning
+
+    @property
     def run_ids(self) -> list[int]:
         """Return the submitted runs that have not been reported."""
         with self._mutex:
-            return [*self._worker_by_run, *self._waiting]
+            return [pk for pk in (*self._worker_by_run, *self._waiting) if pk not in self._reserved]
+
+    @property
+    def reserved_runs(self) -> list[int]:
+        return list(self._reserved)
+
+    @property
+    def ready_runs(self) -> list[int]:
+        """Return the reserved runs whose worker is ready, or that need none any more."""
+        workers = ((pk, self._worker_by_run.get(pk)) for pk in self._reserved)
+        return [*self._early_ends, *(pk for pk, each in workers if each and each.is_ready)]
 
     @property
     def in_flight(self) -> int:
-        """Return how many submitted runs have not been reported."""
-        return len(self._worker_by_run) + len(self._waiting)
+        """Return how many submitted or reserved runs have not been reported."""
+        return len(self._worker_by_run) + len(self._waiting) + len(self._early_ends)
 
     @property
     def taken_slots(self) -> int:
@@ -194,7 +221,7 @@ class ProcessPool:
 
         A run that needs a separate process waits until one is available.
         """
-        batches: dict[WorkerHandle, list[Any]] = {}
+        batches: dict[WorkerHandle, list[Assignment]] = {}
         shared = self._ensure_shared_workers()
         for assignment in assignments:
             if self._needs_process(assignment):
@@ -202,12 +229,12 @@ class ProcessPool:
                 continue
             worker = self._workers.least_busy(shared)
             self._assign(worker, assignment)
-            batches.setdefault(worker, []).append(assignment.to_wire())
+            batches.setdefault(worker, []).append(assignment)
             if self._max_runs and worker.run_count >= self._max_runs:
                 self._recycle(worker, f"after {worker.run_count} runs")
                 shared = self._ensure_shared_workers()
         for worker, batch in batches.items():
-            worker.connection.send("run", batch)
+            self._send(worker, batch)
         self._start_waiting()
 
     @_synchronized
@@ -216,7 +243,7 @@ class ProcessPool:
 
         A blocked loop gets no runs and does not count.
         """
-        batches: dict[WorkerHandle, list[Any]] = {}
+        batches: dict[WorkerHandle, list[Assignment]] = {}
         loops, blocking = self._workers.usable_loops(), self._workers.blocking_jobs()
         for each in assignments:
             if each.job in blocking:
@@ -230,12 +257,53 @@ class ProcessPool:
                 loops.append(self._spawn("loop"))
             worker = min(loops, key=lambda worker: len(worker.running))
             self._assign(worker, each)
-            batches.setdefault(worker, []).append(each.to_wire())
+            batches.setdefault(worker, []).append(each)
             if self._max_runs and worker.run_count >= self._max_runs:
                 self._recycle(worker, f"after {worker.run_count} runs")
                 loops.remove(worker)
         for worker, batch in batches.items():
-            worker.connection.send("run", batch)
+            self._send(worker, batch)
+
+    @_synchronized
+    def reserve(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
+        """Find or start workers for runs, but execute nothing.
+
+        Each must be passed to ``withdraw`` or, once it is in ``ready_runs``, to ``begin``,
+        unless it comes back as ``Returned``.
+        """
+        assignments = list(assignments)
+        for each in assignments:
+            self._reserved.setdefault(each.run_id, _Reservation(each, on_loop))
+        (self.submit_to_loops if on_loop else self.submit)(assignments)
+
+    @_synchronized
+    def begin(self, assignments: Iterable[Assignment]) -> list[WorkerEvent]:
+        """Send ready runs to their workers; return the events of those that have ended."""
+        batches: dict[WorkerHandle, list[Assignment]] = {}
+        ends = []
+        for each in assignments:
+            del self._reserved[each.run_id]
+            if each.run_id in self._early_ends:
+                ends.append(self._early_ends.pop(each.run_id))
+                continue
+            worker = self._worker_by_run[each.run_id]
+            placed = worker.running[each.run_id]
+            worker.running[each.run_id] = each._replace(
+                own_process=placed.own_process, dedicated_process=placed.dedicated_process
+            )
+            batches.setdefault(worker, []).append(worker.running[each.run_id])
+        for worker, batch in batches.items():
+            self._send(worker, batch)
+        return ends
+
+    @_synchronized
+    def withdraw(self, run_ids: Collection[int]) -> list[int]:
+        """Forget those of the runs that are reserved; return their ids."""
+        withdrawn = [pk for pk in self._reserved if pk in run_ids]
+        for run_id in withdrawn:
+            del self._reserved[run_id]
+            self._unplace(run_id)
+        return withdrawn
 
     @_synchronized
     def announce_stop_signal(self) -> None:
@@ -259,7 +327,16 @@ class ProcessPool:
         A separate process gets SIGTERM halfway through its grace period and SIGKILL at the end,
         unless the reason is a lost lease, which does not change the outcome. A caller that will
         kill the pool ``within`` some seconds gets SIGTERM after half of those, and no SIGKILL.
+        Only a cancellation ends a reserved run, which can otherwise still start elsewhere.
         """
+        for run_id in self._reserved.keys() & causes if reason == CANCELLED else ():
+            self._unplace(run_id)
+            stop, assignment = (
+                StopRequest(reason, causes[run_id]),
+                self._reserved[run_id].assignment,
+            )
+            self._early_ends[run_id] = Ended(stop.outcome(assignment, "it had not started"))
+        causes = {pk: cause for pk, cause in causes.items() if pk not in self._reserved}
         for run_id in [run_id for run_id in self._waiting if run_id in causes]:
             stop = StopRequest(reason, causes[run_id])
             outcome = stop.outcome(self._waiting.pop(run_id), "it had not started")
@@ -320,7 +397,7 @@ class ProcessPool:
                 may_continue &= self._may_delay(new, refill_at)
                 deadline = min(deadline, now + BATCH_SECONDS)
             seconds = deadline - now
-            if not may_continue or seconds <= 0:
+            if not may_continue or seconds <= 0 or self.ready_runs:
                 return events
 
     @_synchronized
@@ -328,10 +405,12 @@ class ProcessPool:
         """Kill the workers and the processes of their runs. Blocks until they are gone.
 
         With ``flush``, they first get a moment to flush their buffers. Return the unreported
-        checkpoints and outcomes; all other runs were interrupted.
+        checkpoints and outcomes; all other runs were interrupted, or are still reserved.
         """
         if self._server.is_closed:
             return []
+        for run_id in self._reserved:
+            self._unplace(run_id)
         self._waiting.clear()
         outcomes = {each.outcome.run_id: each.outcome for each in self._workers if each.outcome}
         late = self._stop_workers(FLUSH_SECONDS) if flush and self._server.is_alive else []
@@ -410,7 +489,7 @@ class ProcessPool:
             if not worker.running:  # it stood in for a blocked loop
                 worker.retire()
         for worker in self._workers:
-            if worker.is_hung:
+            if worker.is_hung and worker.pid:
                 self._server.send_signal(worker.pid, SIGKILL)
         if self._max_memory_mb:
             shared = self._workers.accepting("shared") + self._workers.accepting("loop")
@@ -473,10 +552,8 @@ class ProcessPool:
         return self._workers.starting_count() < self._max_starting
 
     def _start_in_process(self, worker: WorkerHandle, assignment: Assignment) -> None:
-        if self._is_spawning and self._waiting.added_at(assignment.run_id) < self._loaded_at:
-            self._pending_events.append(Delayed((assignment.run_id,), self._clock.monotonic()))
         self._assign(worker, self._waiting.pop(assignment.run_id))
-        worker.connection.send("run", [assignment.to_wire()])
+        self._send(worker, [assignment])
         if self._max_runs and worker.run_count >= self._max_runs:
             worker.retire()
         if worker.kind == "own":
@@ -494,14 +571,29 @@ class ProcessPool:
         """Take back prefetched runs that find no slot, so that the node can requeue them."""
         now = self._clock.monotonic()
         for worker in self._workers:
-            if self._workers.has_backlog(worker) and self._workers.is_stalled(worker, now):
+            is_stalled = self._workers.has_backlog(worker) and self._workers.is_stalled(worker, now)
+            if is_stalled and self._reserved.keys().isdisjoint(worker.running):
                 worker.begin_recall()
         late = self._waiting.recall(keep=self._workers.idle_slots(), after_seconds=RECALL_SECONDS)
+        for each in late:
+            self._reserved.pop(each.run_id, None)
         return [Returned(late)] if late else []
 
     def _assign(self, worker: WorkerHandle, assignment: Assignment) -> None:
         worker.assign(assignment)
         self._worker_by_run[assignment.run_id] = worker
+
+    def _send(self, worker: WorkerHandle, assignments: Iterable[Assignment]) -> None:
+        if batch := [each.to_wire() for each in assignments if each.run_id not in self._reserved]:
+            worker.connection.send("run", batch)
+
+    def _unplace(self, run_id: int) -> None:
+        """Take a reserved run from wherever it waits."""
+        self._early_ends.pop(run_id, None)
+        if run_id in self._waiting:
+            self._waiting.pop(run_id)
+        elif worker := self._worker_by_run.get(run_id):
+            self._release(worker, run_id)
 
     def _release(self, worker: WorkerHandle, run_id: int) -> None:
         worker.release(run_id)
@@ -572,9 +664,6 @@ class ProcessPool:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
                 worker.mark_ready()
-                self._loaded_at = self._clock.monotonic()
-                if self._is_spawning and worker.running:
-                    return Delayed(tuple(worker.running), self._loaded_at)
             case ["logging", run_id] if isinstance(worker, LoopHandle):
                 # Waiting behind the failure logs of other runs must not cause a timeout.
                 worker.mark_job_ended(run_id)
@@ -625,14 +714,34 @@ class ProcessPool:
         events = self._read_worker(worker)
         if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
             self._assign_to_failed(worker)
+        displaced = self._take_reserved(worker, exit_code)
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):
-            # It was still loading the project, or its job had restored the default handler.
+            # It was still starting, or its job had restored the default handler.
             worker.retire()
             self._terminated[worker] = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
-            return events
-        events += worker.exit_events(exit_code)
-        self._remove(worker)
+        else:
+            events += worker.exit_events(exit_code)
+            self._remove(worker)
+        for each in displaced:
+            self.reserve([each], on_loop=self._reserved[each.run_id].on_loop)
         return events
+
+    def _take_reserved(self, worker: WorkerHandle, exit_code: int) -> list[Assignment]:
+        """Release the reserved runs of a worker that has exited; return those that get another."""
+        displaced = []
+        for each in [each for each in worker.running.values() if each.run_id in self._reserved]:
+            reservation = self._reserved[each.run_id]
+            reservation.crashes += 1
+            may_repeat = exit_code < 0 and not worker.is_hung and reservation.crashes < LOAD_CRASHES
+            if worker.is_ready or may_repeat:
+                displaced.append(each)
+            else:
+                self._early_ends[each.run_id] = self._load_failure(worker, each, exit_code)
+            self._release(worker, each.run_id)
+        return displaced
+
+    def _load_failure(self, worker: WorkerHandle, run: Assignment, exit_code: int) -> WorkerEvent:
+        return worker.died([run.run_id], exit_code)
 
     def _settle_terminated(self) -> list[WorkerEvent]:
         events: list[WorkerEvent] = []

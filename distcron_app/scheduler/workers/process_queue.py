@@ -20,6 +20,9 @@ class ProcessQueue:
     def __len__(self) -> int:
         return len(self._assignments)
 
+    def __contains__(self, run_id: object) -> bool:
+        return run_id in self._assignments
+
     def __iter__(self) -> Iterator[int]:
         return iter(self._assignments)
 
@@ -29,9 +32,6 @@ class ProcessQueue:
 
     def first(self, count: int) -> list[Assignment]:
         return list(itertools.islice(self._assignments.values(), count))
-
-    def added_at(self, run_id: int) -> float:
-        return self._added_at[run_id]
 
     def pop(self, run_id: int) -> Assignment:
         del self._added_at[run_id]

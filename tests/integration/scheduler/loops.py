@@ -25,6 +25,7 @@ class Pool:
     """Two slots that are taken and freed by the test."""
 
     stuck = 0
+    is_spawning = False
 
     def __init__(self, slots: int) -> None:
         self.slots = slots

@@ -5,7 +5,8 @@ import sys
 import pytest
 
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
-from tests.integration.scheduler.pools import assignment, collect, outcome_of
+from distcron_app.scheduler.workers.pool import LOAD_CRASHES
+from tests.integration.scheduler.pools import assignment, collect
 
 pytestmark = pytest.mark.tier("ci")
 
@@ -16,15 +17,21 @@ def start(request):
         pool = FreshPool(processes=1, threads=1, output_limit_bytes=1000)
         pool.start_spawned([sys.executable, "-I", "-c", code])
         request.addfinalizer(pool.kill)
-        pool.submit([assignment(1, password="hunter2-secret")])
+        pool.reserve([assignment(1, password="hunter2-secret")])
         return pool
 
     return start_run
 
 
+def end_of(pool):
+    assert collect(pool, lambda _events: pool.ready_runs) == []
+    (event,) = pool.begin([assignment(1)])
+    return event
+
+
 def test_a_failure_to_load_has_its_masked_traceback(start):
     noise = "import atexit, os; atexit.register(os.write, 2, b'bye')"
-    outcome = outcome_of(start(f"{noise}; raise KeyError('hunter2-secret')"), 1)
+    outcome = end_of(start(f"{noise}; raise KeyError('hunter2-secret')")).outcome
     assert (outcome.state, outcome.reason) == ("failed", "error")
     assert "KeyError" in outcome.error and outcome.traceback.startswith("Traceback")
     assert "hunter2" not in outcome.error + outcome.traceback
@@ -39,24 +46,34 @@ def test_a_failure_to_load_has_its_masked_traceback(start):
     ],
 )
 def test_a_failure_to_load_shows_no_credentials_and_no_raw_output(start, code, cause):
-    outcome = outcome_of(start(code), 1)
+    outcome = end_of(start(code)).outcome
     assert cause in outcome.error and "raw output" not in outcome.error
     assert "••••" in outcome.traceback and "letmein" not in outcome.error + outcome.traceback
 
 
-def test_a_kill_while_loading_does_not_make_the_schedule_a_suspect(start):
-    (death,) = collect(start("import os; os.kill(os.getpid(), 9)"), bool)
+def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tmp_path):
+    loads = tmp_path / "loads"
+    count = f"open({str(loads)!r}, 'ab', 0).write(b'x')"
+    death = end_of(start(f"import os; {count}; os.kill(os.getpid(), 9)"))
     assert (death.run_ids, death.is_crash) == ((1,), False)
+    assert len(loads.read_text()) == LOAD_CRASHES
 
 
-def test_cancelling_does_not_wait_for_the_project_to_load(start):
+def test_a_project_that_hangs_fails_the_run(start, monkeypatch):
+    monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
+    assert "took too long" in end_of(start("import signal; signal.pause()")).cause
+
+
+def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
+    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
-    assert "not started" in outcome_of(pool, 1).error
-    assert pool.room(0) == 1
+    assert "not started" in end_of(pool).outcome.error
+    assert collect(pool, lambda _events: pool.room(0) == 1) == []
 
 
 def test_the_fork_server_does_not_import_django(start, monkeypatch, tmp_path):
     (tmp_path / "django.py").write_text("raise SystemExit")
     monkeypatch.syspath_prepend(tmp_path)
-    assert outcome_of(start("pass"), 1).state == "failed"
+    assert end_of(start("pass")).outcome.state == "failed"

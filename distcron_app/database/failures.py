@@ -130,12 +130,23 @@ def describe_failure(error: BaseException) -> str:
     if is_outage(error):
         return _("Database unreachable: %s") % cause
     if is_contention(error):
-        return _("Database busy: %s") % cause
+        return ". ".join(filter(None, [_("Database busy: %s") % cause, lock_advice(error)]))
     if is_missing_migration(error):
         return (
             _("Unapplied migrations: %s. Run: python manage.py migrate") % cause + database_option()
         )
     return _("SQL error: %s") % cause
+
+
+def lock_advice(error: BaseException) -> str:
+    """Return what to do if SQLite's write lock is never released, or "" for any other error."""
+    if _sqlite_code(error) != sqlite3.SQLITE_BUSY:
+        return ""
+    return _(
+        "On SQLite, a job that hangs inside a transaction blocks all writes, including its "
+        "cancellation. If this persists, restart the node. Then give the job a timeout, or give "
+        "distcron a separate database."
+    )
 
 
 def sqlstate(error: BaseException) -> str:

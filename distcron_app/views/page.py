@@ -29,7 +29,7 @@ from django.views.decorators.csrf import csrf_protect
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.failures import is_contention, is_outage
+from distcron_app.database.failures import is_contention, is_outage, lock_advice
 from distcron_app.errors import ConfigurationError
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.nodes import Membership, read_membership
@@ -151,9 +151,9 @@ class Page(View):
                 response = self._outage_response()
             elif is_contention(error):
                 logger.warning("database_busy path=%s", request.path, exc_info=True)
-                response = HttpResponse(
-                    render_to_string("distcron_app/database_busy.html"), status=503
-                )
+                context = {"advice": lock_advice(error)}
+                html = render_to_string("distcron_app/database_busy.html", context)
+                response = HttpResponse(html, status=503)
             else:
                 raise
         if request.method == "POST":

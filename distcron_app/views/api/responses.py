@@ -16,7 +16,7 @@ from django.http import Http404, HttpRequest, HttpResponse, UnreadablePostError
 from django.utils.log import log_response
 from django.utils.translation import gettext as _
 
-from distcron_app.database.failures import is_contention, is_outage
+from distcron_app.database.failures import is_contention, is_outage, lock_advice
 from distcron_app.errors import (
     ConfigurationError,
     DistcronError,
@@ -168,7 +168,8 @@ def _database_error(error: Error) -> ApiError:
     if is_outage(error):
         return ApiError("database_unavailable", _("The database is unavailable. Try again later."))
     if is_contention(error):
-        return ApiError("database_busy", _("A query timed out or could not get a lock."))
+        message = _("A query timed out or could not get a lock.")
+        return ApiError("database_busy", f"{message} {lock_advice(error)}".rstrip())
     logging.getLogger("distcron.views").error("database_error error=%s", error, exc_info=error)
     return ApiError("database_error", _("A database query failed. See the server log."))
 

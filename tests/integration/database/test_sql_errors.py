@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import sqlite3
 
 import pytest
 from django.core.management import CommandError
@@ -111,4 +112,19 @@ def test_a_timeout_is_reported_as_busy(admin_client):
     with failing("distcron_schedule", error):
         response = admin_client.get("/cron/schedules/")
     assert response.status_code == 503
-    assert "The database is busy" in response.text
+    assert "The database is busy" in response.text and "SQLite" not in response.text
+
+
+@pytest.mark.databases("sqlite")
+def test_a_locked_sqlite_file_is_reported_with_the_way_out(admin_client, admin_user, tmp_path):
+    _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
+    admin_client.defaults["HTTP_AUTHORIZATION"] = f"Bearer {secret}"
+    path = tmp_path / "locked.sqlite3"
+    with contextlib.closing(sqlite3.connect(path)) as hung_job:
+        hung_job.execute("BEGIN IMMEDIATE")
+        error = error_of("BEGIN IMMEDIATE", NAME=path, OPTIONS={"timeout": 0})
+    with failing("distcron_run", error):
+        responses = [admin_client.get(url) for url in ("/cron/runs/", "/cron/api/runs")]
+    assert [response.status_code for response in responses] == [503, 503]
+    for text in (describe_failure(error), *(response.text for response in responses)):
+        assert "restart the node" in text

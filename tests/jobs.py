@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import io
 import os
 import re
@@ -15,7 +16,7 @@ import warnings
 from datetime import date
 from pathlib import Path
 
-from django.db import connection, transaction
+from django.db import DatabaseError, connection, transaction
 
 from distcron_app import JobContext, current_context, job
 from distcron_app.errors import LeaseLost
@@ -179,6 +180,21 @@ def slow_statement(alias: str, in_thread: bool) -> None:
         execute()
     finally:
         print("cleaned up")
+
+
+@job(name="tests.repeat_slow_statement")
+def repeat_slow_statement(alias: str) -> None:
+    while True:
+        with contextlib.suppress(DatabaseError):
+            slow_statement(alias, in_thread=False)
+
+
+@job(name="tests.repeat_slow_statement_on_loop")
+async def repeat_slow_statement_on_loop(alias: str) -> None:
+    threading.Thread(target=repeat_slow_statement, args=[alias], daemon=True).start()
+    while True:
+        with contextlib.suppress(BaseException):
+            await asyncio.Event().wait()
 
 
 @job(name="tests.rewrap_stdout")

@@ -19,7 +19,7 @@ _CONNECT_TIMEOUT_SECONDS = 1
 
 
 class StatementCanceller:
-    """Tracks the connections of all threads. Only for a process that runs one job at a time."""
+    """Tracks the connections of all threads. Only for a process whose jobs all have to stop."""
 
     def __init__(self) -> None:
         self._connections = weakref.WeakSet[Any](connections.all(initialized_only=True))
@@ -36,10 +36,22 @@ class StatementCanceller:
             if self._is_done:
                 return
             self._is_done = True
-            for connection in list(self._connections):
-                # The job must be stopped even if the server cannot be reached.
-                with contextlib.suppress(Exception):
-                    _cancel(connection)
+            self._cancel_all()
+
+    def cut_off(self) -> None:
+        """Cancel the running statements and block later ones, because the process will now exit.
+
+        The error wakes the job, which might otherwise catch it and try again.
+        """
+        for connection in list(self._connections):
+            connection.execute_wrappers.insert(0, lambda *_call: threading.Event().wait())
+        self._cancel_all()
+
+    def _cancel_all(self) -> None:
+        for connection in list(self._connections):
+            # The job must be stopped even if the server cannot be reached.
+            with contextlib.suppress(Exception):
+                _cancel(connection)
 
     def _track(self, *, connection: Any, **_: Any) -> None:
         self._connections.add(connection)

@@ -166,6 +166,22 @@ def test_forced_stop_kills_a_prefork_process_and_names_any_other(cluster, start_
     cluster.wait_for_run("next", state="succeeded")
 
 
+def test_forced_stop_ends_the_statement_of_a_prefork_process(cluster, start_worker):
+    def is_sleeping():
+        return cluster.database.rows("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+
+    start_worker("-c", "1")
+    cluster.start_node()
+    add(cluster, "hung", "slow_query", kill_grace_seconds=0)
+    until(is_sleeping, "the statement")
+    run_id = cluster.wait_for_run("hung", state="running")["id"]
+    ctl(cluster, "cancel", str(run_id), "--reason", "hung")
+    until(lambda: cluster.run(run_id)["details"], "the report")
+    ctl(cluster, "cancel", str(run_id), "--force", "--reason", "hung")
+    cluster.wait_for_run("hung", state="cancelled")
+    until(lambda: not is_sleeping(), "the end of the statement")
+
+
 def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):
     worker = start_worker("-c", "1")
     cluster.start_node()

@@ -21,6 +21,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 
 from distcron_app.clock import Clock
+from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
@@ -37,6 +38,7 @@ _CHECK_SECONDS = 0.1
 _REPEAT_SECONDS = 1.0
 # How long a process that is about to kill itself may take to store the outcome.
 _REPORT_SECONDS = 10.0
+_CANCEL_SECONDS = 2.0
 _STDERR = 2
 
 
@@ -77,6 +79,7 @@ class CeleryJobs:
         self._before_kill = before_kill
         self._attempts: dict[int, _Attempt] = {}
         self._timed_out: dict[int, str] = {}
+        self._statements = StatementCanceller()
 
     @property
     def run_ids(self) -> list[int]:
@@ -166,9 +169,8 @@ class CeleryJobs:
             attempt.job.kill_processes()
             # A fenced process cannot reach the database, and has no time left to try.
             if not attempt.is_fenced:
-                reporter = threading.Thread(target=self._report_kill, args=(attempt,), daemon=True)
-                reporter.start()
-                reporter.join(_REPORT_SECONDS)
+                _call_within(_REPORT_SECONDS, lambda: self._report_kill(attempt))
+                _call_within(_CANCEL_SECONDS, self._statements.cut_off)
         finally:
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -191,3 +193,9 @@ class CeleryJobs:
             yield
         finally:
             faulthandler.cancel_dump_traceback_later()
+
+
+def _call_within(seconds: float, function: Callable[[], None]) -> None:
+    thread = threading.Thread(target=function, daemon=True)
+    thread.start()
+    thread.join(seconds)

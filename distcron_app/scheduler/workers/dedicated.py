@@ -20,7 +20,6 @@ from collections.abc import Iterator, Mapping
 from types import FrameType
 from typing import Any
 
-from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.jobs.context import LEASE_LOST
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.runner import Assignment, Outcome
@@ -49,7 +48,6 @@ class DedicatedWorker(Worker):
         # The run that SIGTERM has reached, and the one that it may stop.
         self._signalled_run: int | None = None
         self._stoppable_run: int | None = None
-        self._statements = StatementCanceller()
         self._wake_read, self._wake_write = os.pipe()
         os.set_blocking(self._wake_write, False)
         signal.signal(signal.SIGURG, self._stop_job)

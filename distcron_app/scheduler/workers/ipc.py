@@ -120,6 +120,7 @@ class EventSender:
     def __init__(self, link: socket.socket) -> None:
         self._link = link
         self._lock = threading.Lock()
+        self._is_muted = False
         self._pending: collections.deque[list[Any]] = collections.deque()
         # Unlike an Event, it may be used by a job's signal handler.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
@@ -135,6 +136,10 @@ class EventSender:
         self._pending.extend(events)
         self.flush()
 
+    def mute(self) -> None:
+        """Send no more events."""
+        self._is_muted = True
+
     def send_forever(self) -> None:
         while True:
             self._wakeups.get()
@@ -143,7 +148,7 @@ class EventSender:
     def flush(self) -> None:
         """Block until all events so far are sent."""
         with self._lock:
-            while count := min(len(self._pending), _BATCH):
+            while not self._is_muted and (count := min(len(self._pending), _BATCH)):
                 batch = [self._pending.popleft() for _ in range(count)]
                 try:
                     self._link.sendall(encode(batch))

@@ -134,8 +134,11 @@ class TimeoutEnforcer:
     def _evict_thread(self, worker: WorkerHandle, run_id: int) -> None:
         if worker.spared_runs:
             self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)
-            return
-        # Its buffers may hold the log records of jobs that have finished.
+        else:
+            self._abort(worker, run_id)
+
+    def _abort(self, worker: WorkerHandle, run_id: int) -> None:
+        """Kill a worker once it has flushed its buffers and cancelled its SQL statements."""
         worker.mark_killed()
         worker.connection.send("abort")
         self.kill_after(run_id, FLUSH_SECONDS)
@@ -144,8 +147,7 @@ class TimeoutEnforcer:
         """Keep interrupting a stuck job, and kill its worker once that harms no other run."""
         is_new = worker.mark_stuck(run_id)
         if worker.should_be_killed:
-            worker.mark_killed()
-            self._send_signal(worker.pid, SIGKILL)
+            self._abort(worker, run_id)
         else:
             worker.connection.send("interrupt", [run_id])
             self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)

@@ -19,7 +19,6 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
@@ -159,7 +158,6 @@ class WindowsWorker(Worker):
     def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
         super().__init__(link, options._replace(threads=1))
         self._connection_idle_seconds = 0
-        self._statements = StatementCanceller()
         self._was_stopped = False
         capture.dedicate_process()
 

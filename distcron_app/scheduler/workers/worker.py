@@ -11,13 +11,14 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Any, NamedTuple, TextIO
+from typing import Any, NamedTuple, NoReturn, TextIO
 
 from django.db import connections
 from django.utils.text import capfirst
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
+from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.database.failover import retire_connections
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution import stop_signal
@@ -43,6 +44,8 @@ _PREVIOUS_PROTOCOL = f"1{_PROTOCOL[1:]}"
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4
+# The node kills an aborted worker a second after this, whatever its exit handlers are doing.
+_CUT_OFF_SECONDS = 2.0
 
 
 class WorkerOptions(NamedTuple):
@@ -93,6 +96,7 @@ class Worker(abc.ABC):
         self._leaks = LeakDetector(link, self._clock)
         # The schedules that may have used up the file descriptors.
         self._leaking: list[str] = []
+        self._statements = StatementCanceller()
         worker_signals.ignore_stop_signals()
         stop_signal.listen()
 
@@ -141,10 +145,7 @@ class Worker(abc.ABC):
             for wire in payload:
                 self._work.put(self._create_context(Assignment.from_wire(wire)))
         elif command == "abort":
-            # Running jobs are cut off, but the buffers also hold data of finished ones.
-            list(self._take_unstarted())
-            forking.run_exit_handlers()
-            os._exit(1)
+            self._abort()
         elif command == "drain":
             stop_signal.announce()
         elif command == "reconnect":
@@ -156,6 +157,22 @@ class Worker(abc.ABC):
                 context = self._contexts.get(run_id)
                 if context is not None:
                     context.cancel(cause, reason=reason)
+
+    def _abort(self) -> NoReturn:
+        """Exit in the middle of the jobs. The buffers also hold data of finished ones."""
+        try:
+            list(self._take_unstarted())
+            with contextlib.suppress(RuntimeError):  # a job may have used up the threads
+                threading.Timer(_CUT_OFF_SECONDS, self._cut_off).start()
+            forking.run_exit_handlers()
+            self._cut_off()
+        finally:
+            os._exit(1)
+
+    def _cut_off(self) -> None:
+        # How a job reacts to the error of its statement is not its outcome.
+        self._events.mute()
+        self._statements.cut_off()
 
     def _take_unstarted(self) -> Iterator[Assignment]:
         """Remove and yield the assignments that no thread has started."""

@@ -742,6 +742,26 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
     wait_for(lambda: not is_running())
 
 
+@pytest.mark.databases("postgresql", "mysql")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("how", ["forced", "on_loop", "shutdown"])
+def test_killing_a_shared_worker_ends_its_statements(pool, how):
+    alias = f"blocked_{uuid.uuid4().hex}"
+    if how == "on_loop":
+        job = limited(1, "tests.repeat_slow_statement_on_loop", alias=alias, kill_grace_seconds=0)
+        pool.submit_to_loops([job])
+    else:
+        pool.submit([assignment(1, "tests.repeat_slow_statement", alias=alias)])
+    collect(pool, lambda seen: count_running(f"AS {alias}$"))
+    pool.cancel({1: "hung"}, reason="cancelled")
+    if how == "shutdown":
+        assert pool.kill(flush=True) == []
+    else:
+        pool.force_stop(1, "hung")
+        assert outcome_of(pool, 1).state == "cancelled"
+    wait_for(lambda: not count_running(f"AS {alias}$"))
+
+
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):

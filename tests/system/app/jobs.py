@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from django.contrib.auth.models import Group
-from django.db import transaction
+from django.db import connection, transaction
 
 from distcron_app import GiveUp, JobContext, RetryLater, job
 from distcron_app.errors import RunStopped
@@ -104,6 +104,11 @@ def nap(context: JobContext, seconds: float) -> str:
     with traced(context):
         threading.Event().wait(seconds)
         return "slept"
+
+
+@job
+def slow_query() -> None:
+    connection.cursor().execute("SELECT pg_sleep(600)")
 
 
 @job

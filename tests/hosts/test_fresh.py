@@ -218,4 +218,5 @@ def test_a_run_that_is_cancelled_while_loading_never_starts(host):
     host.manage("schedulerctl", "cancel", "--reason=test", str(host.runs()[0]["id"]))
     (run,) = host.wait_for_runs()
     assert run["state"] == "cancelled"
-    assert not workers(node) and not node.events("run_started")
+    host.wait_for(lambda: not workers(node), "the worker to be killed")
+    assert not node.events("run_started")

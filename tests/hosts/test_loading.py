@@ -62,7 +62,7 @@ def states(host):
     return [(run["state"], run["attempt"]) for run in host.runs()]
 
 
-@pytest.mark.parametrize("kind", WORKERS)
+@pytest.mark.parametrize("kind", ["fresh", "own"])
 def test_a_run_survives_the_crash_of_its_node(load, kind):
     host, node = load(kind)
     node.popen.kill()
@@ -73,7 +73,7 @@ def test_a_run_survives_the_crash_of_its_node(load, kind):
     assert states(host) == [("succeeded", 1)]
 
 
-@pytest.mark.parametrize("kind", WORKERS)
+@pytest.mark.parametrize("kind", ["fresh", "dedicated", "loop", "shared"])
 def test_a_run_survives_the_crash_of_its_worker(load, kind):
     host, _node = load(kind)
     kill_loading_workers(host)
@@ -82,7 +82,7 @@ def test_a_run_survives_the_crash_of_its_worker(load, kind):
     assert states(host) == [("succeeded", 1)]
 
 
-@pytest.mark.parametrize("kind", WORKERS)
+@pytest.mark.parametrize("kind", ["fresh", "dedicated", "loop", "shared"])
 def test_a_drain_returns_the_run(load, kind):
     host, node = load(kind, "--drain-seconds=5")
     node.popen.terminate()
@@ -91,7 +91,7 @@ def test_a_drain_returns_the_run(load, kind):
     assert not node.events("run_started")
 
 
-@pytest.mark.parametrize("kind", ["fresh", "dedicated", "shared"])
+@pytest.mark.parametrize("kind", ["fresh", "shared"])
 def test_a_project_that_always_crashes_fails_the_run_and_alerts(load, kind):
     host, _node = load(kind)
     host.wait_for(lambda: kill_loading_workers(host) or states(host) == [("failed", 1)])

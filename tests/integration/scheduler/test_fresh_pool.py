@@ -1,23 +1,35 @@
-"""A fresh node's pool, with programs in the place of a project that does not load."""
+"""A fresh node's pool, with programs in the place of the project."""
 
+import contextlib
 import sys
 
 import pytest
+from django.db import OperationalError
 
+from distcron_app import lifecycle
+from distcron_app.models import Run
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.ipc import encode
 from distcron_app.scheduler.workers.pool import LOAD_CRASHES
+from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.pools import assignment, collect
 
 pytestmark = pytest.mark.tier("ci")
 
+READY = f"""
+import json, os, signal
+os.write(json.loads(os.environ["DISTCRON_SPAWNED_WORKER"])[1], {encode([["ready"]])!r})
+signal.pause()
+"""
+
 
 @pytest.fixture
 def start(request):
-    def start_run(code):
+    def start_run(code, *, reserves=True):
         pool = FreshPool(processes=1, threads=1, output_limit_bytes=1000)
         pool.start_spawned([sys.executable, "-I", "-c", code])
         request.addfinalizer(pool.kill)
-        pool.reserve([assignment(1, password="hunter2-secret")])
+        pool.reserve([assignment(1, password="hunter2-secret")] if reserves else [])
         return pool
 
     return start_run
@@ -77,3 +89,34 @@ def test_the_fork_server_does_not_import_django(start, monkeypatch, tmp_path):
     (tmp_path / "django.py").write_text("raise SystemExit")
     monkeypatch.syspath_prepend(tmp_path)
     assert end_of(start("pass")).outcome.state == "failed"
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("fault", ["", "drain", "lost_lock", "lost_reply", "late_reply"])
+def test_a_run_is_running_only_while_it_has_a_ready_worker(start, monkeypatch, fault):
+    loop = Loop(1, start(READY, reserves=False))
+    supervisor, run = loop.scheduler._supervisor, Run.objects.values_list("state", "attempt")
+    (run_id,) = loop.accept(0)
+    assert run.get() == ("claimed", 0)
+    collect(loop.pool, lambda _events: loop.pool.ready_runs)
+
+    def commit_start(*args, real=lifecycle.start):
+        started = real(*args)
+        loop.set_heartbeat(is_late=fault == "late_reply")
+        if fault == "lost_reply":
+            raise OperationalError
+        return started
+
+    monkeypatch.setattr(lifecycle, "start", commit_start)
+    if fault == "drain":
+        loop.scheduler._shutdown.begin_drain()
+    elif fault == "lost_lock":
+        loop.scheduler._heartbeat.add_lost({run_id: "expired"})
+        loop.scheduler._session.cancel_lost_leases()
+    with contextlib.suppress(OperationalError):
+        supervisor.start_ready()
+    loop.set_heartbeat(is_late=False)
+    supervisor.reconcile_starts()
+    supervisor.start_ready()
+    assert run.get() == (("queued", 0) if fault else ("running", 1))
+    assert (loop.pool.in_flight, supervisor.waiting) == (0 if fault else 1, [])

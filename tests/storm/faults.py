@@ -17,6 +17,7 @@ def fault(targets):
     return lambda function: FAULTS.append((function, targets)) or function
 
 
+@fault("fresh")
 @fault("nodes")
 def kill_node(node):
     node.process.popen.kill()
@@ -29,6 +30,7 @@ def kill_process_group(node):
     yield 0.5
 
 
+@fault("fresh")
 @fault("nodes")
 def kill_template(node):
     send(children([node.process.pid]), signal.SIGKILL)

@@ -73,6 +73,7 @@ class Member:
         self.redis = stack.enter_context(tcp_proxy(fleet.redis.port))
         self.release = "old"
         self.process = None
+        self.main_pids = set()
         stack.callback(lambda: send(self.pids(), signal.SIGKILL))
 
     def pids(self):
@@ -94,6 +95,7 @@ class Member:
                 "STORM_REDIS": str(self.redis.port),
             }
             self.process = self.host.spawn(self.host.python, *self.arguments, env=env)
+            self.main_pids.add(self.process.pid)
 
 
 class Fleet:
@@ -117,7 +119,8 @@ class Fleet:
         self.nodes = [Member(self, stack, f"node{number}", *node) for number in range(3)]
         # Each of its slots can keep a core busy with loading.
         fresh = ("--fresh", "--processes=1", "--threads=2")
-        self.nodes.append(Member(self, stack, "fresh", *node, *fresh))
+        self.fresh = Member(self, stack, "fresh", *node, *fresh)
+        self.nodes.append(self.fresh)
         worker = "-m celery -A mysite.settings:app worker -c 2 -l INFO --without-mingle"
         self.celery = Member(self, stack, "celery", *worker.split())
         self.members = [*self.nodes, self.celery]

@@ -12,6 +12,7 @@ import os
 import secrets
 import struct
 import subprocess
+import sys
 import threading
 import time
 import uuid
@@ -22,6 +23,10 @@ from distcron_app import job
 
 # Linux's ``struct flock``: type, whence, start, length and pid.
 FLOCK = struct.Struct("hhqqi4x")
+
+# A fresh worker loads for much longer than the window in which a run may be lost before it begins.
+if "--fresh" in sys.argv and "DISTCRON_SPAWNED_WORKER" in os.environ:
+    time.sleep(4)
 
 
 def record(kind, ctx, **details):

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from distcron_app.scheduler.claiming.slots import REQUEUE_SECONDS
 from tests.mysql import MySQLServer
 from tests.replication import PostgresPair
 from tests.storm.faults import Injector
@@ -23,6 +24,8 @@ FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SECONDS_BETWEEN_FAULTS = 2
 INTERVAL = 2
+# From the commit of a start to the job's first line, on a busy machine.
+START_WINDOW_SECONDS = 1
 DATABASES = {
     "postgresql": lambda: PostgresPair("max_connections = 300", "fsync = on"),
     "mysql": MySQLServer,
@@ -138,6 +141,25 @@ def is_within_stated_limit(overlap, history):
     return cut_off and any("redis" in each.kind and each.target != holder for each in active)
 
 
+def find_lost_before_beginning(fleet, history):
+    """Return the lost attempts that never began, although no fault came with their start."""
+    host = fleet.host
+    begun = {(e["key"], e["at"], e["attempt"]) for e in read_effects(host, "begin")}
+    pids = {row["id"]: row["pid"] for row in host.query("SELECT id, pid FROM distcron_node")}
+    members = {pid: member for member in fleet.nodes for pid in member.main_pids}
+    found = []
+    for run in host.runs():
+        if run["state"] != "lost" or (*covered(run)[0], run["attempt"]) in begun:
+            continue
+        member = members.get(pids.get(run["node_id"]), fleet.celery)
+        # Other nodes start short jobs in advance, which can then get stuck behind long ones.
+        window = START_WINDOW_SECONDS + (0 if member is fleet.fresh else REQUEUE_SECONDS)
+        at, targets = run["started_at"].timestamp(), (member.name, "database", "replicated")
+        if not any(f.target in targets and f.start - window <= at <= f.end for f in history):
+            found.append((run["id"], member.name))
+    return found
+
+
 def find_violations(host, planned, history):
     runs = host.runs()
     rows = Counter(occurrence for run in runs for occurrence in covered(run))
@@ -190,6 +212,7 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
 
         planned = {(key, at) for key in first for at in range(first[key], last[key], INTERVAL)}
         violations = find_violations(host, planned, history)
+        violations["lost_before_beginning"] = find_lost_before_beginning(fleet, history)
         violations["orphans"] = [pid for member in fleet.members for pid in member.pids()]
         figures = {
             "database": database,

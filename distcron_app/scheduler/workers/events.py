@@ -131,7 +131,6 @@ def decode_event(item: Sequence[Any]) -> Progressed | Checkpointed | Printed:
 
 WorkerEvent = (
     Ended
-    | Delayed
     | Progressed
     | Checkpointed
     | Printed

@@ -328,7 +328,7 @@ def test_the_guide_restores_a_backup_and_no_token_changes_hands(make_host, resto
     listing, revoke = tokens.splitlines()
     for token in json.loads(host.run("sh", "-ec", f"{listing} --json").stdout)["tokens"]:
         if not token["user"]:
-            host.run("sh", "-ec", revoke.replace("ID", str(token["id"])))
+            host.run("sh", "-ec", revoke.replace("7", str(token["id"])))
 
     code = f"new_user('next'); print(*map(status, {[kept, leaver, later]!r}))"
     assert shell(host, code).split() == [

@@ -283,8 +283,11 @@ def _refused(
 ) -> ImportResult:
     if is_command(entry.columns.get("job")) and "arguments" not in entry.columns:
         # The arguments were written in the job's name.
+        hint = shell_warning(str(entry.columns["job"]))
         errors = tuple(
-            dataclasses.replace(each, field="job") if each.field == "arguments" else each
+            dataclasses.replace(each, field="job", message=f"{each.message} {hint}".rstrip())
+            if each.field == "arguments"
+            else each
             for each in errors
         )
     return ImportResult(

@@ -45,6 +45,13 @@ def test_syntax_counts_unless_a_shell_would_keep_it():
     assert not any(shell_syntax(join_args(split_args(line))) for line in found)
 
 
+def test_a_command_that_refuses_the_syntax_gets_the_same_advice(settings):
+    settings.DISTCRON = settings.DISTCRON | {"MANAGEMENT_COMMANDS": ["clearsessions"]}
+    answer = ctl("add", "tidy", "manage.py clearsessions > log", "@daily")
+    assert answer.code == 2
+    assert WARNING in answer.error
+
+
 def test_add_and_edit_warn_only_about_a_new_name():
     def warns(*words):
         answer = ctl(*words)

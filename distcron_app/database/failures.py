@@ -130,7 +130,7 @@ def describe_failure(error: BaseException) -> str:
     if is_outage(error):
         return _("Database unreachable: %s") % cause
     if is_contention(error):
-        return ". ".join(filter(None, [_("Database busy: %s") % cause, lock_advice(error)]))
+        return _("Database busy: %s") % cause
     if is_missing_migration(error):
         return (
             _("Unapplied migrations: %s. Run: python manage.py migrate") % cause + database_option()

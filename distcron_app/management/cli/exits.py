@@ -16,6 +16,7 @@ from distcron_app.database.failures import (
     is_contention,
     is_missing_migration,
     is_outage,
+    lock_advice,
 )
 from distcron_app.errors import (
     BackfillMovedOn,
@@ -64,7 +65,8 @@ def errors_as_exits() -> Iterator[None]:
     try:
         yield
     except (InterfaceError, InternalError, OperationalError, ProgrammingError) as error:
-        raise Exit(database_exit_code(error), describe_failure(error)) from error
+        text = ". ".join(filter(None, [describe_failure(error), lock_advice(error)]))
+        raise Exit(database_exit_code(error), text) from error
     except tuple(_EXITS) as error:
         code, text = next(
             (code, text) for kind, (code, text) in _EXITS.items() if isinstance(error, kind)

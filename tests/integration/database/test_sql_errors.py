@@ -13,7 +13,7 @@ from distcron_app import operations
 from distcron_app.checks.doctor.database import check_database
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.reporting import log_failure
-from distcron_app.management.cli.exits import errors_as_exits
+from distcron_app.management.cli.exits import Exit, errors_as_exits
 from distcron_app.models import Schedule
 from tests.services import free_port
 
@@ -126,5 +126,9 @@ def test_a_locked_sqlite_file_is_reported_with_the_way_out(admin_client, admin_u
     with failing("distcron_run", error):
         responses = [admin_client.get(url) for url in ("/cron/runs/", "/cron/api/runs")]
     assert [response.status_code for response in responses] == [503, 503]
-    for text in (describe_failure(error), *(response.text for response in responses)):
+    with pytest.raises(Exit) as command, errors_as_exits():
+        raise error
+    for text in (str(command.value), *(response.text for response in responses)):
         assert "restart the node" in text
+    # A node logs this for short conflicts too.
+    assert describe_failure(error) == "Database busy: database is locked"

@@ -166,17 +166,14 @@ def reap(children: Iterable[Child]) -> None:
 
 
 def scratch_file(data: bytes) -> BinaryIO:
-    """Return a file without a name, to read ``data`` from. On Linux, it needs no writable disk."""
-    file: BinaryIO
-    if sys.platform == "linux":
-        file = open(os.memfd_create("distcron"), "r+b")  # noqa: SIM115
-    else:
-        import tempfile  # It would enlarge the parent.
+    """Return a file without a name, to read ``data`` from."""
+    import tempfile  # It would enlarge the waiting parent.
 
-        file = tempfile.TemporaryFile()  # noqa: SIM115
-    file.write(data)
-    file.seek(0)
-    return file
+    # In memory if possible, which also works in a read-only container. Many builds of Python lack
+    # os.memfd_create().
+    with contextlib.suppress(OSError):
+        return _filled(tempfile.TemporaryFile(dir="/dev/shm"), data)
+    return _filled(tempfile.TemporaryFile(), data)
 
 
 def replace_process(command: list[str], environment: Mapping[str, str]) -> NoReturn:
@@ -228,6 +225,12 @@ def print_if_possible(line: str) -> None:
         _readable, writable, _broken = select.select([], [1], [], 0)
         if writable:
             os.write(1, f"{line}\n".encode(sys.stdout.encoding, "replace"))
+
+
+def _filled(file: BinaryIO, data: bytes) -> BinaryIO:
+    file.write(data)
+    file.seek(0)
+    return file
 
 
 def _enter_environment(environment: Mapping[str, str], parent: int) -> None:

@@ -65,8 +65,8 @@ def errors_as_exits() -> Iterator[None]:
     try:
         yield
     except (InterfaceError, InternalError, OperationalError, ProgrammingError) as error:
-        text = ". ".join(filter(None, [describe_failure(error), lock_advice(error)]))
-        raise Exit(database_exit_code(error), text) from error
+        message = ". ".join(filter(None, [describe_failure(error), lock_advice(error)]))
+        raise Exit(database_exit_code(error), message) from error
     except tuple(_EXITS) as error:
         code, text = next(
             (code, text) for kind, (code, text) in _EXITS.items() if isinstance(error, kind)

@@ -64,6 +64,7 @@ STATE_ICONS = {
     "suspect": _WARNING,
     "silent": _WARNING,
     "draining": _PAUSED,
+    "sleeping": _OK,
     "left": StateIcon("■", "grey", '<path d="M9 3H4v10h5M7 8h6M10.5 5.5L13 8l-2.5 2.5"/>'),
     "dead": _ERROR,
     # Locks

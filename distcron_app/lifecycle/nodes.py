@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
-from django.db.models import Q, QuerySet
+from django.db.models import Case, F, Q, QuerySet, Value, When
 from django.utils.translation import pgettext_lazy
 
 import distcron_app
@@ -29,11 +29,12 @@ from distcron_app.models.relations import unprotected
 from distcron_app.timetable import tzdata_version
 
 # The values of ``computed_state`` for a node with a valid lease.
-ALIVE = ("alive", "suspect", "draining")
+ALIVE = ("alive", "suspect", "draining", "sleeping")
 STATE_LABELS = {
     "alive": Node.State.ACTIVE.label,
     "suspect": pgettext_lazy("state", "suspect"),
     "draining": Node.State.DRAINING.label,
+    "sleeping": pgettext_lazy("state", "sleeping"),
     "left": Node.State.LEFT.label,
     "dead": Node.State.DEAD.label,
 }
@@ -81,7 +82,7 @@ def continue_stopped(config: Config) -> UUID | None:
     stopped process claims nothing more, and the rows of dead nodes are never used again.
     """
     node = _this_process(config)
-    stopped = Node.objects.scheduling().filter(state=Node.State.LEFT)
+    stopped = Node.objects.scheduling().filter(state=Node.State.LEFT, wakes_at=None)
     same = stopped.filter(version=node.version, release=node.release)
     if config.trigger_interval_seconds:
         same = same.filter(seen_since_last_trigger(config))
@@ -97,6 +98,59 @@ def continue_stopped(config: Config) -> UUID | None:
             if queues == node.queues and stopped.filter(pk=pk).update(**values):
                 return pk
     return None
+
+
+def fall_asleep(config: Config, node_id: UUID, *, until: datetime) -> bool:
+    """Promise that a node without runs is back by ``until``. Return False unless it was active.
+
+    If it is not back within the misfire grace period, its lease expires like any other.
+    """
+    grace = timedelta(seconds=max(config.misfire_grace_seconds, config.node_lease_seconds))
+    changed = Node.objects.filter(pk=node_id, state=Node.State.ACTIVE).update(
+        state=Node.State.LEFT,
+        heartbeat_at=DatabaseNow(),
+        wakes_at=until,
+        expires_at=until + grace,
+        running=0,
+    )
+    return changed == 1
+
+
+def wake_up(config: Config, node_id: UUID) -> bool:
+    """Continue a sleeping node in this process. Return False if this needs a new id."""
+    node = _this_process(config)
+    values = {name: getattr(node, name) for name in _PROCESS_FIELDS}
+    if _asleep(node_id).filter(version=node.version, release=node.release).update(**values):
+        return True
+    stop_sleeping(node_id)
+    return False
+
+
+def stop_sleeping(node_id: UUID) -> None:
+    """Mark a sleeping node as stopped, because it will not wake."""
+    _asleep(node_id).update(wakes_at=None, expires_at=DatabaseNow())
+
+
+def was_drained(node_id: UUID) -> bool:
+    """Return whether a node was asked to drain while it slept."""
+    return Node.objects.filter(
+        pk=node_id, state=Node.State.LEFT, drain_until__isnull=False
+    ).exists()
+
+
+def replace_sleepers(config: Config) -> None:
+    """Give up on the sleeping nodes that this one replaces, such as after a power failure.
+
+    One that does wake continues under a new id.
+    """
+    same = Node.objects.filter(wakes_at__isnull=False, name=config.label)
+    for pk, queues in same.values_list("pk", "queues"):
+        if queues == list(config.queues):
+            _asleep(pk).update(state=Node.State.DEAD, wakes_at=None, expires_at=DatabaseNow())
+
+
+def _asleep(node_id: UUID) -> QuerySet[Node]:
+    return Node.objects.filter(pk=node_id, wakes_at__isnull=False)
 
 
 def seen_since_last_trigger(config: Config) -> Q:
@@ -163,9 +217,8 @@ def is_locked(node_id: UUID) -> bool:
 
 
 def registered_jobs(queue: str | None = None) -> set[str]:
-    """Return the jobs of the active nodes, or of those that serve ``queue``."""
-    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
-    serving = (node for node in active if queue is None or node.serves(queue))
+    """Return the jobs of the nodes that take runs, or of those that serve ``queue``."""
+    serving = (node for node in Node.objects.accepting() if queue is None or node.serves(queue))
     return {job for node in serving for job in node.jobs or ()}
 
 
@@ -209,9 +262,18 @@ def request_drain(node_id: UUID) -> bool:
     """Ask another node to drain. Return False if it is no longer active.
 
     Its claims are rejected immediately. It notices on its next sweep and drains as on SIGTERM.
+    A sleeping node has nothing to finish, so it is stopped at once.
     """
-    active = Node.objects.alive().filter(pk=node_id, state=Node.State.ACTIVE)
-    return active.update(state=Node.State.DRAINING) == 1
+    # One statement, because the node may be waking or falling asleep.
+    is_asleep = Q(state=Node.State.LEFT)
+    accepting = Node.objects.alive().filter(pk=node_id).exclude(state=Node.State.DRAINING)
+    changed = accepting.update(
+        expires_at=Case(When(is_asleep, then=DatabaseNow()), default=F("expires_at")),
+        drain_until=Case(When(is_asleep, then=DatabaseNow()), default=F("drain_until")),
+        state=Case(When(is_asleep, then=F("state")), default=Value(Node.State.DRAINING.value)),
+        wakes_at=None,
+    )
+    return changed == 1
 
 
 def is_draining(node_id: UUID) -> bool:
@@ -245,7 +307,7 @@ def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
     with atomic():
         rows = lock_available(expired.queryset).order_by("pk")
         ids = list(rows.values_list("pk", flat=True))
-        Node.objects.filter(pk__in=ids).update(state=Node.State.DEAD, running=0)
+        Node.objects.filter(pk__in=ids).update(state=Node.State.DEAD, running=0, wakes_at=None)
     return ids
 
 
@@ -259,11 +321,13 @@ def prune_nodes(older_than: timedelta = timedelta(days=1)) -> int:
 
 
 def computed_state(node: Node, now: datetime) -> str:
-    """Return alive, suspect, draining, left or dead, by the database's clock ``now``."""
-    if node.state not in Node.MEMBER_STATES:
+    """Return a key of ``STATE_LABELS``, by the database's clock ``now``."""
+    if not node.is_registered:
         return str(node.state)
     if node.expires_at <= now:
         return "dead"
+    if node.wakes_at is not None:
+        return "sleeping"
     if now - node.heartbeat_at > _suspect_after():
         return "suspect"
     return "draining" if node.state == Node.State.DRAINING else "alive"

@@ -1,7 +1,7 @@
-"""Wake-up messages over Redis pub/sub, which make all nodes poll immediately.
+"""Wake-up messages, which make nodes poll immediately. Redis pub/sub carries them between hosts.
 
-This is only an optimization. Nodes poll every ``POLL_SECONDS`` anyway, so a lost message or a Redis
-outage just delays an edit or a manual run.
+For a node that is awake, this is only an optimization. It polls every ``POLL_SECONDS`` anyway, so a
+lost message or a Redis outage just delays an edit or a manual run.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from distcron_app.conf import Config, get_config
 from distcron_app.lazy import deferred
 from distcron_app.locks.redis_clients import get_client
+from distcron_app.locks.wakeup_pipes import wake_host
 
 if TYPE_CHECKING:
     import redis
@@ -36,7 +37,7 @@ _is_muted = ContextVar("distcron_wakeups_muted", default=False)
 
 @contextlib.contextmanager
 def muted() -> Iterator[None]:
-    """Send no wake-up messages within the block, for a caller that knows of no node to wake."""
+    """Send nothing to Redis within the block, for a caller that knows of no node to wake."""
     token = _is_muted.set(True)
     try:
         yield
@@ -49,6 +50,7 @@ def wake_nodes() -> None:
 
     Blocks for at most one socket timeout.
     """
+    wake_host()
     config = get_config()
     if config.effective_lock_backend != "redis" or _is_muted.get():
         return

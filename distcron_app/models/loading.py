@@ -66,6 +66,7 @@ class _Load:
             self.kinds.add(Schedule)
         for model in self.kinds - {CalendarEntry}:
             skip_ids(model, self._highest_id(model), self.using)
+        Schedule.objects.using(self.using).wake_host_on_commit()
 
     def place_schedule(self, loaded: Schedule) -> None:
         rows = self._rows(Schedule)

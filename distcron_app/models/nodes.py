@@ -16,9 +16,17 @@ from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 class NodeQuerySet(PrimaryQuerySet["Node"]):
     """Node filters."""
 
+    def registered(self) -> NodeQuerySet:
+        """Return nodes that have neither stopped nor been declared dead. They may be asleep."""
+        return self.filter(IS_REGISTERED)
+
     def alive(self) -> NodeQuerySet:
         """Return nodes whose lease has not expired by the database's clock."""
-        return self.filter(state__in=Node.MEMBER_STATES, expires_at__gt=DatabaseNow())
+        return self.registered().filter(expires_at__gt=DatabaseNow())
+
+    def accepting(self) -> NodeQuerySet:
+        """Return the live nodes that take new runs, now or when they wake."""
+        return self.alive().scheduling().exclude(state=Node.State.DRAINING)
 
     def scheduling(self) -> NodeQuerySet:
         """Exclude Celery worker processes, which do not claim runs."""
@@ -27,14 +35,17 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def expired(self, grace_seconds: float = 0.0) -> NodeQuerySet:
         """Return nodes that should be alive and whose lease ended ``grace_seconds`` ago."""
         limit = DatabaseNow(timedelta(seconds=-grace_seconds))
-        return self.filter(state__in=Node.MEMBER_STATES, expires_at__lte=limit)
+        return self.registered().filter(expires_at__lte=limit)
 
 
 class Node(PrimaryModel):
     """A ``runscheduler`` process, or a Celery worker process that executes runs.
 
-    It gets a new id at each start, except that ``--once`` continues a stopped row. The name is only
-    a label.
+    It gets a new id at each start, except that ``--once`` continues a stopped row, and ``--sleep``
+    its own. The name is only a label.
+
+    A sleeping node is stopped, so that it has no share of the work and older releases ignore it.
+    It has ``wakes_at``, and its lease lasts a little longer than that.
     """
 
     class State(Choices):
@@ -77,6 +88,7 @@ class Node(PrimaryModel):
     leases_lost = models.PositiveIntegerField(_("leases lost"), default=0, db_default=0)
     # When a draining node asks its remaining jobs to stop.
     drain_until = InstantField(_("drain deadline"), null=True, blank=True)
+    wakes_at = InstantField(_("asleep until"), null=True, blank=True)
     alert = models.CharField(_("alert"), max_length=300, blank=True)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
@@ -95,6 +107,11 @@ class Node(PrimaryModel):
     def label_of(name: str, node_id: object) -> str:
         """Return a node's name with the start of its id, which tells nodes of one name apart."""
         return f"{name} {str(node_id)[:8]}".strip()
+
+    @property
+    def is_registered(self) -> bool:
+        """Return whether the node is among ``Node.objects.registered()``."""
+        return self.state in self.MEMBER_STATES or self.wakes_at is not None
 
     @property
     def software(self) -> str:
@@ -118,6 +135,9 @@ class Node(PrimaryModel):
     def may_run(self, job: str, queue: str) -> bool:
         """Return whether the node serves ``queue`` and has ``job``, or does not report its jobs."""
         return self.serves(queue) and (self.jobs is None or job in self.jobs)
+
+
+IS_REGISTERED = models.Q(state__in=Node.MEMBER_STATES) | models.Q(wakes_at__isnull=False)
 
 
 class Deployment(PrimaryModel):
@@ -144,7 +164,7 @@ class Deployment(PrimaryModel):
 def served_queues(alive: Iterable[Node], waiting: Iterable[Node] = ()) -> frozenset[str] | None:
     """Return the queues of the nodes that accept new runs; None means every queue.
 
-    The nodes in ``waiting`` will do so at their next trigger.
+    The nodes in ``waiting`` will do so at their next trigger, or when they wake.
     """
     accepting = [node for node in alive if node.state == Node.State.ACTIVE and not node.is_celery]
     accepting += waiting

@@ -29,10 +29,11 @@ from distcron_app.models.schedule_fields import (
 )
 
 if TYPE_CHECKING:
-    from distcron_app.locks import wakeup
+    from distcron_app.locks import wakeup, wakeup_pipes
     from distcron_app.models.schedules import Schedule
 else:
     wakeup = deferred("distcron_app.locks.wakeup")
+    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
 
 _BATCH_SIZE = 500
 # The ORM accepts both names of a foreign key.
@@ -55,7 +56,9 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         if fields & _EDITABLE:
             values.setdefault("version", F("version") + 1)
         if "next_run_at" in fields or not fields & (_PLANNING | _DEFINED):
-            return self._write(**values)
+            count = self._write(**values)
+            self.wake_host_on_commit()
+            return count
         with atomic(using=self.db):
             now = database_now(self.db)
             before = self._lock_unsettled(fields, now)
@@ -114,6 +117,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         with atomic(using=self.db):
             if not (self.query.is_sliced or self.query.combinator):  # Django refuses these
                 DeletedSchedule.objects.using(self.db).record(self)
+            self.wake_host_on_commit()
             return super().delete()
 
     # As in Django: templates cannot call it, and managers do not have it.
@@ -128,6 +132,10 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             count = active._write(next_run_at=None, planned_from=now)
             self._settle(before, {"calendar"}, now)
         return count
+
+    def wake_host_on_commit(self) -> None:
+        """Announce a change that can wait for the next poll, but not for the end of a sleep."""
+        on_commit(wakeup_pipes.wake_host, using=self.db)
 
     def _write(self, **values: Any) -> int:
         """Update rows without treating it as an edit."""

@@ -77,15 +77,17 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Return schedules that are, or used to be, defined in code."""
         return self.exclude(defined_in="")
 
-    def pause_expired(self) -> ScheduleQuerySet:
-        """Return paused schedules whose ``paused_until`` has passed.
+    def timed_pauses(self) -> ScheduleQuerySet:
+        """Return paused schedules that resume at their ``paused_until``.
 
         Schedules that were removed from the code during the pause stay paused.
         """
         may_resume = Q(left_code_at=None) | Q(state_at__gt=F("left_code_at"))
-        return self.filter(
-            may_resume, state=self.model.State.PAUSED, paused_until__lte=DatabaseNow()
-        )
+        return self.filter(may_resume, state=self.model.State.PAUSED, paused_until__isnull=False)
+
+    def pause_expired(self) -> ScheduleQuerySet:
+        """Return those of ``timed_pauses()`` whose time has passed."""
+        return self.timed_pauses().filter(paused_until__lte=DatabaseNow())
 
     def watched(self) -> ScheduleQuerySet:
         """Return active schedules that have auto-pause enabled."""

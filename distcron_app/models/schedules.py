@@ -378,6 +378,7 @@ class Schedule(Policies):
             DeletedSchedule.objects.using(using).record(
                 Schedule.objects.using(using).filter(pk=self.pk)
             )
+            Schedule.objects.using(using).wake_host_on_commit()
             return super().delete(using, keep_parents)
 
     def get_absolute_url(self) -> str:

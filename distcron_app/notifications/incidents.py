@@ -91,6 +91,25 @@ def check_incidents(config: Config) -> None:
             _write(changes)
 
 
+def next_change_at(config: Config) -> datetime | None:
+    """Return when a check would next have something to write, if no run is due until then."""
+    members = read_membership()
+    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
+    # What has happened so far becomes a stall within the grace period, if at all.
+    with translation.override(settings.LANGUAGE_CODE):
+        changes = _compare(dataclasses.replace(members, now=now + grace), config)
+    if changes.saved or changes.closed:
+        return now
+    times = []
+    for incident in _read_incidents()[0].values():
+        if incident.cleared_at is not None:
+            times.append(incident.cleared_at + STABLE_AFTER)
+        elif incident.alerted_at is not None:
+            times.append(incident.alerted_at + timedelta(hours=config.notify_remind_hours))
+    # An earlier one has had no effect, as in maintenance mode or without recipients.
+    return min((at for at in times if at > now), default=None)
+
+
 def _compare(members: Membership, config: Config) -> _Changes:
     now, changes = members.now, _Changes()
     incidents, taken = _read_incidents()

@@ -57,6 +57,11 @@ class RunPinger:
         # A schedule has an entry, and a thread, for as long as it has pings to send.
         self._pending: dict[str, deque[str]] = {}
 
+    @property
+    def is_busy(self) -> bool:
+        """Return True while a ping is being sent or retried."""
+        return bool(self._pending)
+
     def started(self, key: str, run_id: int) -> None:
         """Report the start of an attempt."""
         self._enqueue(key, run_id, "start")

@@ -197,7 +197,7 @@ def _nodes(members: Membership) -> Iterator[Family]:
     nodes = (*members.alive, *members.silent)
     states = [computed_state(node, members.now) for node in nodes]
     counts = {state: states.count(state) for state in _NODE_STATES}
-    if members.is_triggered:
+    if members.is_triggered or members.sleeping:
         counts["waiting"] = sum(node not in members.alive for node in members.waiting)
     yield Family.by(
         "state",
@@ -216,7 +216,7 @@ def _nodes(members: Membership) -> Iterator[Family]:
         "release",
         "distcron_release_nodes",
         "Live nodes by project release.",
-        Counter(node.software for node in members.alive),
+        Counter(node.software for node in (*members.alive, *members.sleeping)),
     )
     heartbeats: dict[str, float] = {}
     lags: dict[str, float] = {}

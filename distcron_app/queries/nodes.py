@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 from collections.abc import Iterable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django.db.models import Count, Exists, Q, QuerySet, Subquery, Value
@@ -15,10 +15,22 @@ from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.lifecycle.nodes import seen_since_last_trigger
-from distcron_app.models import AuditEntry, Deployment, Maintenance, Node, Schedule, served_queues
+from distcron_app.locks.wakeup_pipes import can_wake_host
+from distcron_app.models import (
+    AuditEntry,
+    Deployment,
+    Maintenance,
+    Node,
+    Run,
+    Schedule,
+    served_queues,
+)
+from distcron_app.models.nodes import IS_REGISTERED
 from distcron_app.queries.run_search import PAGE_SIZE
 
 _MAX_DEPLOYMENTS = 500
+# A node that was woken has loaded its project by then.
+_WAKING_TIME = timedelta(seconds=15)
 
 
 _NODE_COLUMNS = [field.attname for field in Node._meta.concrete_fields]
@@ -33,7 +45,8 @@ class Membership:
     on. ``changed`` is the id of the latest audit entry, for invalidating caches.
 
     With TRIGGER_INTERVAL_SECONDS, ``waiting`` has the nodes that no longer claim, but were seen
-    since the last trigger. They count as schedulers until a trigger is missed.
+    since the last trigger. They count as schedulers until a trigger is missed. It also has the
+    ``sleeping`` nodes. One that has overslept is silent.
     """
 
     now: datetime
@@ -41,6 +54,7 @@ class Membership:
     silent: tuple[Node, ...]
     gone: tuple[Node, ...] = ()
     waiting: tuple[Node, ...] = ()
+    sleeping: tuple[Node, ...] = ()
     # Registered Celery worker processes, which the other fields leave out.
     celery: tuple[Node, ...] = ()
     maintenance: Maintenance | None = None
@@ -64,6 +78,28 @@ class Membership:
     def has_scheduler(self) -> bool:
         """Return whether a node is alive, or the next trigger is expected to start one."""
         return bool(self.alive or self.waiting)
+
+    @property
+    def asleep_until(self) -> datetime | None:
+        """Return when the next node wakes, or None if a node is awake or none sleeps."""
+        return None if self.alive else min((node.wakes_at for node in self.sleeping), default=None)
+
+    @property
+    def is_out_of_reach(self) -> bool:
+        """Return whether all nodes are asleep, and this process cannot wake one."""
+        return self.asleep_until is not None and not can_wake_host()
+
+    def delayed_start(self, run: Run) -> datetime | None:
+        """Return when a run will start that has failed to wake its node, or else None."""
+        if run.state != Run.State.QUEUED or run.due_at > self.now or self.maintenance:
+            return None
+        if any(node.serves(run.queue) for node in self.alive):
+            return None
+        if self.now - run.due_at < _WAKING_TIME and not self.is_out_of_reach:
+            return None
+        return min(
+            (node.wakes_at for node in self.sleeping if node.serves(run.queue)), default=None
+        )
 
     @property
     def is_triggered(self) -> bool:
@@ -108,14 +144,18 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
     now, check_maintenance, changed = rows[0][:3] if rows else (database_now(), True, 0)
     celery = tuple(node for node in nodes if node.is_celery and node.state in Node.MEMBER_STATES)
     nodes = [node for node in nodes if not node.is_celery]
-    members = [node for node in nodes if node.state in Node.MEMBER_STATES]
-    others = (node for node in nodes if node.state not in Node.MEMBER_STATES)
+    members = [node for node in nodes if node.is_registered]
+    live = [node for node in members if node.expires_at > now]
+    sleeping = tuple(node for node in live if node.wakes_at is not None)
+    triggered = (node for node in nodes if _awaits_trigger(node, now, config))
+    others = (node for node in nodes if not node.is_registered)
     return Membership(
         now=now,
-        alive=tuple(node for node in members if node.expires_at > now),
+        alive=tuple(node for node in live if node.wakes_at is None),
         silent=tuple(node for node in members if node.expires_at <= now),
         gone=tuple(sorted(others, key=lambda node: node.heartbeat_at, reverse=True)[:PAGE_SIZE]),
-        waiting=tuple(node for node in nodes if _awaits_trigger(node, now, config)),
+        waiting=tuple(dict.fromkeys([*sleeping, *triggered])),
+        sleeping=sleeping,
         celery=celery,
         maintenance=Maintenance.objects.on().first() if check_maintenance else None,
         changed=changed or 0,
@@ -129,7 +169,7 @@ def _awaits_trigger(node: Node, now: datetime, config: Config) -> bool:
 
 
 def _nodes(include_stopped: bool, config: Config) -> QuerySet[Any, Any]:
-    condition = Q(state__in=Node.MEMBER_STATES)
+    condition = IS_REGISTERED
     if include_stopped:
         gone = (
             Node.objects.scheduling()

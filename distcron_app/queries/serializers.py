@@ -338,6 +338,7 @@ def serialize_node(node: Node, now: datetime) -> dict[str, Any]:
         "heartbeat_at": iso(node.heartbeat_at),
         "heartbeat_age_seconds": round((now - node.heartbeat_at).total_seconds(), 3),
         "expires_at": iso(node.expires_at),
+        "wakes_at": iso(node.wakes_at),
         "tick_lag_ms": node.tick_lag_ms,
         "running": node.busy_slots,
         "slots": node.slots,

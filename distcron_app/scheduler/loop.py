@@ -23,6 +23,7 @@ from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.lifecycle import Claimed
 from distcron_app.locks.wakeup import WakeupListener
+from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Maintenance, Run
 from distcron_app.platforms import signals_named
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
@@ -91,6 +92,8 @@ class Scheduler:
         self._blocked_steps = BlockedRows(clock)
         self._sweep_queries = ExistsBatch()
         self._woken = threading.Event()
+        self._pipe = PipeListener(self._on_wakeup)
+        self._has_left = False
         self._primary = current_primary()
         self._status_requested = False
         self._in_maintenance = False
@@ -110,6 +113,7 @@ class Scheduler:
         self._register()
         listener = WakeupListener(self._on_wakeup)
         listener.start()
+        self._open_pipe()
         try:
             self._log("started", node=self._session.node_id)
             self._pruner.start()
@@ -128,6 +132,13 @@ class Scheduler:
             self._pruner.stop()
             self._pruner.join()
             self._session.stop()
+            self._close_pipe()
+
+    def _open_pipe(self) -> None:
+        self._pipe.start()
+
+    def _close_pipe(self) -> None:
+        self._pipe.close()
 
     def _register(self) -> None:
         self._session.start()
@@ -171,6 +182,8 @@ class Scheduler:
                 )
             except (DatabaseError, InterfaceError) as error:
                 timeout = self._health.database_failed(error)
+            if self._has_left:
+                return 0
             if not self._shutdown.is_draining and self._should_drain():
                 # Otherwise, a time limit below the load time would let no run start, ever.
                 self._shutdown.begin_drain(keeps_loading=not self._health.is_stalled)

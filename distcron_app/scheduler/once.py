@@ -80,7 +80,7 @@ class OneShotScheduler(Scheduler):
         return code
 
     def _register(self) -> None:
-        self._session.start(continue_row=True)
+        self._session.start(continued_id=nodes.continue_stopped(self._config))
         self._tasks.expect_leftovers()
         # A node is declared dead by the first sweep after one lease; see Sweeper.sweep().
         wait_seconds = self._config.node_lease_seconds + 2 * SWEEP_SECONDS
@@ -211,7 +211,7 @@ class OneShotScheduler(Scheduler):
             if problem := notifier.problem():
                 nodes.report_problem(self._session.node_id, problem)
             # The last node to leave does this for all.
-            if not Node.objects.alive().scheduling().exists():
+            if not Node.objects.alive().scheduling().filter(wakes_at=None).exists():
                 pruner.start_single_pass()
                 self._sweeper.clean_up()
         except (DatabaseError, InterfaceError) as error:

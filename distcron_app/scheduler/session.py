@@ -96,13 +96,13 @@ class NodeSession:
     def node_id(self) -> UUID:
         return self.heartbeat.node_id
 
-    def start(self, *, continue_row: bool = False) -> None:
+    def start(self, *, continued_id: UUID | None = None) -> None:
         """Register the node and start its background threads. Raise DatabaseError.
 
-        With ``continue_row``, the node takes the id of an earlier process if there is one.
+        ``continued_id`` is the row of an earlier process that this one has taken over.
         """
-        if continue_row and (node_id := nodes.continue_stopped(self.config)):
-            self._use_id(node_id)
+        if continued_id is not None:
+            self._use_id(continued_id)
             self.totals.load(self.heartbeat.database_time())
         else:
             self._use_id(nodes.register(self.config, is_celery=self._is_celery))

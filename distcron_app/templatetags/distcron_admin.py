@@ -70,8 +70,8 @@ def _tile_context(perms: Any) -> dict[str, Any]:
     return {
         "can": perms,
         "has_scheduler": members.has_scheduler,
-        "alive": len(members.alive),
-        "known": len(members.alive) + len(members.silent),
+        "alive": len(members.alive) + len(members.sleeping),
+        "known": len(members.alive) + len(members.sleeping) + len(members.silent),
         "overview": summary,
         "is_healthy": summary.health.is_healthy,
     }

@@ -111,7 +111,7 @@ def _sync_advice() -> str:
 
 
 def _active_nodes() -> list[Node]:
-    return list(Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE))
+    return list(Node.objects.accepting())
 
 
 def _is_foreign(node: Node) -> bool:

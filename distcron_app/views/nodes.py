@@ -35,7 +35,7 @@ class NodesPage(Page):
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         cluster = self.membership
-        members = (*cluster.alive, *cluster.silent, *cluster.celery)
+        members = (*cluster.alive, *cluster.sleeping, *cluster.silent, *cluster.celery)
         return {
             "nodes": [
                 _node_row(node, cluster.now)
@@ -61,6 +61,6 @@ def _node_row(node: Node, now: datetime) -> _NodeRow:
         node=node,
         state=state,
         is_alive=is_alive,
-        is_lapsed=state == "dead" and node.state in Node.MEMBER_STATES,
+        is_lapsed=state == "dead" and node.is_registered,
         has_other_version=is_alive and node.version != distcron_app.__version__,
     )

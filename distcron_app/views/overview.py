@@ -51,7 +51,8 @@ class OverviewPage(Page):
             "overview": summary,
             "held": locks,
             "read_at": self.read_at(cached),
-            "known": len(members.alive) + len(members.silent),
+            "alive": len(members.alive) + len(members.sleeping),
+            "known": len(members.alive) + len(members.sleeping) + len(members.silent),
             "heartbeat_at": members.last_seen_at,
             # The count is unknown if a lock level is unavailable.
             "stuck": len(stuck) if stuck or (locks and not locks.unknown) else None,

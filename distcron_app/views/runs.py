@@ -150,6 +150,7 @@ class RunPage(Page):
                     run, self.membership.maintenance, with_audit=may_audit
                 ),
             ),
+            "delayed_start": self.membership.delayed_start(run),
             "release": lock_release_entry(run, attempts) if may_audit else None,
             "chain_start": read_chain_start(run),
             "children": triggered_runs(run),

@@ -50,6 +50,6 @@ def suggestions(page: Page) -> dict[str, Any]:
         "suggested": {
             "schedules": _schedules.get(changed=members.changed).value if can_view else "",
             "jobs": _options([*registry.names(), *allowed_commands()]),
-            "nodes": _options(sorted({node.name for node in members.alive})),
+            "nodes": _options(sorted({node.name for node in (*members.alive, *members.sleeping)})),
         }
     }

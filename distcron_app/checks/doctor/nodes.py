@@ -12,6 +12,7 @@ from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
+from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.models import Node
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.queries.run_explanations import zone_data_warning
@@ -22,8 +23,7 @@ CLOCK_WARNING_MS = 1000
 
 def alive_nodes(now: datetime) -> list[Node]:
     """Return the nodes whose lease is valid by the database clock."""
-    members = Node.objects.scheduling().filter(state__in=Node.MEMBER_STATES)
-    members = members.order_by("name", "started_at")
+    members = Node.objects.scheduling().registered().order_by("name", "started_at")
     return [node for node in members if computed_state(node, now) in ALIVE]
 
 
@@ -39,6 +39,7 @@ def check_nodes(
         return [evaluate_trigger(members, config), *map(_alert, members.unable_to_alert)]
     return [
         *evaluate_nodes(alive, suspect=suspect, celery_workers=celery_workers),
+        *([] if "sleeping" not in states.values() or can_wake_host() else [_out_of_reach(config)]),
         *evaluate_one_machine(
             {node.host for node in (*alive, *celery_workers)},
             vendor=vendor,
@@ -140,6 +141,19 @@ def evaluate_one_machine(hosts: set[str], *, vendor: str, lock_backend: str) -> 
             )
         )
     return findings
+
+
+def _out_of_reach(config: Config) -> Finding:
+    return Finding(
+        code="nodes.wakeup",
+        level=WARNING,
+        text=_("the sleeping node cannot be woken through %s") % config.lock_path,
+        consequence=_("Changes and manual runs from here wait for up to an hour."),
+        fix=_(
+            "Use the node's host and user, or set DISTCRON['LOCK_DIRECTORY'] to a directory that "
+            "both share. On several hosts, do not use --sleep."
+        ),
+    )
 
 
 def _late_heartbeat(name: str) -> Finding:

@@ -18,6 +18,7 @@ from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.models import Node, Run, RunQuerySet
+from distcron_app.models.nodes import IS_REGISTERED
 
 logger = logging.getLogger("distcron.lifecycle")
 
@@ -57,9 +58,8 @@ class UnknownJobRuns:
         grace_seconds = _RESTART_GRACE_PERIODS * self._config.misfire_grace_seconds
         patience = timedelta(seconds=self._config.allowed_delay_seconds(grace_seconds))
         # Also those with an expired lease, which they renew after a database outage.
-        is_member = Q(state__in=Node.MEMBER_STATES)
         recent = Node.objects.scheduling().filter(
-            is_member | Q(expires_at__gt=DatabaseNow(-patience))
+            IS_REGISTERED | Q(expires_at__gt=DatabaseNow(-patience))
         )
         nodes = list(recent)
         return sum(_end(_abandoned(unknown, *group, nodes), group[0]) for group in groups)
@@ -72,7 +72,7 @@ def _queued() -> RunQuerySet:
 
 def _abandoned(runs: RunQuerySet, job: str, queue: str, nodes: Collection[Node]) -> RunQuerySet:
     able = [node for node in nodes if node.may_run(job, queue)]
-    if any(node.state in Node.MEMBER_STATES for node in able):
+    if any(node.is_registered for node in able):
         return runs.none()
     runs = runs.filter(job=job, queue=queue)
     return runs.filter(_IS_REPLACED) if able else runs

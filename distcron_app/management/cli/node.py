@@ -6,11 +6,13 @@ import contextlib
 import functools
 import gc
 import io
+import logging
 import os
 import platform
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any, TextIO, cast
+from uuid import UUID
 
 import django
 from django.conf import settings
@@ -27,6 +29,7 @@ from distcron_app.database.limits import limit_connections
 from distcron_app.db import connection, db_alias
 from distcron_app.errors import LockUnavailable
 from distcron_app.lazy import preload
+from distcron_app.lifecycle import nodes
 from distcron_app.locks import (
     close_backends,
     get_backend,
@@ -38,6 +41,7 @@ from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.width import encodable
 from distcron_app.management.parent import system
+from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
@@ -45,12 +49,15 @@ from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
+from distcron_app.scheduler.sleeping import Sleep, SleepingScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.scheduler.workers.startup import start_workers
 from distcron_app.transfer.sync import sync_after_migrate
+
+logger = logging.getLogger("distcron.scheduler")
 
 # Far more than an alert shows, so that the cut cannot expose half of a secret.
 _MAX_ERROR_LENGTH = 16_000
@@ -68,7 +75,7 @@ def run(
     """Start the workers, run the node until it stops, and return its exit code."""
     if isinstance(console, JsonConsole):
         console.node_name = config.label
-    else:
+    elif not is_repeated(options):
         console.write_line(
             f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
             f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
@@ -122,6 +129,22 @@ def is_quiet(options: dict[str, Any]) -> bool:
     return bool(options.get("once")) and options.get("verbosity") == 0
 
 
+def is_repeated(options: dict[str, Any]) -> bool:
+    """Return whether to leave out the banner and the warnings that every start would repeat."""
+    return is_quiet(options) or bool(options.get("sleeper_id"))
+
+
+def stop_sleeper(node_id: str) -> int:
+    """Record that a sleeping node's command has stopped, and return the exit code."""
+    try:
+        with response_deadline():
+            nodes.stop_sleeping(UUID(node_id))
+    except (DatabaseError, InterfaceError) as error:
+        logger.warning("cleanup_failed error=%s", error)
+        return EXIT_DEPENDENCY_DOWN
+    return 0
+
+
 def create_console(
     stdout: OutputWrapper, options: dict[str, Any], node_name: str, writer: Stream | None = None
 ) -> TextConsole | JsonConsole:
@@ -150,10 +173,6 @@ def _run_loop(
     watchdog: Watchdog,
     options: dict[str, Any],
 ) -> int:
-    create: Callable[..., Scheduler] = Scheduler
-    if options.get("once"):
-        limit = options.get("time_limit")
-        create = functools.partial(OneShotScheduler, time_limit_seconds=limit)
     try:
         limit_connections()
         if options.get("parent_pipe") is not None:
@@ -162,14 +181,16 @@ def _run_loop(
             sync_after_migrate(
                 using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler"
             )
-        banner = JsonConsole(io.StringIO()) if is_quiet(options) else console
+        banner = JsonConsole(io.StringIO()) if is_repeated(options) else console
         print_banner(banner, config, get_backend(config), reloads=bool(options.get("reload")))
         if options.get("once") and not config.trigger_interval_seconds:
             console("no_trigger_interval")
+        if options.get("stays_awake"):
+            console("stays_awake", reason=options["stays_awake"])
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
-        return create(
+        return _scheduler_class(options)(
             config=config,
             pool=pool,
             find_level=lambda name: get_level(name, config=config),
@@ -180,6 +201,20 @@ def _run_loop(
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
+
+
+def _scheduler_class(options: dict[str, Any]) -> Callable[..., Scheduler]:
+    if options.get("once"):
+        return functools.partial(OneShotScheduler, time_limit_seconds=options.get("time_limit"))
+    if not options.get("sleep"):
+        return Scheduler
+
+    def report(sleep: Sleep) -> None:
+        description = describe_sleep(sleep.node_id, sleep.seconds, sleep.pipe_path, Clock())
+        system.report_sleep(options["parent_pipe"], description, sleep.pipe)
+
+    sleeper_id = UUID(options["sleeper_id"]) if options["sleeper_id"] else None
+    return functools.partial(SleepingScheduler, sleeper_id=sleeper_id, on_sleep=report)
 
 
 def _tune_gc() -> None:

@@ -22,6 +22,7 @@ from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
 from distcron_app.platforms import IS_POSIX, native, signals_named
+from distcron_app.platforms.origin import take_variable
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import run_if_worker
 from distcron_app.scheduler.workers.worker_signals import do_nothing
@@ -47,7 +48,7 @@ EXAMPLES = """
   python manage.py runscheduler --fresh
   python manage.py runscheduler --processes 4 --threads 8 --log json
   python manage.py runscheduler --queues default,reports
-  python manage.py runscheduler --fresh --with "gunicorn mysite.wsgi"
+  python manage.py runscheduler --sleep --with "gunicorn mysite.wsgi"
   python manage.py runscheduler --reload --with "python manage.py runserver"
   python manage.py runscheduler --once --time-limit 4m
 """
@@ -67,6 +68,8 @@ class Command(BaseCommand):
         run_if_worker()
         if os.environ.pop(lifeline.ALERT_VARIABLE, ""):
             raise SystemExit(alert_sender.send_from_project())
+        if stopped := take_variable(lifeline.STOP_VARIABLE):
+            raise SystemExit(node.stop_sleeper(stopped))
         native.use_utf8_output()
         self._from_command_line = True
         super().run_from_argv(argv)
@@ -82,6 +85,11 @@ class Command(BaseCommand):
             "--fresh",
             action="store_true",
             help=_("start a new process for each run, and keep no idle workers"),
+        )
+        parser.add_argument(
+            "--sleep",
+            action="store_true",
+            help=_("for one host: exit between runs, and leave a small process that waits"),
         )
         parser.add_argument("--processes", type=_count, help=_("number of worker processes"))
         parser.add_argument(
@@ -137,18 +145,25 @@ class Command(BaseCommand):
         if options.get("once") and options.get("reload"):
             message = _("--once and --reload cannot be used together.")
             raise CommandError(message, returncode=EXIT_USAGE)
+        if options.get("once") and options.get("sleep"):
+            message = _("--once and --sleep cannot be used together.")
+            raise CommandError(message, returncode=EXIT_USAGE)
         if options.get("time_limit") and not options.get("once"):
             raise CommandError(_("--time-limit requires --once."), returncode=EXIT_USAGE)
         options["parent_pipe"] = lifeline.take()
+        options["sleeper_id"] = take_variable(lifeline.SLEEPER_VARIABLE)
+        if options.get("sleep"):
+            options["stays_awake"] = self._why_awake(options)
+            options["fresh"], options["sleep"] = True, not options["stays_awake"]
         if _is_parent(options):
             # The node runs them, and is restarted until they pass.
             options["skip_checks"] = True
             return super().execute(*args, **options)
-        if options.get("servers"):
+        if options.get("servers") or options.get("sleep"):
             # It is for the server, even if every process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
-        self._is_quiet = node.is_quiet(options)
+        self._is_quiet = node.is_repeated(options)
         with contextlib.ExitStack() as stack:
             if IS_POSIX and self._writes_to_standard_streams(options):
                 stack.enter_context(self._relayed_log(options))
@@ -159,7 +174,7 @@ class Command(BaseCommand):
         """Run the system checks. An invalid schedule defined in code is only a warning."""
         stderr = self.stderr
         if self._is_quiet:
-            # Cron would mail the same warnings after every trigger. Errors are raised.
+            # The same warnings would follow every trigger or wake. Errors are raised.
             self.stderr = OutputWrapper(io.StringIO())
         try:
             with definitions_tolerated():
@@ -169,8 +184,8 @@ class Command(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         if _is_parent(options):
-            code = self._run_site(options) if options.get("servers") else self._run_reloader()
-            raise SystemExit(code)
+            is_site = options.get("servers") or options.get("sleep")
+            raise SystemExit(self._run_site(options) if is_site else self._run_reloader())
         config = _config(options)
         console = (
             self._log if self._relay else node.create_console(self.stdout, options, config.label)
@@ -197,7 +212,7 @@ class Command(BaseCommand):
             message = _("--with only works from the command line.")
             raise CommandError(message, returncode=EXIT_USAGE)
         try:
-            server = launch.parse_server(options["servers"])
+            server = launch.parse_server(options["servers"]) if options.get("servers") else None
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
         # Invalid options are refused here. Invalid settings stop only the node.
@@ -205,7 +220,16 @@ class Command(BaseCommand):
             _config(options)
         config = _with_options(get_valid_config(), options)
         watcher = self._watch_sources() if options["reload"] else None
-        return launch.run_site(server, config, watcher, as_json=options["log"] == "json")
+        as_json, sleeps = options["log"] == "json", bool(options.get("sleep"))
+        return launch.run_site(server, config, watcher, as_json=as_json, sleeps=sleeps)
+
+    def _why_awake(self, options: dict[str, Any]) -> str:
+        """Return why the node cannot sleep, or ""."""
+        if not IS_POSIX:
+            return "windows"
+        if options.get("reload"):
+            return "reload"
+        return "" if self._owns_process else "script"
 
     def _watch_sources(self) -> sources.SourceWatcher:
         return sources.SourceWatcher(lambda text: self.stderr.write(text, str))
@@ -242,7 +266,7 @@ class Command(BaseCommand):
 
 def _is_parent(options: dict[str, Any]) -> bool:
     """Return whether the node is to run in a child, which repeats this command line."""
-    needs_parent = options.get("reload") or options.get("servers")
+    needs_parent = options.get("reload") or options.get("servers") or options.get("sleep")
     return bool(needs_parent) and options.get("parent_pipe") is None
 
 

@@ -1,4 +1,4 @@
-"""The parent process of ``runscheduler --reload`` and ``--with``, whose child is the node.
+"""The node's parent process, under ``runscheduler --reload``, ``--sleep`` and ``--with``.
 
 Only ``launch``, ``sources`` and ``alert_sender`` may import Django; see ``slim``. ``system`` has
 the calls that differ between POSIX and Windows.

@@ -60,14 +60,19 @@ def run_reloader(sources: SourceWatcher) -> int:
 
 
 def run_site(
-    server: list[str], config: Config, sources: SourceWatcher | None, *, as_json: bool
+    server: list[str] | None,
+    config: Config,
+    sources: SourceWatcher | None,
+    *,
+    as_json: bool,
+    sleeps: bool = False,
 ) -> int:
-    """Be the parent of a node and a server. Without ``sources``, this replaces the process."""
+    """Be the parent of a node and any server. Without ``sources``, this replaces the process."""
     connections.close_all()
     # Django puts TIME_ZONE in the environment, except on Windows.
     zone = None if IS_POSIX else timezone.get_default_timezone()
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
-    if settings.DEBUG and not sources:
+    if settings.DEBUG and server and not sources:
         log("warning", "debug_enabled", settings=settings.SETTINGS_MODULE)
     node = original_invocation()
     for name in SERVER_ONLY_VARIABLES:
@@ -75,10 +80,11 @@ def run_site(
     is_slim = IS_POSIX and not sources  # Windows cannot replace a process
     site = Site(
         node=node,
-        server=Invocation(server, _server_environment()),
+        server=Invocation(server, _server_environment()) if server else None,
         drain_seconds=config.drain_seconds,
         log=log,
         alarm=plan_alarm(config, node, log) if is_slim and config.notify else None,
+        sleeps=sleeps,
     )
     if not is_slim:
         return SiteParent(site, sources).run()
@@ -110,6 +116,7 @@ def _messages() -> dict[str, str]:
             "the site runs with DEBUG on, from %(settings)s; "
             "in production, set DJANGO_SETTINGS_MODULE or pass --settings"
         ),
+        "node_asleep": _("the node is asleep"),
         "node_restarting": _("the node exited with code %(code)d; restarting it in %(seconds)d s"),
         "node_not_started": _("cannot start the node: %(cause)s; retrying in %(seconds)d s"),
         "node_stopped": _("the node was drained, and stays stopped until this command restarts"),

@@ -8,6 +8,10 @@ from distcron_app.platforms.origin import take_variable
 VARIABLE = "DISTCRON_RELOADER_PIPE"
 # For the process that only sends the node's alert.
 ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
+# For a node that is woken: its id.
+SLEEPER_VARIABLE = "DISTCRON_SLEEPING_NODE"
+# For the process that only marks a sleeping node as stopped: its id.
+STOP_VARIABLE = "DISTCRON_STOPPED_NODE"
 
 
 def take() -> int | None:

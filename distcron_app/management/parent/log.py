@@ -9,7 +9,7 @@ from datetime import tzinfo
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
 
-_SYMBOLS = {"warning": "⚠", "error": "✖"}
+_SYMBOLS = {"info": "·", "warning": "⚠", "error": "✖"}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

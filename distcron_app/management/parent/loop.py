@@ -62,11 +62,10 @@ class Parent:
     def _tend_node(self) -> bool:
         """Start, stop or restart the node. Return False once it has stopped with the parent."""
         if self._node and self._node.code is not None:
-            self._node_code, report = self._node.code, self._node.report()
-            self._node.close()
+            self._node_code, node = self._node.code, self._node
             self._node = None
-            if not (self._is_stopping or self._is_node_draining):
-                self._on_node_exit(self._node_code, report)
+            self._collect(node)
+            node.close()
         if self._is_stopping:
             self._drain_node()
             return self._node is not None
@@ -77,12 +76,20 @@ class Parent:
             self._start_node()
         return True
 
+    def _collect(self, node: system.Node) -> None:
+        """Read the report of a node that has exited."""
+        if not (self._is_stopping or self._is_node_draining):
+            self._on_node_exit(self._node_code, node.report())
+
     def _start_node(self) -> None:
         if self._sources:
             self._sources.reset()
         self._start_at = math.inf
         self._is_node_draining = False
-        self._node = system.Node(self._node_command)
+        self._node = system.Node(self._next_command())
+
+    def _next_command(self) -> Invocation:
+        return self._node_command
 
     def _drain_node(self) -> None:
         if self._node and not self._is_node_draining:

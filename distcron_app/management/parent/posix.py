@@ -72,6 +72,7 @@ class Node(Child):
         self._link, theirs = socket.socketpair()
         self._link.setblocking(False)
         self._received = b""
+        self._pipes: list[int] = []
         with theirs:
             theirs.setblocking(True)  # whatever socket.setdefaulttimeout() says
             env = {**command.environment, lifeline.VARIABLE: str(theirs.fileno())}
@@ -81,15 +82,24 @@ class Node(Child):
     def report(self) -> dict[str, Any]:
         """Return the fields that the node has passed to ``report_to_parent()`` so far."""
         with contextlib.suppress(OSError):
-            while data := self._link.recv(65536):
-                self._received += data
+            while (message := socket.recv_fds(self._link, 65536, 1))[0]:
+                self._received += message[0]
+                for pipe in message[1]:
+                    os.set_inheritable(pipe, False)
+                    self._pipes.append(pipe)
         fields: dict[str, Any] = {}
         for line in self._received.split(b"\n")[:-1]:
             fields |= json.loads(line)
         return fields
 
+    def take_pipe(self) -> int | None:
+        """Return the wake-up pipe that came with the node's report. The caller must close it."""
+        return self._pipes.pop() if self._pipes else None
+
     def close(self) -> None:
         self._link.close()
+        while self._pipes:
+            os.close(self._pipes.pop())
 
 
 class Server(Child):
@@ -136,6 +146,12 @@ def report_to_parent(pipe: int | None, **fields: object) -> None:
     if pipe is not None:
         with contextlib.suppress(OSError):
             os.write(pipe, json.dumps(fields).encode() + b"\n")
+
+
+def report_sleep(link: int, report: dict[str, Any], pipe: int) -> None:
+    """Tell this node's parent when to wake it, and hand over the wake-up pipe."""
+    with contextlib.suppress(OSError), socket.socket(fileno=os.dup(link)) as channel:
+        socket.send_fds(channel, [json.dumps({"sleep": report}).encode() + b"\n"], [pipe])
 
 
 def stop_with_parent(pipe: int) -> None:

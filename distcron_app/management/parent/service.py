@@ -46,13 +46,17 @@ class ServiceRelay:
             self._socket.bind("")  # the kernel chooses an abstract name
             self.variables[NOTIFY_VARIABLE] = "@" + self._socket.getsockname()[1:].decode()
 
-    def poll(self, server_pid: int | None, *, is_stopping: bool) -> None:
-        """Call this at least once a second."""
+    def poll(
+        self, server_pid: int | None, *, is_stopping: bool, is_ready: bool | None = None
+    ) -> None:
+        """Call this at least once a second. Pass ``is_ready`` if there is no server to say so."""
         lines = self._receive(server_pid)
         self._sent.update(lines)
         if "WATCHDOG=1" not in self._sent:
             lines.append("WATCHDOG=1")
-        if is_stopping or self._clock.monotonic() >= self._ready_at:
+        if is_ready is None:
+            is_ready = self._clock.monotonic() >= self._ready_at
+        if is_stopping or is_ready:
             state = "STOPPING=1" if is_stopping else "READY=1"
             if state not in self._sent:
                 self._sent.add(state)

@@ -1,9 +1,13 @@
-"""Run a server beside the node. The server's exit stops the node, but never the reverse."""
+"""Keep a node running beside a server. The server's exit stops the node, but never the reverse.
+
+With ``--sleep``, there may be no server. The command then ends with the node.
+"""
 
 from __future__ import annotations
 
 import dataclasses
 import math
+import os
 import signal
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -47,10 +51,11 @@ class Site:
     """Everything that the parent takes from the project and the command line."""
 
     node: Invocation
-    server: Invocation
+    server: Invocation | None
     drain_seconds: float
     log: ParentLog
     alarm: AlarmPlan | None = None
+    sleeps: bool = False
 
 
 class SiteParent(Parent):
@@ -61,7 +66,8 @@ class SiteParent(Parent):
         self._site = site
         self._log = site.log
         self._alarm = NodeAlarm(site.alarm, self._clock, site.log) if site.alarm else None
-        self._service = ServiceRelay(site.server.environment, self._clock)
+        environment = site.server.environment if site.server else dict(os.environ)
+        self._service = ServiceRelay(environment, self._clock)
         self._server: system.Server | None = None
         self._server_code = 0
         self._stops = StopCounter()
@@ -72,6 +78,7 @@ class SiteParent(Parent):
         self._is_under_nohup = system.is_under_nohup()
         self._terminal_seen_at = -math.inf
         self._hangup_at = math.inf
+        self._was_node_ready = False
 
     def run(self) -> int:
         adopt_orphans()
@@ -96,16 +103,22 @@ class SiteParent(Parent):
         self._stop_if_terminal_closed()
         if self._server:
             self._tend_server(self._server)
-        if not (self._server or self._is_stopping):
-            self._start_server()
+        if self._site.server and not (self._server or self._is_stopping):
+            self._start_server(self._site.server)
         has_node = self._tend_node()
+        self._was_node_ready |= self._is_node_working
         if self._server and self._is_stopping:
             self._stop_server(self._server)
         if self._alarm and not self._is_stopping:
-            self._alarm.poll(has_node=self._node is not None, is_node_ready=self._is_node_ready)
+            self._alarm.poll(has_node=self._node is not None, is_node_ready=self._is_node_working)
         server_pid = self._server.process.pid if self._server else None
-        self._service.poll(server_pid, is_stopping=self._is_stopping)
+        is_ready = None if self._site.server else self._was_node_ready
+        self._service.poll(server_pid, is_ready=is_ready, is_stopping=self._is_stopping)
         return has_node or self._server is not None
+
+    @property
+    def _is_node_working(self) -> bool:
+        return self._is_node_ready
 
     def _stop_if_terminal_closed(self) -> None:
         if self._is_under_nohup or self._is_stopping:
@@ -139,8 +152,7 @@ class SiteParent(Parent):
             self._server_stopped_at = math.inf
             self._log("warning", "server_not_stopping", seconds=_SLOW_STOP_SECONDS)
 
-    def _start_server(self) -> None:
-        server = self._site.server
+    def _start_server(self, server: Invocation) -> None:
         server = server._replace(environment=server.environment | self._service.variables)
         try:
             self._server = system.Server(server)
@@ -159,6 +171,10 @@ class SiteParent(Parent):
                 self._alarm.note_failure(error=str(error), code=None)
 
     def _on_node_exit(self, code: int, report: dict[str, Any]) -> None:
+        has_worked = self._was_node_ready or report.get("ready")
+        if not self._site.server and (code in _DRAINED_CODES or not has_worked):
+            self._is_stopping = True
+            return
         self._node_code = 0  # Only the last drain counts for the command's exit code.
         if code in _DRAINED_CODES:
             self._sources = None
@@ -172,11 +188,14 @@ class SiteParent(Parent):
             if self._alarm:
                 self._alarm.note_failure(error=report.get("error", ""), code=code)
 
+    def _reset_backoff(self) -> None:
+        self._delay_seconds = _FIRST_DELAY_SECONDS
+
     def _plan_restart(self) -> int:
         """Set the time of the next start, and return the seconds until then."""
         now = self._clock.monotonic()
         if now - self._node_started_at >= _STABLE_SECONDS:
-            self._delay_seconds = _FIRST_DELAY_SECONDS
+            self._reset_backoff()
         seconds = self._delay_seconds
         self._delay_seconds = min(2 * seconds, _MAX_DELAY_SECONDS)
         self._start_at = now + seconds
@@ -214,6 +233,8 @@ class SiteParent(Parent):
     def _exit_code(self) -> int:
         if self._stops.count > 1:
             return EXIT_INTERRUPTED
+        if not (self._stops.count or self._site.server):
+            return self._node_code
         if not self._stops.count or self._server_code not in _STOPPED_CODES:
             return self._server_code
         # A node that was still starting has died of the signal, or has failed with no job running.

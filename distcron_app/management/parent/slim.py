@@ -1,4 +1,4 @@
-"""The script that the parent of ``--with`` executes, to free the memory of Django and the project.
+"""The script that the parent executes, to free the memory of Django and the project.
 
 Its arguments are the node's, so that ``ps`` still shows the command.
 """
@@ -22,10 +22,11 @@ def _main() -> int:
         package.__path__ = [str(Path(__file__).parents[3].joinpath(*name.split(".")))]
 
     from distcron_app.management.parent.site_loop import SiteParent
+    from distcron_app.management.parent.sleep_loop import SleepParent
 
     with open(int(os.environ.pop(VARIABLE)), "rb") as file:
         site = pickle.load(file)  # noqa: S301 - written by this process, before the exec
-    return SiteParent(site).run()
+    return (SleepParent if site.sleeps else SiteParent)(site).run()
 
 
 if __name__ == "__main__":

@@ -68,12 +68,19 @@ class Node(Child):
     def report(self) -> dict[str, Any]:
         return {}
 
+    def take_pipe(self) -> int | None:
+        return None
+
     def close(self) -> None:
         """Do nothing: there is no link."""
 
 
 def report_to_parent(pipe: int | None, **fields: object) -> None:
     """Do nothing: the parent only signals the node."""
+
+
+def report_sleep(link: int, report: dict[str, Any], pipe: int) -> None:
+    """Do nothing: a node on Windows stays awake."""
 
 
 stop_with_parent = Interrupt.listen

@@ -221,6 +221,8 @@ def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
         return "due_lock_away", Stall(inquiry.schedule.pk, Cause.FOREIGN_LOCK, None).describe(
             inquiry.schedule
         )
+    if members.asleep_until:
+        return "due_trigger", _("Due, and waiting for the node to wake.")
     if any(node.serves(inquiry.schedule.queue) for node in members.waiting):
         return "due_trigger", _("Due, and waiting for the next trigger to start a node.")
     if not members.alive:

@@ -15,6 +15,7 @@ from pathlib import Path
 from distcron_app.clock import Clock
 
 NOTIFY_VARIABLE = "NOTIFY_SOCKET"
+ALIVE_FILE_VARIABLE = "DISTCRON_ALIVE_FILE"
 _INTERVAL_SECONDS = 1.0
 
 
@@ -34,7 +35,7 @@ class LivenessNotifier:
 
     def __init__(self, clock: Clock) -> None:
         self._address = os.environ.get(NOTIFY_VARIABLE, "")
-        self._file = os.environ.get("DISTCRON_ALIVE_FILE", "")
+        self._file = os.environ.get(ALIVE_FILE_VARIABLE, "")
         self._clock = clock
         self._alive_at = -math.inf
 

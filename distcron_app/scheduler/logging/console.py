@@ -35,7 +35,7 @@ _STYLES = {
     "run_started": ("info", "▶"),
     "skipped": ("info", "⤼"),
     **dict.fromkeys(("ready", "workers_spawned", "status", "pruned", "handed_over"), _INFO),
-    **dict.fromkeys(("stop_asked", "drain_asked", "draining", "time_limit"), _INFO),
+    **dict.fromkeys(("stop_asked", "drain_asked", "draining", "time_limit", "sleeping"), _INFO),
     **dict.fromkeys(("started", "left", "reactivated", "resumed", "worker_recycled"), _SUCCESS),
     **dict.fromkeys(("maintenance_off", "database_back", "locks_back", "broker_back"), _SUCCESS),
     **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
@@ -150,7 +150,7 @@ class TextConsole:
         self._clock = clock or Clock()
         self._debug = debug
         self._quiet = quiet
-        self._formatter = EventFormatter(self._clock)
+        self._formatter = EventFormatter(self._clock, self._zone)
         self._lock = threading.RLock()
         self._second = 0
         self._events_this_second = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import UTC, tzinfo
 from typing import Any
 
 from django.utils import formats
@@ -46,8 +47,9 @@ def describe_broker_outage(cause: str) -> str:
 class EventFormatter:
     """Has one ``_on_<event>`` method per event. Other events are shown as key=value pairs."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, zone: tzinfo = UTC) -> None:
         self._clock = clock
+        self._zone = zone
 
     def format(self, event: str, fields: Fields) -> str:
         if describe := getattr(self, f"_on_{event}", None):
@@ -133,6 +135,19 @@ class EventFormatter:
             "TRIGGER_INTERVAL_SECONDS is not set, so runs that wait for the next start count as "
             "missed"
         )
+
+    def _on_sleeping(self, fields: Fields) -> str:
+        until: str = fields["until"].astimezone(self._zone).time().isoformat("seconds")
+        return _("sleeping until %s, or until something changes") % until
+
+    def _on_stays_awake(self, fields: Fields) -> str:
+        causes = {
+            "windows": _("it is not supported on Windows"),
+            "reload": _("it is not supported with --reload"),
+            "script": _("it only works from the command line"),
+        }
+        cause = causes.get(fields["reason"]) or fields["cause"]
+        return _("the node stays awake despite --sleep: %s") % cause
 
     def _on_pruned(self, fields: Fields) -> str:
         count: int = fields["runs"]

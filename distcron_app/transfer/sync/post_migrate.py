@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.db import database_option, db_alias, is_separate
-from distcron_app.locks import wakeup
+from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule
 from distcron_app.transfer.deploy_problems import code_problems, jobs_missing_after_deploy
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
@@ -46,6 +46,8 @@ def sync_after_migrate(
             "distcron's tables are in another database. Also run: python manage.py migrate"
         )
         (stdout or sys.stdout).write(f"  {reminder}{database_option()}\n")
+    if is_migrate:
+        wakeup_pipes.wake_host()  # Data migrations send no wake-ups, and the code may be new.
     if not (syncs or is_migrate) or router.db_for_write(Schedule) != using:
         return
     if not _is_up_to_date(using):

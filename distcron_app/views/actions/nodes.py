@@ -29,13 +29,14 @@ class DrainNode(ActionView[Node]):
     def confirmation_context(self) -> dict[str, Any]:
         node = self.target
         state = computed_state(node, self.membership.now)
-        others = [other for other in self.membership.alive if other.pk != node.pk]
+        live = (*self.membership.alive, *self.membership.sleeping)
+        others = [other for other in live if other.pk != node.pk]
         return {
             "node": node,
             "subject": node.name,
             "state": state,
-            "is_possible": node.state == Node.State.ACTIVE and state in ALIVE,
-            "others": sum(other.state == Node.State.ACTIVE for other in others),
+            "is_possible": node.state != Node.State.DRAINING and state in ALIVE,
+            "others": sum(other.state != Node.State.DRAINING for other in others),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:

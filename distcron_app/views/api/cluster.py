@@ -48,14 +48,15 @@ class NodeList(Endpoint):
 
     def get(self, request: HttpRequest) -> HttpResponse:
         members = read_membership()
-        nodes = sorted((*members.alive, *members.silent), key=lambda node: node.name)
-        warning = run_explanations.zone_data_warning(members.alive)
+        live = [*members.alive, *members.sleeping]
+        nodes = sorted((*live, *members.silent), key=lambda node: node.name)
+        warning = run_explanations.zone_data_warning(live)
         celery_workers = [node for node in members.celery if node.expires_at > members.now]
         return json_response(
             "nodes",
             nodes=[serialize_node(node, members.now) for node in nodes],
             warnings=[warning] if warning else [],
-            **serialize_versions(group_by_version([*members.alive, *celery_workers])),
+            **serialize_versions(group_by_version([*live, *celery_workers])),
         )
 
 

@@ -96,7 +96,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 def _find_node(query: str) -> Node:
     """Find a node by name or ID prefix. Raise Exit unless exactly one matches."""
-    members = list(Node.objects.scheduling().filter(state__in=Node.MEMBER_STATES).order_by("name"))
+    members = list(Node.objects.scheduling().registered().order_by("name"))
     matches = [node for node in members if node.name == query]
     if query and not matches:
         matches = [node for node in members if str(node.pk).startswith(query.lower())]

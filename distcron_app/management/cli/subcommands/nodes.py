@@ -61,7 +61,7 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     """Print the nodes. Raise Exit if none is alive or waiting for its trigger."""
     nodes = Node.objects.order_by("name", "-started_at")
     if not options["all"]:
-        nodes = nodes.filter(state__in=Node.MEMBER_STATES)
+        nodes = nodes.registered()
     now = database_now()
     listed = list(nodes)
     alive = [node for node in listed if computed_state(node, now) in ALIVE]
@@ -96,8 +96,13 @@ def _columns(*, differ: bool) -> list[Column]:
 
 def _row(node: Node, now: datetime, zone: str) -> list[Cell | str]:
     state = computed_state(node, now)
+    label = states.node_label(state)
+    if state == "sleeping":
+        label = _("sleeping until %s") % times.format_short_datetime(
+            node.wakes_at, zone or "UTC", now
+        )
     return [
-        states.cell(state, states.node_label(state)),
+        states.cell(state, label),
         node.name,
         f"{node.host}:{node.pid}",
         node.version,

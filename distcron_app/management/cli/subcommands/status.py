@@ -260,6 +260,8 @@ def _node_summary(status: _Status) -> str:
     if status.is_waiting and not status.alive:
         return _("waiting for the next trigger")
     text = _("%d alive") % status.alive
+    if sleeping := status.nodes.get("sleeping"):
+        text += ", " + _("%d of them sleeping") % sleeping
     if status.nodes.get("suspect"):
         text += ", " + _("%d of them suspect") % status.nodes["suspect"]
     return text

@@ -1,0 +1,67 @@
+"""When alerts and pings next need a node; see ``scheduler.wake_time``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime, timedelta
+
+from django.db.models import Max, Min, Q
+
+from distcron_app.conf import Config
+from distcron_app.models import Notification, NotificationLook, Run
+from distcron_app.notifications.events import has_recipients
+from distcron_app.notifications.incidents import next_change_at
+
+_SECOND = timedelta(seconds=1)
+
+
+def _ping(config: Config, now: datetime) -> datetime | None:
+    if not config.ping_url:
+        return None
+    cursor = NotificationLook.objects.here().first()
+    if cursor is None or cursor.pinged_at is None or cursor.pinged_at > now:
+        return now
+    pinged_at: datetime = cursor.pinged_at
+    return pinged_at + timedelta(seconds=config.ping_seconds)
+
+
+def _message(config: Config, _now: datetime) -> datetime | None:
+    """Messages that are gathered, held back or retried."""
+    if not has_recipients(config):
+        return None
+    waiting = Notification.objects.here().own().waiting()
+    at: datetime | None = waiting.aggregate(at=Min("due_at"))["at"]
+    return at
+
+
+def _rescan(config: Config, now: datetime) -> datetime | None:
+    """Return when the scans stop reading the last run of a schedule with a recent alert.
+
+    Whether such a run sends a reminder or a recovery depends on the time of the scan. A scan after
+    a long sleep would read the run again, and decide differently.
+    """
+    since = NotificationLook.objects.unscanned_since() if has_recipients(config) else None
+    if since is None:
+        return None
+    reminded_at = now - timedelta(hours=config.notify_remind_hours)
+    is_late = Q(event=Notification.Event.LATE, problem="", at__gt=reminded_at)
+    alerted = Notification.objects.own().filter(Q(ended_at=None) | is_late)
+    ended = Run.objects.filter(
+        schedule__in=alerted.values("schedule"),
+        state__in=(*Run.ENDED_STATES, *Run.BROKEN_STATES),
+        finished_at__range=(since, now),
+    )
+    last: datetime | None = ended.aggregate(at=Max("finished_at"))["at"]
+    return last and last + NotificationLook.OVERLAP + _SECOND
+
+
+def _stall(config: Config, _now: datetime) -> datetime | None:
+    return next_change_at(config) if has_recipients(config) else None
+
+
+WORK: dict[str, Callable[[Config, datetime], datetime | None]] = {
+    "ping": _ping,
+    "message": _message,
+    "rescan": _rescan,
+    "stall": _stall,
+}

@@ -1,0 +1,176 @@
+"""A node that exits while it has nothing to do, for ``runscheduler --sleep``.
+
+It claims and executes like any node. Once its next work is far enough away, it:
+
+1. Sweeps, sends alerts and pings, and prunes, as ``--once`` does before it exits.
+2. Looks for its next work again. If a run or a wake-up has come since step 1, it starts over.
+3. Turns its lease into a promise to be back, and hands its wake-up pipe to its parent.
+
+Every wake-up is therefore either handled before step 2 or still in the pipe.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import math
+import os
+from collections.abc import Callable
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from distcron_app.lifecycle import nodes
+from distcron_app.scheduler.housekeeping.pruner import Pruner
+from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS
+from distcron_app.scheduler.liveness.watchdog import Watchdog
+from distcron_app.scheduler.loop import Scheduler
+from distcron_app.scheduler.wake_time import Wake, next_wake
+
+_POLL_SECONDS = 0.05
+
+
+class Sleep(NamedTuple):
+    """What the parent needs to wake a node. ``seconds`` count from now."""
+
+    node_id: UUID
+    seconds: float
+    pipe: int
+    pipe_path: str
+
+
+class _Stage(enum.Enum):
+    WORKING = enum.auto()
+    SWEEPING = enum.auto()
+    NOTIFYING = enum.auto()
+    CLEANING = enum.auto()
+
+
+class SleepingScheduler(Scheduler):
+    """``sleeper_id`` is the node that this process wakes, or None for a new one."""
+
+    def __init__(
+        self, *, sleeper_id: UUID | None, on_sleep: Callable[[Sleep], None], **options: Any
+    ) -> None:
+        super().__init__(**options)
+        self._clock, self._config = self._session.clock, self._session.config
+        self._sleeper_id = sleeper_id
+        self._on_sleep = on_sleep
+        self._last_pruner = Pruner(
+            clock=self._clock, log=self._log, shard=lambda: nodes.SINGLE_SHARD
+        )
+        self._stage = _Stage.WORKING
+        self._look_at = -math.inf
+        self._wakeups = self._noted_wakeups = self._noted_outcomes = 0
+        self._wake: Wake | None = None
+
+    def run(self, watchdog: Watchdog, on_ready: Callable[[], None] = lambda: None) -> int:
+        if self._sleeper_id is None:
+            nodes.replace_sleepers(self._config)
+        elif nodes.was_drained(self._sleeper_id):
+            self._log("drain_asked")
+            return 0
+        try:
+            return super().run(watchdog, on_ready)
+        finally:
+            self._last_pruner.stop()
+            self._last_pruner.join()
+
+    def _register(self) -> None:
+        node_id = self._sleeper_id
+        is_awake = node_id is not None and nodes.wake_up(self._config, node_id)
+        self._session.start(continued_id=node_id if is_awake else None)
+        self._tasks.expect_leftovers()
+
+    def _open_pipe(self) -> None:
+        super()._open_pipe()
+        if self._pipe.error:
+            self._log("stays_awake", reason="no_pipe", cause=self._pipe.error)
+
+    def _on_wakeup(self) -> None:
+        self._wakeups += 1
+        super()._on_wakeup()
+
+    def _run_once(self) -> float:
+        try:
+            timeout = super()._run_once()
+            if self._pipe.descriptor is None or self._shutdown.is_draining:
+                return timeout
+            is_busy = self._is_busy()
+            if self._note_activity() or is_busy:
+                self._stage, self._look_at = _Stage.WORKING, -math.inf
+            if not is_busy:
+                self._prepare_sleep()
+        except BaseException:
+            self._stage = _Stage.WORKING
+            raise
+        return timeout if self._stage is _Stage.WORKING else min(timeout, _POLL_SECONDS)
+
+    def _is_busy(self) -> bool:
+        return bool(self._session.runs or self._session.outcomes.pending_count or self._has_backlog)
+
+    def _note_activity(self) -> bool:
+        """Return whether a wake-up has come or a run has ended since the last call."""
+        before = (self._noted_wakeups, self._noted_outcomes)
+        self._noted_wakeups = self._wakeups
+        self._noted_outcomes = self._session.outcomes.counts_by_state.total()
+        return before != (self._noted_wakeups, self._noted_outcomes)
+
+    def _prepare_sleep(self) -> None:
+        """Go through the stages, one step per iteration, so that the loop keeps claiming."""
+        notifier = self._sweeper.notifier
+        if self._stage is _Stage.WORKING:
+            self._look_for_work()
+        elif self._is_housekeeping():
+            return
+        elif self._stage is _Stage.SWEEPING:
+            notifier.flush()
+            self._stage = _Stage.NOTIFYING
+        elif not (wake := next_wake(self._config)).allows_sleep or notifier.problem():
+            self._stage = _Stage.WORKING
+        elif self._stage is _Stage.NOTIFYING:
+            # After the alerts, because after a long break the cleanup would delete unsent ones.
+            self._last_pruner.start_single_pass()
+            self._sweeper.clean_up()
+            self._stage = _Stage.CLEANING
+        else:
+            self._stage = _Stage.WORKING
+            self._fall_asleep(wake)
+
+    def _look_for_work(self) -> None:
+        now = self._clock.monotonic()
+        if now < self._look_at:
+            return
+        self._look_at = now + SWEEP_SECONDS
+        wake = next_wake(self._config)
+        # A continuous node would leave alerts until it has been up for a whole lease.
+        if wake.allows_sleep or wake.is_alert_due:
+            self._sweeper.request_sweep()
+            self._stage = _Stage.SWEEPING
+
+    def _is_housekeeping(self) -> bool:
+        return (
+            self._sweeper.is_overdue()
+            or self._sweeper.is_busy
+            or self._last_pruner.is_busy
+            or self._publisher.is_busy
+            or self._session.outcomes.pinger.is_busy
+        )
+
+    def _fall_asleep(self, wake: Wake) -> None:
+        # In this order, because the next process continues the node's totals.
+        self._session.totals.write(force=True)
+        if nodes.fall_asleep(self._config, self._session.node_id, until=wake.at):
+            self._wake, self._has_left = wake, True
+
+    def _close_pipe(self) -> None:
+        self._pipe.stop()
+        wake, pipe = self._wake, self._pipe.descriptor
+        if wake is None or pipe is None:
+            self._pipe.close()
+            return
+        if self._wakeups != self._noted_wakeups:
+            with contextlib.suppress(BlockingIOError):
+                os.write(pipe, b"1")  # It was read, but came too late for this process.
+        self._log("sleeping", until=wake.at, reason=wake.reason)
+        seconds = (wake.at - self._heartbeat.database_time()).total_seconds()
+        self._on_sleep(Sleep(self._session.node_id, seconds, pipe, self._pipe.path))

@@ -10,7 +10,7 @@ import contextlib
 import errno
 import hashlib
 import os
-import select
+import selectors
 import stat
 import threading
 import uuid
@@ -90,14 +90,15 @@ class PipeListener:
             self.descriptor = None
 
     def _run(self, descriptor: int) -> None:
-        poller = select.poll()
-        poller.register(descriptor, select.POLLIN)
-        poller.register(self._stop_reader, select.POLLIN)
-        while poller.poll() and not self._stopping.is_set():
-            with contextlib.suppress(BlockingIOError):
-                os.read(descriptor, _CAPACITY)
-            self._on_wakeup()
-            self._stopping.wait(_PAUSE_SECONDS)
+        with selectors.DefaultSelector() as selector:
+            selector.register(descriptor, selectors.EVENT_READ)
+            selector.register(self._stop_reader, selectors.EVENT_READ)
+            while not self._stopping.is_set():
+                selector.select()
+                with contextlib.suppress(BlockingIOError):
+                    os.read(descriptor, _CAPACITY)
+                    self._on_wakeup()
+                    self._stopping.wait(_PAUSE_SECONDS)
 
 
 def _directory() -> str:

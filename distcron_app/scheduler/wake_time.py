@@ -94,6 +94,7 @@ def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
 
 
 def _dead_nodes(_config: Config, now: datetime) -> datetime | None:
+    """Only an expired lease counts. A live node without runs leaves nothing behind if it dies."""
     return now if Node.objects.expired().exists() else None
 
 

@@ -1,4 +1,4 @@
-"""Three default nodes, a fresh one and a Celery worker under a minimal process manager."""
+"""Three default nodes, a fresh one, a sleeping one and a Celery worker, under a process manager."""
 
 import contextlib
 import os
@@ -120,7 +120,8 @@ class Fleet:
         # Each of its slots can keep a core busy with loading.
         fresh = ("--fresh", "--processes=1", "--threads=2")
         self.fresh = Member(self, stack, "fresh", *node, *fresh)
-        self.nodes.append(self.fresh)
+        self.sleeping = Member(self, stack, "sleeping", *node, *fresh, "--sleep", "--name=sleeping")
+        self.nodes += [self.fresh, self.sleeping]
         worker = "-m celery -A mysite.settings:app worker -c 2 -l INFO --without-mingle"
         self.celery = Member(self, stack, "celery", *worker.split())
         self.members = [*self.nodes, self.celery]

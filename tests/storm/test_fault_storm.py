@@ -145,15 +145,20 @@ def find_lost_before_beginning(fleet, history):
     """Return the lost attempts that never began, although no fault came with their start."""
     host = fleet.host
     begun = {(e["key"], e["at"], e["attempt"]) for e in read_effects(host, "begin")}
-    pids = {row["id"]: row["pid"] for row in host.query("SELECT id, pid FROM distcron_node")}
-    members = {pid: member for member in fleet.nodes for pid in member.main_pids}
+    by_pid = {pid: member for member in fleet.nodes for pid in member.main_pids}
+    members = {
+        row["id"]: fleet.sleeping if row["name"] == "sleeping" else by_pid.get(row["pid"])
+        for row in host.query("SELECT id, pid, name FROM distcron_node")
+    }
     found = []
     for run in host.runs():
         if run["state"] != "lost" or (*covered(run)[0], run["attempt"]) in begun:
             continue
-        member = members.get(pids.get(run["node_id"]), fleet.celery)
+        member = members.get(run["node_id"]) or fleet.celery
         # Other nodes start short jobs in advance, which can then get stuck behind long ones.
-        window = START_WINDOW_SECONDS + (0 if member is fleet.fresh else REQUEUE_SECONDS)
+        window = START_WINDOW_SECONDS + (
+            0 if member in (fleet.fresh, fleet.sleeping) else REQUEUE_SECONDS
+        )
         at, targets = run["started_at"].timestamp(), (member.name, "database", "replicated")
         if not any(f.target in targets and f.start - window <= at <= f.end for f in history):
             found.append((run["id"], member.name))
@@ -198,10 +203,12 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
     with ExitStack() as stack:
         fleet = Fleet(make_host, stack, DATABASES[database]())
         host = fleet.host
-        create_load(host)
         host.query(REJECT_RESULTS[database])
-        first = next_times(host)
         fleet.wait_for(lambda: all(each.is_ready() for each in fleet.members), "the fleet")
+        # The load has to wake it, and then leaves it no time to sleep.
+        fleet.wait_for(lambda: fleet.sleeping.process.events("sleeping"), "a node to sleep")
+        create_load(host)
+        first = next_times(host)
         history = inject_faults(fleet)
         host.write("faults.log", "\n".join(map(str, history)))
         stack.callback(lambda: host.write("runs.log", "\n".join(map(str, host.runs()))))
@@ -222,6 +229,9 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
             "occurrences": len(planned),
             "attempts": len(read_effects(host, "begin")),
             "fresh_attempts": sum("fresh" in e["member"] for e in read_effects(host, "begin")),
+            "sleeping_attempts": sum(
+                "sleeping" in e["member"] for e in read_effects(host, "begin")
+            ),
             "rejected_outcomes": sum("storm" in run["error"] for run in host.runs()),
             "overlaps": len(read_effects(host, "overlap")),
             **{name: len(found) for name, found in violations.items()},
@@ -230,5 +240,6 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
     print(json.dumps(figures))
     assert not any(violations.values()), str({k: found[:20] for k, found in violations.items()})
     assert figures["fresh_attempts"], "The fresh node executed nothing."
+    assert figures["sleeping_attempts"], "The sleeping node executed nothing."
     assert figures["rows"]["lost node_died"], "No fault hit a running job."
     assert figures["rejected_outcomes"], "No outcome was rejected."

@@ -4,5 +4,6 @@
 ``scenario`` applies each step to the product, through ``driver`` and ``node``, and to a model of
 the manual: ``times`` for scheduled times, ``model`` for runs and ``alerts`` for messages.
 ``history``, ``contexts`` and ``predictions`` compare the two, and ``watchdog`` checks that no work
-is lost without an alert. Only ``driver`` and ``node`` import distcron.
+is lost without an alert. ``sleeping`` plays them with a node that sleeps between runs.
+The model does not import distcron.
 """

@@ -108,7 +108,7 @@ def _describe(ctx: JobContext) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def new_project(webhook: WebhookServer) -> Iterator[Driver]:
+def new_project(webhook: WebhookServer, kind: type[Driver] | None = None) -> Iterator[Driver]:
     """Yield a driver for an empty database, and roll back what it has written."""
     configuration = settings.DISTCRON | {
         "ENVIRONMENT": "production",
@@ -131,7 +131,7 @@ def new_project(webhook: WebhookServer) -> Iterator[Driver]:
         # For retry jitter.
         stack.callback(random.setstate, random.getstate())
         random.seed(0)
-        yield Driver(stack.enter_context(frozen_clock(STARTS[0])), webhook, stack)
+        yield (kind or Driver)(stack.enter_context(frozen_clock(STARTS[0])), webhook, stack)
 
 
 class Driver:

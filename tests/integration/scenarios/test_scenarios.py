@@ -128,4 +128,9 @@ def test_only_the_driver_and_its_nodes_import_the_product():
         return any("distcron_app" in line for line in imports)
 
     paths = filter(imports_product, Path(__file__).parent.glob("*.py"))
-    assert {path.name for path in paths} == {"driver.py", "node.py"}
+    assert {path.name for path in paths} == {
+        "driver.py",
+        "node.py",
+        "sleeping.py",
+        "test_sleeping.py",
+    }

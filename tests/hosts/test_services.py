@@ -117,14 +117,14 @@ def test_a_socket_starts_the_site_and_the_watchdog_ignores_the_node(host, port, 
     assert (get(port), systemd.show("NRestarts")) == (worker, "0")
 
 
-@pytest.mark.parametrize("options", ["", ' --fresh --with "gunicorn mysite.wsgi"'])
+@pytest.mark.parametrize("options", ["", " --sleep", ' --fresh --with "gunicorn mysite.wsgi"'])
 def test_the_unit_of_the_node_runs_a_job_and_drains(host, port, systemd, options):
     systemd.install("docs/how-to/deployment.md")
     unit = host.path / ".config/systemd/user/mysite.service"
     added = localize(host, options, port)
     unit.write_text(unit.read_text().replace("--log json", f"--log json{added}"))
     systemd("start", "mysite")
-    assert is_listening(port) == bool(options)
+    assert is_listening(port) == ("--with" in options)
     start_job(host)
     assert int(systemd.show("WatchdogTimestampMonotonic"))
     systemd("stop", "--no-block", "mysite")

@@ -128,6 +128,7 @@ def _messages() -> dict[str, str]:
         ),
         "server_restarting": _("the server exited on SIGHUP; restarting it"),
         "signal_unhandled": _("ignored %(signal)s, because the server has no handler for it"),
+        "sleep_ended": _("stopping the sleeping node"),
         "upgrade_refused": _(
             "ignored SIGUSR2, because the server cannot be replaced in place; restart this command"
         ),

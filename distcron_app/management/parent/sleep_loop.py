@@ -77,6 +77,7 @@ class SleepParent(SiteParent):
     def _record_stop(self, sleeper: Sleeper) -> bool:
         """Start the process that marks the node as stopped, and return whether it is running."""
         self._forget_sleeper()
+        self._log("info", "sleep_ended")
         now = self._clock.monotonic()
         # No job is running, so the server need not wait. This process must not be signalled.
         self._drain_ends_at, self._is_node_draining = now, True

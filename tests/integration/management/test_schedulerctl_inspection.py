@@ -369,6 +369,7 @@ class TestNodes:
 
         assert facts.pop("heartbeat_age_seconds") >= 1.0
         assert facts.pop("heartbeat_at") < facts.pop("expires_at")
+        assert facts.pop("wakes_at") is None
         assert facts == {
             "id": str(node.id),
             "name": "web-1",

@@ -28,6 +28,7 @@ FIELDS = {
     **dict.fromkeys(("severity", "logger", "message"), "a\nb"),
     "state": "failed",
     "due_at": NOON,
+    "until": NOON,
     "duration_seconds": 1.5,
     "late": True,
     "waits": True,

@@ -25,7 +25,7 @@ project = "distcron"
 (release,) = re.findall(r'__version__ = "(.+)"', (ROOT / "distcron_app/__init__.py").read_text())
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md"]
+include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md", "deploy/*.md"]
 exclude_patterns = [".*", "build"]
 myst_heading_anchors = 6
 smartquotes = False  # it would turn --once into a dash

@@ -74,7 +74,7 @@ def test_the_manifests_get_their_pods_and_can_be_changed(cluster, tmp_path):
 def test_the_recipes_get_their_pods(cluster, guide):
     create_namespace(cluster, guide)
     for name in ("scheduler.yaml", "cronjob.yaml"):
-        (text,) = code_blocks(f"docs/{guide}/deployment.md", "yaml", f"# {name}\n")
+        (text,) = code_blocks(f"docs/{guide}/cloud.md", "yaml", f"# {name}\n")
         cluster.kubectl("-n", guide, *APPLY, text=text)
     cluster.kubectl("-n", guide, "create", "job", "now", "--from=cronjob/mysite-scheduler")
     wait_for_count(cluster, guide, "pods", 3)

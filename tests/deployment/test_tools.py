@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from distcron_app import __version__
-from tests.docs import code_blocks
+from tests.docs import deployment_recipes
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 DEPLOY = ROOT / "deploy"
@@ -147,7 +147,7 @@ def test_the_kustomization_names_each_manifest() -> None:
 
 def recipe(folder: Path, language: str, name: str) -> Path:
     """Write the guide's snippet of this file name into ``folder``."""
-    (text,) = code_blocks("docs/how-to/deployment.md", language, f"# {name}\n")
+    (text,) = deployment_recipes(language, f"# {name}\n")
     path = folder / Path(name).name
     text = text.replace("/srv/mysite/.venv/bin/python", sys.executable)
     path.write_text(text.replace("User=mysite", "User=daemon"))

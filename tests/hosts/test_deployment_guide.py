@@ -29,13 +29,14 @@ from distcron_app.checks.doctor.shutdown import (
 )
 from distcron_app.conf import Config
 from project.demo.site import make_certificate
-from tests.docs import ROOT, code_blocks, example
+from tests.docs import DEPLOYMENT_PAGES, ROOT, deployment_recipes, example
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT
 from tests.hosts.web import PASSWORD, Browser, Document, create_admin, is_listening, serve
 from tests.services import HOST, free_port
 
 GUIDE = "docs/how-to/deployment.md"
+CLOUD = "docs/how-to/cloud.md"
 ACCESS = "docs/how-to/access.md"
 QUICKSTART = "docs/quickstart.md"
 WHEEL_AND_GUNICORN = Environment("wheel-and-gunicorn", ("gunicorn",))
@@ -87,7 +88,7 @@ def host(make_host):
     (host.path / "manage.py").unlink()
     host.run(host.python, "-m", "django", "startproject", "mysite", ".")
     (host.path / ".venv").symlink_to(host.python.parent.parent)
-    host.add_settings(example(QUICKSTART, "settings.py"))
+    host.add_settings(example("README.md", "settings.py"))
     host.add_settings(example(QUICKSTART, "settings.py, for SQLite"))
     host.append("mysite/urls.py", example(QUICKSTART, "urls.py"))
     host.write("billing/__init__.py", "")
@@ -99,7 +100,7 @@ def host(make_host):
 
 
 def snippet(language, prefix=""):
-    (text,) = code_blocks(GUIDE, language, prefix)
+    (text,) = deployment_recipes(language, prefix)
     return text
 
 
@@ -120,7 +121,7 @@ def localize(host, text, ports=None):
 
 def install(host, language, prefix, ports=None):
     """Write each snippet to the path in its first line, below the project's directory."""
-    for text in code_blocks(GUIDE, language, prefix):
+    for text in deployment_recipes(language, prefix):
         host.write(text.split()[1].removeprefix("/"), localize(host, text, ports))
 
 
@@ -167,7 +168,7 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
         "listen 80": f"listen {HOST}:{http_port}",
         "listen 443": f"listen {HOST}:{https_port}",
     }
-    host.add_settings(localize(host, example(GUIDE, "settings.py, behind nginx")))
+    host.add_settings(localize(host, snippet("python", "# settings.py, behind nginx")))
     migrate, collectstatic, doctor = snippet("sh", "python manage.py migrate").splitlines()
     host.run("sh", "-c", f"{migrate} && {collectstatic}")
     create_admin(host)
@@ -186,10 +187,10 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     cookie = browser.open("admin/login/").headers["Set-Cookie"]
     assert cookie.startswith("csrftoken=") and "Secure" in cookie
     browser.log_in()
-    browser.add_schedule("invoices", "billing.close_invoices", 1, max_runs=1, misfire="run_all")
+    browser.add_schedule("invoices", "billing.send_invoices", 1, max_runs=1, misfire="run_all")
     (run,) = host.wait_for_runs("invoices")
     page = browser.get(f"cron/runs/{run['id']}/")
-    assert "Closing 100 invoices" in page
+    assert "Sending 100 invoices" in page
     stylesheet = re.search(r'"(/static/\S+/distcron.css)"', page)[1]
     assert browser.open(stylesheet).headers["Content-Type"] == "text/css"
     for path, status in {"cron/": 200, stylesheet: 200, "cron/ready": 200, "none": 404}.items():
@@ -221,12 +222,11 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     assert len(re.findall(r"stopped: node-\d \(exit status 0\)", supervisor.output)) == 2
 
 
-def test_readme_runs_two_nodes_with_django_redis_locks(host, redis):
-    settings = example("README.md", "settings.py, with django-redis")
+def test_supervisor_runs_two_nodes_with_django_redis_locks(host, redis):
+    settings = example(GUIDE, "settings.py, with django-redis")
     host.add_settings(settings.replace("redis://127.0.0.1:6379/1", redis.url))
     host.manage("migrate")
-    (program,) = code_blocks("README.md", "ini")
-    host.write("etc/supervisor/conf.d/scheduler.conf", localize(host, program))
+    install(host, "ini", "; /etc/supervisor/conf.d/mysite-scheduler")
     host.write("supervisord.conf", SUPERVISORD_CONF)
     supervisor = host.spawn("supervisord", "--nodaemon", "-c", "supervisord.conf")
     nodes = "SELECT id FROM distcron_node WHERE state = 'active'"
@@ -251,9 +251,9 @@ def test_procfile_migrates_serves_and_drains_under_honcho(host):
 
 
 def test_crontab_line_runs_a_job_and_gives_cron_nothing_to_mail(host):
-    host.add_settings(example(GUIDE, "settings.py, for cron"))
+    host.add_settings(example("docs/how-to/run-once.md", "settings.py"))
     host.manage("migrate")
-    host.create_schedules(invoices="billing.close_invoices")
+    host.create_schedules(invoices="billing.send_invoices")
     *fields, command = localize(host, snippet("crontab")).split(maxsplit=5)
     assert fields == ["*"] * 5
     assert "%" not in command  # cron would replace it with a newline
@@ -268,9 +268,9 @@ def test_commands_of_the_cronjob_and_platform_schedulers_run_a_job(host):
     host.manage("migrate")
     job = yaml.safe_load(localize(host, snippet("yaml", "# cronjob.yaml")))["spec"]["jobTemplate"]
     (container,) = job["spec"]["template"]["spec"]["containers"]
-    lines = re.findall(r"`(python manage.py runscheduler --once .*?)`", (ROOT / GUIDE).read_text())
+    lines = re.findall(r"`(python manage.py runscheduler --once .*?)`", (ROOT / CLOUD).read_text())
     for number, command in enumerate([container["command"], *map(shlex.split, lines)]):
-        host.create_schedules(**{f"invoices-{number}": "billing.close_invoices"})
+        host.create_schedules(**{f"invoices-{number}": "billing.send_invoices"})
         host.run(*command)
     assert [run["state"] for run in host.runs()] == ["succeeded"] * 3
 
@@ -293,13 +293,13 @@ def test_stop_timeouts_leave_time_for_the_drain():
     (program,) = supervisor_services(snippet("ini", "; /etc/supervisor/conf.d/mysite-scheduler"))
     unit = systemd_service("node", [snippet("ini", "# /etc/systemd/")])
     assert {evaluate_service(each, drain_seconds).level for each in (program, unit)} == {OK}
-    manifests = "".join(code_blocks(GUIDE, "yaml"))
+    manifests = "".join(deployment_recipes("yaml"))
     periods = re.findall(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifests)
     assert [int(seconds) > drain_seconds + 15 for seconds in periods] == [True] * 3
 
 
 def test_every_container_recipe_has_an_init_process():
-    manifests = code_blocks(GUIDE, "yaml")
+    manifests = deployment_recipes("yaml")
     assert [bool(re.search("(init|shareProcessNamespace): true", each)) for each in manifests] == [
         True
     ] * 3
@@ -307,7 +307,8 @@ def test_every_container_recipe_has_an_init_process():
 
 def test_every_recipe_sets_the_same_open_file_limit():
     setting = r"(?:minfds|LimitNOFILE|nofile|ulimit -Sn)[=: ]+(\d+)"
-    assert re.findall(setting, (ROOT / GUIDE).read_text()) == ["65535"] * 6
+    text = "".join((ROOT / page).read_text() for page in DEPLOYMENT_PAGES)
+    assert re.findall(setting, text) == ["65535"] * 6
 
 
 def start_site(host, **fields):

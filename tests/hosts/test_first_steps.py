@@ -1,7 +1,8 @@
-"""Follow the README and the quickstart word for word, in a new virtualenv and project."""
+"""Follow the README and then the quickstart word for word, in one new virtualenv and project."""
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -11,13 +12,20 @@ import pytest
 
 from tests.docs import ROOT
 from tests.hosts.project import Host
+from tests.hosts.web import PASSWORD, Browser, is_listening
+from tests.services import HOST, free_port
 
 BLOCK = re.compile(r"```(python|sh)\n(.*?)```", re.DOTALL)
 PATHS = {"settings.py": "mysite/settings.py", "urls.py": "mysite/urls.py"}
 PLACEHOLDER = "/path/to/distcron"
-# The rest of each page is about this repository, or about other hosts.
-STARTS = {"README.md": "## Your first job", "docs/quickstart.md": "## Install"}
-ENDS = {"README.md": "Continue with", "docs/quickstart.md": "## Start the site"}
+# The rest of the README is about this repository, or about production.
+FIRST_JOB = (ROOT / "README.md").read_text().split("## Your first job")[1].partition("\n## ")[0]
+QUICKSTART = (ROOT / "docs/quickstart.md").read_text()
+SUPERUSER = {
+    "DJANGO_SUPERUSER_USERNAME": "admin",
+    "DJANGO_SUPERUSER_EMAIL": "admin@example.com",
+    "DJANGO_SUPERUSER_PASSWORD": PASSWORD,
+}
 
 
 @pytest.fixture(scope="module", params=["wheel", "path", "git"])
@@ -65,17 +73,16 @@ def host(source, tmp_path):
     host.close()
 
 
-def follow(host, page, fill_in):
-    """Apply the page's blocks in order. Yield each command with its output, or with its node."""
-    text = (ROOT / page).read_text().split(STARTS[page])[1].partition(ENDS[page])[0]
+def follow(host, text):
+    """Apply the text's blocks in order. Yield each command with its output, or with its node."""
     for language, block in BLOCK.findall(text):
         if language != "sh":
             name = re.match(r"# ([\w./]+)", block)[1]
             host.append(PATHS.get(name, name), block)
             continue
-        for command in fill_in(block).splitlines():
-            if command.endswith("runscheduler"):
-                yield command, host.spawn(*command.split())
+        for command in block.splitlines():
+            if "runscheduler" in command:
+                yield command, host.spawn(*shlex.split(command))
             else:
                 result = host.run("sh", "-c", f"{command}\n")
                 yield command, result.stdout + result.stderr
@@ -87,34 +94,46 @@ def test_a_shallow_clone_has_no_git_url(tmp_path):
         git_url(tmp_path)
 
 
-def test_readme_shows_a_result_without_a_warning(host, source):
+def follow_the_readme(host, fill_in):
     outputs = []
-    for command, result in follow(host, "README.md", source[1]):
-        if command.endswith("runscheduler"):
+    for command, result in follow(host, fill_in(FIRST_JOB)):
+        if "runscheduler" in command:
             host.wait_for(lambda node=result: "✔ billing-close-invoices" in node.output, "a run")
             result.popen.send_signal(signal.SIGINT)
             assert result.popen.wait(60) == 0
             outputs.append(result.output)
         elif not command.startswith("pip"):
             outputs.append(result)
+    return outputs
+
+
+def follow_the_quickstart(host, port):
+    """Follow it as it is, but on a free port, and with the superuser's answers in variables."""
+    text = QUICKSTART.replace("manage.py runserver", f"manage.py runserver {port}")
+    text = text.replace("createsuperuser", "createsuperuser --noinput")
+    host.env |= SUPERUSER
+    outputs = []
+    for command, result in follow(host, text):
+        if "runscheduler" in command:
+            sql = "SELECT id FROM distcron_node WHERE state = 'active'"
+            host.wait_for(lambda sql=sql: host.query(sql) and is_listening(port), "node and site")
+        else:
+            outputs.append(result)
+    return outputs
+
+
+def test_the_readme_and_the_quickstart_are_one_path(host, source):
+    outputs = follow_the_readme(host, source[1])
     assert "Closing invoices" in outputs[-1]
     assert not re.search(r"warning|distcron\.W\d", "".join(outputs), re.IGNORECASE)
 
-
-def test_quickstart_runs_its_job_and_serves_the_dashboard(host, source):
-    outputs = []
-    for command, result in follow(host, "docs/quickstart.md", source[1]):
-        outputs.append(result)
-        if command.endswith("runscheduler"):
-            sql = "SELECT id FROM distcron_node WHERE state = 'active'"
-            host.wait_for(lambda sql=sql: host.query(sql), "the node")
-    assert "Closing 50 invoices" in outputs[-1]
-    page = host.shell("""
-        from django.contrib.auth.models import User
-        from django.test import Client
-
-        client = Client(SERVER_NAME="localhost")
-        client.force_login(User.objects.create_superuser("admin"))
-        print(client.get("/cron/runs/").text)
-    """)
-    assert "invoices" in page
+    port = free_port()
+    assert "Sending 50 invoices" in follow_the_quickstart(host, port)[-1]
+    schedules = host.query("SELECT key, state FROM distcron_schedule ORDER BY id")
+    assert [(row["key"], row["state"]) for row in schedules] == [
+        ("billing-close-invoices", "paused"),
+        ("invoices", "active"),
+    ]
+    browser = Browser(f"http://{HOST}:{port}")
+    browser.log_in()
+    assert "billing.send_invoices" in browser.get("cron/schedules/invoices/")

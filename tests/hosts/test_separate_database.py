@@ -301,7 +301,7 @@ def test_the_guide_restores_a_backup_and_no_token_changes_hands(make_host, resto
     host = make_host(database="postgresql", separate="postgresql", jobs=JOBS)
     urls = dict(zip(ALIASES, map(urlsplit, [host.project_database, host.database]), strict=True))
     backup, restore, tokens = (
-        code_blocks("docs/how-to/deployment.md", "sh", start)[0]
+        code_blocks("docs/reference/backups.md", "sh", start)[0]
         for start in ("pg_dump", "psql", "python manage.py schedulerctl token")
     )
     restore, after_restore = restore.split("python", 1)

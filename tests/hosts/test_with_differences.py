@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from tests.docs import ROOT
-from tests.hosts.with_server import GUIDE, get, nodes, start
+from tests.hosts.with_server import get, nodes, start
 from tests.processes import state_of
 
 # Starts a command as a socket-activated service, with other unusual state.
@@ -129,7 +129,7 @@ def test_the_guide_lists_every_difference(make_site, port):
     unlisted = different - DOCUMENTED.keys()
     assert not unlisted, {name: (alone.get(name), wrapped.get(name)) for name in unlisted}
     assert different == DOCUMENTED.keys()
-    table = (ROOT / GUIDE).read_text().partition("## Differences")[2]
+    table = (ROOT / "docs/reference/parent-process.md").read_text().partition("## Differences")[2]
     assert [text for text in DOCUMENTED.values() if text not in table] == []
 
 

@@ -158,7 +158,7 @@ def test_the_health_view_of_the_guide_notices_a_drained_node(host, port):
 def test_the_container_recipe_reaps_orphans_and_drains_as_process_1(host, port):
     if not may_unshare():
         pytest.skip("PID namespaces are not allowed here.")
-    (recipe,) = code_blocks("docs/how-to/deployment.md", "dockerfile")
+    (recipe,) = code_blocks(GUIDE, "dockerfile")
     command = json.loads(recipe.partition("CMD")[2].replace("0.0.0.0:8000", f"{HOST}:{port}"))
     container = start(host, port, *AS_PROCESS_1, *command)
     (init,) = process_children(container.pid)

@@ -71,7 +71,8 @@ URLS = """
 
 def documented(server, port):
     name, _space, options = server.partition(" ")
-    (line,) = [block for block in code_blocks(GUIDE, "sh") if name in block]
+    page = "docs/quickstart.md" if name == "runserver" else GUIDE
+    (line,) = [block for block in code_blocks(page, "sh") if name in block]
     *words, command = shlex.split(line)
     return [*words, f"{command} {ADDRESSES[name] % port} {options}"]
 

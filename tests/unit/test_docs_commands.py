@@ -24,7 +24,7 @@ INCOMPLETE = re.compile(rf"(?:^|[|;&(] *)(?:schedulerctl |(?:\./)?manage\.py {CO
 CALL = re.compile(rf"python3? manage\.py ({COMMAND}\b.*)")
 # Other placeholders, such as KEY, are valid values as they are.
 PLACEHOLDERS = {"RUN": "1", "ID": "1", "SUBCOMMAND": "list"}
-MARKDOWN = [*PAGES, *sorted(ROOT.glob("deploy/**/*.md")), *sorted(ROOT.glob("benchmarks/*.md"))]
+MARKDOWN = [*PAGES, *sorted(ROOT.glob("benchmarks/*.md"))]
 
 
 def snippets(markdown: str) -> Iterator[str]:

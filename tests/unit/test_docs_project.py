@@ -48,14 +48,16 @@ def python(project: Path, *arguments: str) -> str:
 
 @pytest.mark.tier("matrix")
 def test_quickstart_runs_its_job(project: Path) -> None:
-    append(project / "shop/settings.py", QUICKSTART, "settings.py")
+    append(project / "shop/settings.py", "README.md", "settings.py")
+    append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
     append(project / "shop/settings.py", QUICKSTART, "settings.py, for SQLite")
     append(project / "shop/urls.py", QUICKSTART, "urls.py")
     append(project / "billing/jobs.py", QUICKSTART, "billing/jobs.py")
-    add, _next, run, tail = schedulerctl_calls(QUICKSTART)
+    add, _next, pause, run, tail = schedulerctl_calls(QUICKSTART)
     assert "distcron.W" not in python(project, "manage.py", "migrate")
     # A scheduled run at 18:00 would block the manual one.
     python(project, "manage.py", "schedulerctl", *add, "--set", "starts_at=2099-01-01T00:00Z")
+    python(project, "manage.py", "schedulerctl", *pause)
     with subprocess.Popen(
         [sys.executable, "manage.py", "runscheduler"],
         cwd=project,
@@ -67,7 +69,7 @@ def test_quickstart_runs_its_job(project: Path) -> None:
         finally:
             node.terminate()
     assert node.returncode == 0
-    assert "Closing 50 invoices" in python(project, "manage.py", "schedulerctl", *tail)
+    assert "Sending 50 invoices" in python(project, "manage.py", "schedulerctl", *tail)
 
 
 def test_quickstart_creates_a_user_before_it_opens_the_dashboard() -> None:
@@ -78,7 +80,12 @@ def test_quickstart_creates_a_user_before_it_opens_the_dashboard() -> None:
 def test_deployment_guide_names_both_ways_to_configure_redis() -> None:
     text = (ROOT / "docs/how-to/deployment.md").read_text()
     assert "`REDIS_URL`" in text
-    assert "`REDIS_ALIAS`" in text
+    assert '"REDIS_ALIAS"' in text
+
+
+def test_readme_and_deployment_guide_have_the_same_redis_settings() -> None:
+    name = "settings.py, with django-redis"
+    assert example("README.md", name) == example("docs/how-to/deployment.md", name)
 
 
 def test_catch_all_route_does_not_hide_the_dashboard() -> None:

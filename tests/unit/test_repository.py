@@ -147,9 +147,7 @@ def project() -> dict[str, list[str]]:
     return {"": facts["dependencies"], **facts["optional-dependencies"]}
 
 
-@pytest.mark.parametrize(
-    "page", ["README.md", "README.id.md", "docs/quickstart.md", "docs/id/quickstart.md"]
-)
+@pytest.mark.parametrize("page", ["README.md", "README.id.md"])
 def test_a_clone_is_installed_by_its_path(page: str) -> None:
     text = (ROOT / page).read_text()
     assert "pip install /path/to/distcron\n" in text

@@ -9,7 +9,7 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from distcron_app.management.parent.launch import parse_server
-from tests.docs import ROOT, code_blocks
+from tests.docs import ROOT
 
 
 def runscheduler(*arguments):
@@ -53,12 +53,6 @@ def test_once_and_call_command_are_refused(extra, cause):
     with pytest.raises(CommandError, match=cause) as raised:
         call_command("runscheduler", "--with=true", *extra)
     assert raised.value.returncode == 2
-
-
-def test_the_quickstart_has_the_tested_development_line():
-    prefix = "python manage.py runscheduler --reload"
-    (line,) = code_blocks("docs/quickstart.md", "sh", prefix)
-    assert line in code_blocks("docs/how-to/with-server.md", "sh")
 
 
 @pytest.mark.tier("ci")

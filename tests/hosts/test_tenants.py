@@ -160,7 +160,7 @@ def test_only_the_public_admin_offers_the_scheduler(host, schema, user):
 
 
 def test_the_faqs_job_visits_each_tenant(host):
-    source = example("docs/faq.md", "jobs.py with django-tenants")
+    source = example("docs/reference/host-projects.md", "jobs.py with django-tenants")
     code = f"""
         from distcron_app.testing import run_job
 

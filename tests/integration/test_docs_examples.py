@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import types
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -84,11 +85,26 @@ def test_commands_for_an_existing_schedule_succeed(name: str) -> None:
 def test_schedules_are_created_with_the_cli_and_orm() -> None:
     page = "docs/how-to/schedules.md"
     execute(example(page, "billing/jobs.py"))
-    assert "billing-close-invoices" in defined_keys()
+    assert "billing-archive-invoices" in defined_keys()
+    execute(example("docs/quickstart.md", "billing/jobs.py"))
     run_commands(page)
-    execute(example(page, "python manage.py shell"))
-    assert Schedule.objects.get(key="invoices").cron == "0 3 * * *"
+    execute(example("docs/reference/databases.md", "python manage.py shell"))
+    assert Schedule.objects.get(key="monthly").cron == "0 3 1 * *"
     assert Schedule.objects.get(key="final-invoices").next_run_at
+
+
+def test_job_converts_its_scheduled_time_to_the_local_date() -> None:
+    module = execute(example("docs/how-to/jobs.md", "billing/jobs.py, with the local date"))
+    two_in_jakarta = datetime(2027, 1, 3, 19, tzinfo=UTC)
+    assert module.open_day(make_context(scheduled_at=two_in_jakarta)) == "opened 2027-01-04"
+
+
+def test_alert_options_are_set_with_the_cli(settings: Any) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"NOTIFY_CHANNELS": {"ops": {"mail": ["a@b.org"]}}}
+    execute(example("docs/quickstart.md", "billing/jobs.py"))
+    assert ctl(*schedulerctl_calls("docs/quickstart.md")[0]).code == 0
+    run_commands("docs/how-to/alerts.md")
+    assert Schedule.objects.get(key="invoices").alert_after == 3
 
 
 def test_debugging_example_repeats_a_failed_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +154,7 @@ def test_dst_example_runs_after_the_gap() -> None:
 
 def test_yaml_example_imports(tmp_path: Path) -> None:
     file = tmp_path / "schedules.yaml"
-    file.write_text(code_blocks("docs/how-to/importing.md", "yaml")[0])
+    file.write_text(code_blocks("docs/reference/imports.md", "yaml")[0])
     assert ctl("import", str(file), "--yes").code == 0
     assert Schedule.objects.get(key="clear-sessions").run_timeout_seconds == 600
 
@@ -150,7 +166,7 @@ def test_probe_urls_respond(client: Client, settings: Any) -> None:
 
 
 def test_webhook_example_verifies_signatures() -> None:
-    verify = execute(example("docs/how-to/alerts.md", "billing/webhooks.py")).has_valid_signature
+    verify = execute(example("docs/reference/alerts.md", "billing/webhooks.py")).has_valid_signature
     header = signature("secret", b"{}", 1_800_000_000)
     assert verify(b"secret", header, b"{}")
     assert not verify(b"secret", header, b"[]")

@@ -1,7 +1,4 @@
-"""The FAQ's examples do what its answers say.
-
-``tests/hosts`` runs the tenant example.
-"""
+"""The FAQ's examples do what its answers say, and so do those for other schedulers."""
 
 from __future__ import annotations
 
@@ -24,6 +21,7 @@ from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 PAGE = "docs/faq.md"
+OTHER_SCHEDULERS = "docs/how-to/importing.md"
 MONDAY = datetime(2027, 1, 4, 0, 1, tzinfo=UTC)
 
 
@@ -39,8 +37,9 @@ def _jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def execute(prefix: str) -> None:
-    for source in code_blocks(PAGE, "python", prefix):
-        exec(source, {"__name__": "billing.jobs"})
+    for page in (PAGE, OTHER_SCHEDULERS):
+        for source in code_blocks(page, "python", prefix):
+            exec(source, {"__name__": "billing.jobs"})
 
 
 def results(runs: list[Run]) -> list[Any]:
@@ -79,10 +78,11 @@ def test_a_pause_during_a_run_ends_the_sequence(monkeypatch: pytest.MonkeyPatch)
     assert Schedule.objects.get(key="poll").state == "paused"
 
 
-def test_every_missed_hour_catches_up() -> None:
+def test_every_missed_hour_catches_up(settings: Any) -> None:
+    settings.TIME_ZONE = "Asia/Jakarta"
     with frozen_clock(MONDAY):
         runs = run_due(timedelta(hours=3), only="billing-total-hour")
-    assert results(runs) == [f"totals up to 0{hour}:00" for hour in (1, 2, 3)]
+    assert results(runs) == [f"totals up to {hour:02}:00" for hour in (8, 9, 10)]
 
 
 def test_last_success_is_read_outside_a_job(capsys: pytest.CaptureFixture[str]) -> None:

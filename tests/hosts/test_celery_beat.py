@@ -14,7 +14,7 @@ from tests.docs import code_blocks, example
 from tests.hosts.environments import BEAT
 from tests.services import RabbitServer, redis_server
 
-PAGE = "docs/how-to/migrate-from-celery-beat.md"
+PAGE = "docs/how-to/celery.md"
 SETTINGS = """
 INSTALLED_APPS += ["django_celery_beat", "django_celery_results"]
 CELERY_RESULT_BACKEND = "django-db"
@@ -73,7 +73,9 @@ def broker():
 
 
 def test_migrate_lose_a_node_and_go_back(broker, make_host):
-    preview, node, apply, check, pause, start_beat = map(shlex.split, code_blocks(PAGE, "sh"))
+    _add, preview, node, apply, check, pause, start_beat, _worker = map(
+        shlex.split, code_blocks(PAGE, "sh")
+    )
     settings = f"{SETTINGS}CELERY_BROKER_URL = {broker.url!r}"
     host = make_host(BEAT, database="postgresql", redis=True, settings=settings, files=FILES)
     host.shell(ROW)
@@ -93,7 +95,7 @@ def test_migrate_lose_a_node_and_go_back(broker, make_host):
     host.wait_for(executed, "beat to send a task")
 
     report = host.run(*preview, check=False)
-    allowlist = example(PAGE, "settings.py").splitlines()[1]
+    allowlist = example(PAGE, "settings.py, from the report").splitlines()[1]
     assert allowlist in (report.stdout + report.stderr).replace("'", '"')
     host.add_settings(allowlist)
     host.run(*preview)

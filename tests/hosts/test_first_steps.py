@@ -136,4 +136,4 @@ def test_the_readme_and_the_quickstart_are_one_path(host, source):
     ]
     browser = Browser(f"http://{HOST}:{port}")
     browser.log_in()
-    assert "billing.send_invoices" in browser.get("cron/schedules/invoices/")
+    assert "invoices" in browser.get("cron/runs/")

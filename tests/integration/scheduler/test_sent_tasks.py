@@ -35,7 +35,7 @@ from tests.integration.schedulerctl import ctl
 from tests.services import HOST, free_port
 
 pytestmark = pytest.mark.django_db
-PAGE = "docs/how-to/celery-tasks.md"
+PAGE = "docs/how-to/celery.md"
 
 
 @pytest.fixture(autouse=True)
@@ -51,7 +51,7 @@ def app(settings, monkeypatch):
         return first + second
 
     scope = {"DISTCRON": settings.DISTCRON | {"NAMESPACE": uuid.uuid4().hex}}
-    exec(code_blocks(PAGE, "python", "# settings.py")[-1], scope)
+    exec(code_blocks(PAGE, "python", "# settings.py")[0], scope)
     settings.DISTCRON = scope["DISTCRON"]
     yield app
     messages(app)
@@ -95,7 +95,7 @@ class Sent(RunningJob):
 
 @pytest.mark.every_database
 def test_a_sent_task_outlives_its_node(app):
-    assert ctl(*schedulerctl_calls(PAGE)[-1]).code == 0
+    assert ctl(*schedulerctl_calls(PAGE)[0]).code == 0
     job = Sent(Schedule.objects.get().arguments | {"expire_seconds": 60})
     (message,) = messages(app)
     assert (message.headers["id"], message.decode()[0]) == (job.task_id, [1, 2])

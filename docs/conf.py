@@ -26,7 +26,8 @@ project = "distcron"
 extensions = ["myst_parser"]
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md", "deploy/*.md"]
-exclude_patterns = [".*", "build"]
+# These three pages only forward the links of released messages and Prometheus rules.
+exclude_patterns = [".*", "build", "docs/doctor.md", "docs/monitoring.md", "docs/runbooks.md"]
 myst_heading_anchors = 6
 smartquotes = False  # it would turn --once into a dash
 highlight_language = "text"
@@ -62,6 +63,9 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
     index = index.replace("## Start here\n", "## Start here\n[](README.md)")
     index += "\n## Project\n[](../CHANGELOG.md) [](../CONTRIBUTING.md) [](../RELEASING.md)"
     index += " [](../SECURITY.md) [](../benchmarks/README.md)"
+    index += "\n## Internals\n[](architecture.md)"
+    for page in sorted(ROOT.glob("docs/internals/*.md")):
+        index += f" [](internals/{page.name})"
     listed = {root_doc}
     for caption, text in re.findall(r"(?ms)^## (.*?)$(.*?)(?=^## |\Z)", index):
         links = re.findall(r"\]\(([\w./-]+)\.md[#)]", text)

@@ -50,9 +50,9 @@ def app(settings, monkeypatch):
     def total(first=0, second=0, password=""):
         return first + second
 
-    scope = {"DISTCRON": settings.DISTCRON | {"NAMESPACE": uuid.uuid4().hex}}
+    scope = {}
     exec(code_blocks(PAGE, "python", "# settings.py")[0], scope)
-    settings.DISTCRON = scope["DISTCRON"]
+    settings.DISTCRON = settings.DISTCRON | scope["DISTCRON"] | {"NAMESPACE": uuid.uuid4().hex}
     yield app
     messages(app)
     app.close()

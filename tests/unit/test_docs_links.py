@@ -17,10 +17,21 @@ SHIPPED = [
     "deploy/**/*",
     "nginx/*",
 ]
-FIRST_RUNBOOKS = """
-    nonodealive metricssilent tickstale overdueruns lostruns leaseslost stucklock locksunavailable
-    failurestreak lagp99 schedulesilent redisevictionpolicy clockskew
-""".split()
+FIRST_RUNBOOKS = [
+    "nonodealive",
+    "metricssilent",
+    "tickstale",
+    "overdueruns",
+    "lostruns",
+    "leaseslost",
+    "stucklock",
+    "locksunavailable",
+    "failurestreak",
+    "lagp99",
+    "schedulesilent",
+    "redisevictionpolicy",
+    "clockskew",
+]
 LATER_RUNBOOKS = ["invalidschedules", "blockedschedules", "alertsundelivered", "nodecannotalert"]
 # Users have copied these files, or see these messages. Never remove an entry.
 RELEASED = [

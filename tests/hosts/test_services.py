@@ -89,7 +89,7 @@ def assert_serves_during_restart(host, port, restart):
     assert get(port) == worker
     finish_job(host)
     assert command.popen.wait(120) == 0
-    assert nodes(host) != [old]
+    assert set(nodes(host, "left", count=2)) > {old}  # The new one sleeps.
     assert get(port) != worker
 
 
@@ -109,7 +109,9 @@ def test_a_socket_starts_the_site_and_the_watchdog_ignores_the_node(host, port, 
     systemd.install(GUIDE, "WatchdogSec=5")
     systemd.write("mysite.socket", f"[Socket]\nListenStream={HOST}:{port}\n")
     systemd("start", "mysite.socket")
-    worker, (node,) = get(port), nodes(host)
+    worker = get(port)
+    start_job(host)
+    (node,) = nodes(host)
     os.kill(node, signal.SIGSTOP)
     first = int(systemd.show("WatchdogTimestampMonotonic"))
     host.wait_for(lambda: int(systemd.show("WatchdogTimestampMonotonic")) > first + 10e6)

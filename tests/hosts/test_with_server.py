@@ -163,7 +163,7 @@ def test_the_container_recipe_reaps_orphans_and_drains_as_process_1(host, port):
     container = start(host, port, *AS_PROCESS_1, *command)
     (init,) = process_children(container.pid)
     get(port, "/orphan")
-    nodes(host)
+    nodes(host, "left")  # asleep
     orphan = child(init, "sleep")
     os.kill(orphan, signal.SIGKILL)
     host.wait_for(lambda: orphan not in process_children(init), "the orphan to be reaped")

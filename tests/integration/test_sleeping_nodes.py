@@ -73,7 +73,7 @@ def test_a_sleeping_node_is_healthy_everywhere(admin_client, admin_user, take_wa
     assert (listed["state"], bool(listed["wakes_at"])) == ("sleeping", True)
     assert "nodes.wakeup" not in ctl("doctor", "--json").out
     api = client_for(admin_user)
-    api("GET health")
+    assert api("GET health")["healthy"]
     assert len(api("GET nodes")["nodes"]) == 1
     for url in ("/cron/", "/cron/nodes/", "/cron/queue/", "/admin/distcron/node/"):
         text = admin_client.get(url).text
@@ -91,7 +91,7 @@ def test_a_node_that_misses_its_time_is_reported_and_declared_dead(admin_client,
 
     assert not Node.objects.alive().exists()
     assert ctl("status").code == 1
-    client_for(admin_user)("GET health", status=503)
+    assert client_for(admin_user)("GET health")["checks"]["no_nodes"] == 1
     text = admin_client.get("/cron/nodes/").text
     assert NO_NODE in text
     assert "It should have woken at" in text

@@ -125,8 +125,8 @@ class Membership:
     def slots(self) -> int:
         """Return the live nodes' capacity. A draining node only counts its running jobs."""
         return sum(
-            node.slots if node.state == Node.State.ACTIVE else node.busy_slots
-            for node in self.alive
+            node.busy_slots if node.state == Node.State.DRAINING else node.slots
+            for node in (*self.alive, *self.sleeping)
         )
 
 

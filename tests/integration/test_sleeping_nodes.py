@@ -81,6 +81,7 @@ def test_a_sleeping_node_is_healthy_everywhere(admin_client, admin_user, take_wa
         assert NO_NODE not in text, url
         assert OUT_OF_REACH not in text, url
     assert node.wakes_at.isoformat()[:19] in admin_client.get("/cron/nodes/").text
+    assert "distcron_slots 4" in metrics(admin_client)
     # The released Prometheus rules count this state as alive, and warn of an old heartbeat.
     assert 'distcron_nodes{state="waiting"} 1' in metrics(admin_client)
     assert "distcron_node_heartbeat_timestamp_seconds{" not in metrics(admin_client)

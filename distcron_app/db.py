@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextvars
 import functools
+import os
 import shlex
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
@@ -64,6 +65,12 @@ def atomic(
 ) -> transaction.Atomic:
     """Return an atomic block. As a decorator, it would choose its database at import."""
     return transaction.atomic(using or db_alias(), savepoint, durable)
+
+
+def database_name() -> str:
+    """Return what tells distcron's database from those of other projects on this host."""
+    name = str(connection.settings_dict["NAME"])
+    return os.path.realpath(name) if connection.vendor == "sqlite" else name
 
 
 def on_commit(

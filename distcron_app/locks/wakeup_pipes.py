@@ -17,7 +17,7 @@ import uuid
 from collections.abc import Callable, Iterator
 
 from distcron_app.conf.config import get_valid_config
-from distcron_app.db import connection
+from distcron_app.db import database_name
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.lock_directory import prepare_directory
 from distcron_app.platforms import IS_POSIX
@@ -103,10 +103,7 @@ class PipeListener:
 
 def _directory() -> str:
     """Return a directory per database, because projects share the default lock directory."""
-    name = str(connection.settings_dict["NAME"])
-    if connection.vendor == "sqlite":
-        name = os.path.realpath(name)
-    digest = hashlib.sha256(os.fsencode(name)).hexdigest()[:16]
+    digest = hashlib.sha256(os.fsencode(database_name())).hexdigest()[:16]
     return os.path.join(get_valid_config().lock_path, f"wakeup-{digest}")
 
 

@@ -13,9 +13,13 @@ from django.core.management.sql import emit_post_migrate_signal
 from distcron_app import schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
+from distcron_app.db import connection
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.wakeup_pipes import PipeListener
+from distcron_app.management.parent.alert_sender import plan_alarm
+from distcron_app.management.parent.log import ParentLog
 from distcron_app.models import Calendar, CalendarEntry, Node, Run, Schedule
+from distcron_app.platforms.origin import Invocation
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
@@ -25,7 +29,7 @@ pytestmark = pytest.mark.django_db
 HOUR = timedelta(hours=1)
 TOKEN = "a-token-for-prometheus"
 NO_NODE = "No scheduler is running."
-OUT_OF_REACH, DELAYED = "cannot be woken from here", "The run starts when it wakes:"
+OUT_OF_REACH, DELAYED = "cannot be woken from here", "the run starts when it wakes:"
 
 
 @pytest.fixture(autouse=True)
@@ -147,13 +151,27 @@ def test_a_new_node_replaces_only_the_sleeper_with_its_name_and_queues():
     assert list(Node.objects.alive()) == [kept]
 
 
+def test_copies_of_a_project_on_one_host_keep_their_node_alerts_apart(monkeypatch):
+    log = ParentLog(messages={}, as_json=False, node_name="web")
+    keys = set()
+    for name in ("production", "staging"):
+        with monkeypatch.context() as patch:
+            patch.setitem(connection.settings_dict, "NAME", name)
+            plan = plan_alarm(get_config(), Invocation(["python"], {}), log)
+        os.close(plan.state_file)
+        keys.add(plan.request["key"])
+    assert len(keys) == 2
+
+
 def test_a_run_that_cannot_wake_the_node_says_when_it_starts(admin_client):
     make_schedule("close")
     make_sleeper()
 
     assert DELAYED in ctl("run", "close").error
     assert DELAYED in admin_client.get(Run.objects.get().get_absolute_url()).text
-    assert OUT_OF_REACH in ctl("list").error
+    drain = ("drain", get_config().label, "--reason", "test", "--dry-run")
+    for command in (["list"], ["status"], ["nodes"], drain):
+        assert OUT_OF_REACH in ctl(*command).error, command
     assert OUT_OF_REACH in admin_client.get("/admin/distcron/schedule/").text
     assert "nodes.wakeup" in ctl("doctor", "--json").out
 

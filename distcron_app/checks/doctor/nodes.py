@@ -150,8 +150,9 @@ def _out_of_reach(config: Config) -> Finding:
         text=_("the sleeping node cannot be woken through %s") % config.lock_path,
         consequence=_("Changes and manual runs from here wait for up to an hour."),
         fix=_(
-            "Use the node's host and user, or set DISTCRON['LOCK_DIRECTORY'] to a directory that "
-            "both share. On several hosts, do not use --sleep."
+            "Check that its command is still running. Use the node's host and user, or set "
+            "DISTCRON['LOCK_DIRECTORY'] to a directory that both share. On several hosts, do not "
+            "use --sleep."
         ),
     )
 

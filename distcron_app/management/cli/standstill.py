@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 from django.conf import settings
 from django.utils.translation import gettext as _
 
 from distcron_app.management.cli import times
 from distcron_app.management.cli.console import Console
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.nodes import Membership, read_membership
 
 
 def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> None:
@@ -21,8 +19,7 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
             f"{headline} “{members.maintenance.reason}” · {members.maintenance.by}", "yellow"
         )
     elif members.asleep_until:
-        if members.is_out_of_reach:
-            _warn_of_sleep(console, members.asleep_until, has_queued_run=has_queued_run)
+        warn_of_sleep(console, members, has_queued_run=has_queued_run)
     elif has_queued_run and members.waiting and not members.alive:
         console.info(_("The run starts at the next trigger."))
     if members.has_scheduler:
@@ -44,12 +41,20 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
     console.info(" ".join(parts), "yellow")
 
 
-def _warn_of_sleep(console: Console, until: datetime, *, has_queued_run: bool) -> None:
+def warn_of_sleep(console: Console, members: Membership, *, has_queued_run: bool = False) -> None:
+    """Write a line to stderr if the node is asleep, and this process cannot wake it."""
+    until = members.asleep_until
+    if until is None or not members.is_out_of_reach:
+        return
     if has_queued_run:
-        message = _("The node is asleep and could not be woken. The run starts when it wakes:")
+        message = _(
+            "The node is asleep and could not be woken. If its command is still running, the run "
+            "starts when it wakes:"
+        )
     else:
         message = _(
-            "The node is asleep and cannot be woken from here. Changes take effect when it wakes:"
+            "The node is asleep and cannot be woken from here. If its command is still running, "
+            "changes take effect when it wakes:"
         )
     at = times.format_datetime(until, console.options.zone or settings.TIME_ZONE)
     console.info(f"{message} {at}", "yellow")

@@ -23,6 +23,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Channel, Config
 from distcron_app.conf.config import get_valid_config
+from distcron_app.db import database_name
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
 from distcron_app.jobs.secrets.masking import find_secrets, mask
@@ -50,7 +51,8 @@ _NOT_SECRET = {"AUTH_USER_MODEL": False, "PWD": False}
 
 def plan_alarm(config: Config, node: Invocation, log: ParentLog) -> AlarmPlan:
     """Collect what the sender needs, while the project is loaded."""
-    identity = repr((config.namespace, config.environment, log.node_name, settings.SETTINGS_MODULE))
+    project = (config.namespace, config.environment, settings.SETTINGS_MODULE, database_name())
+    identity = repr((*project, log.node_name))
     name = f"distcron-node-{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
     own = _project_settings()
     request = {

@@ -22,9 +22,11 @@ from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, enum, record
+from distcron_app.queries.nodes import read_membership
 
 HELP = gettext_lazy("Let a node finish its active runs and stop.")
 EXAMPLES = (
@@ -72,6 +74,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         node.busy_slots,
     )
     question %= {"node": node.name, "count": node.busy_slots}
+    if node.wakes_at:
+        warn_of_sleep(console, read_membership())
     console.confirm(question, _("Not confirmed. Add --yes."), confirmed=options["yes"] or dry_run)
     with rollback_if_dry_run(console, dry_run):
         result = actions.DRAIN_NODE.perform(

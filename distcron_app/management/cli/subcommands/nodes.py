@@ -17,6 +17,7 @@ from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, Exit
+from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
@@ -78,6 +79,8 @@ def _show(console: Console, options: dict[str, Any]) -> None:
         )
         for text in filter(None, (version_warning(versions), warning)):
             console.info(_("warning: %s") % text, "yellow")
+    if any(node.wakes_at for node in alive):
+        warn_of_sleep(console, read_membership())
     if all(node.is_celery for node in alive):
         if not read_membership().waiting:
             raise Exit(FAILED, _("no node is alive. Start one: python manage.py runscheduler"))

@@ -24,6 +24,7 @@ from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
+from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
 from distcron_app.queries.health import (
@@ -137,6 +138,8 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
     else:
         columns = [Column(title=""), Column(title=""), Column(title="", flexible=True)]
         console.table(columns, _rows(status), has_header=False)
+    if status.nodes.get("sleeping"):
+        warn_of_sleep(console, read_membership())
     health = status.scheduler_health if scheduler_only else status.health
     if not health.is_healthy:
         code = DEPENDENCY_DOWN if health.checks["locks_unavailable"] else FAILED

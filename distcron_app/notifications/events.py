@@ -14,12 +14,13 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from django.db.models import Exists, Max, Min, OuterRef, Q, QuerySet
+from django.db.models.lookups import GreaterThan
 
-from distcron_app.conf import NOBODY, Config
+from distcron_app.conf import NOBODY, Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
-from distcron_app.database.compiled import compiled
-from distcron_app.database.instants import DatabaseNow, SecondsBetween
+from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.instants import DatabaseNow, InstantField, SecondsBetween
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
@@ -102,6 +103,8 @@ def _own_recipients() -> QuerySet[Any]:
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
     """Return the unreported events after ``since``. Read-only."""
+    if not _leads(config, current_environment()).rows(since=since):
+        return []
     stored = _Search(Schedule.objects.here(), config, since, now)
     events = [*stored.run_events(), *stored.pauses()]
     deleted = DeletedSchedule.objects.here()
@@ -111,6 +114,47 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
         deleted = deleted.exclude(pk__in=list(restored.values_list("pk", flat=True)))
         events += _Search(deleted, config, since, now).run_events()
     return events
+
+
+@compiled
+def _leads(config: Config, environment: Environment) -> QuerySet[Any]:
+    """Return a row for each recent change that may be an event.
+
+    Building the queries of ``_Search`` takes tens of milliseconds, so it runs only if there is such
+    a row. A new kind of event needs its part here.
+    """
+    since: Any = Placeholder("since", InstantField())
+    stored = Schedule.objects.here(environment).order_by()
+    deleted = DeletedSchedule.objects.order_by()
+    alerted = Notification.objects.filter(ended_at=None).order_by()
+    finished = stored.filter(alert_after__gt=1, state=Schedule.State.EXHAUSTED)
+    punctual = stored.filter(_notifies_late(config))
+    ended = Run.objects.filter(finished_at__gte=since)
+    succeeded = ended.filter(state=Run.State.SUCCEEDED)
+    parts: list[QuerySet[Any]] = [
+        Run.objects.broken_since(since),
+        ended.filter(state=Run.State.SKIPPED, schedule__in=stored.values("pk")),
+        ended.filter(state__in=Run.ENDED_STATES, schedule__in=finished.values("pk")),
+        ended.filter(state__in=Run.ENDED_STATES, schedule__in=deleted.values("pk")),
+        succeeded.filter(schedule__in=alerted.values("schedule")),
+        succeeded.filter(_started_late(config), schedule__in=punctual.values("pk")),
+        stored.filter(state=Schedule.State.PAUSED, state_at__gte=since),
+    ]
+    first, *others = (part.order_by().values_list("pk") for part in parts)
+    return first.union(*others, all=True).order_by()
+
+
+def _notifies_late(config: Config) -> Q:
+    """Return the condition for the schedules that notify on skipped and late runs."""
+    is_enabled = Q(notify_on__contains=Event.LATE)
+    if Event.LATE in config.notify_on:
+        is_enabled |= Q(notify_on="")
+    return is_enabled
+
+
+def _started_late(config: Config) -> Q:
+    lag = SecondsBetween("due_at", "started_at")
+    return Q(GreaterThan(lag, config.allowed_delay_seconds()), attempt=1)
 
 
 class _Search:
@@ -385,19 +429,13 @@ class _Search:
 
     def _late_runs(self) -> RunQuerySet:
         """Return the skipped and late runs of the schedules that notify on them."""
-        is_enabled = Q(notify_on__contains=Event.LATE)
-        if Event.LATE in self._config.notify_on:
-            is_enabled |= Q(notify_on="")
+        is_enabled = _notifies_late(self._config)
         if not self._subscribed.filter(is_enabled).exists():
             return Run.objects.none()
         is_skipped = Q(state=Run.State.SKIPPED, reason__in=Run.LATE_REASONS)
-        is_late = Q(
-            state__in=(Run.State.SUCCEEDED, *Run.BROKEN_STATES),
-            attempt=1,
-            lag__gt=self._config.allowed_delay_seconds(),
-        )
-        runs = self._ended_runs(is_enabled).alias(lag=SecondsBetween("due_at", "started_at"))
-        return runs.filter(is_skipped | is_late)
+        has_run = Q(state__in=(Run.State.SUCCEEDED, *Run.BROKEN_STATES))
+        is_late = has_run & _started_late(self._config)
+        return self._ended_runs(is_enabled).filter(is_skipped | is_late)
 
     def _latest(
         self,

@@ -13,13 +13,13 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.conf import settings
-from django.db.models import OuterRef
+from django.db.models import OuterRef, QuerySet
 from django.utils import translation
 
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
-from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.db import atomic
 from distcron_app.models import (
     Incident,
@@ -37,11 +37,12 @@ from distcron_app.notifications.scanner import (
     alert_key,
     label_of,
     plan_delivery,
+    read_cursor,
     schedule_details,
     with_targets,
 )
 from distcron_app.queries.nodes import Membership, read_membership
-from distcron_app.queries.stalls import Cause, Stall, find_stalls
+from distcron_app.queries.stalls import Cause, Stall, find_stalls, may_have_stalls
 
 Event = Notification.Event
 
@@ -78,15 +79,19 @@ def check_incidents(config: Config) -> None:
 
     Several nodes may do this at once: only the one that advances ``checked_at`` writes.
     """
-    cursor = NotificationLook.objects.here().first()
+    cursor = read_cursor()
     if cursor is None or not is_check_due(config):
+        return
+    unchanged = NotificationLook.objects.filter(pk=cursor.pk, checked_at=cursor.checked_at)
+    now = database_now()
+    if not (_all_incidents().rows(1) or may_have_stalls(now, config)):
+        unchanged.update(checked_at=now)
         return
     members = read_membership()
     with translation.override(settings.LANGUAGE_CODE):
         changes = _compare(members, config)
     plan_delivery(changes.notifications, config, members.now)
     with atomic():
-        unchanged = NotificationLook.objects.filter(pk=cursor.pk, checked_at=cursor.checked_at)
         if unchanged.update(checked_at=members.now):
             _write(changes)
 
@@ -96,6 +101,8 @@ def _compare(members: Membership, config: Config) -> _Changes:
     incidents, taken = _read_incidents()
     stalled = {pk for pk, each in incidents.items() if each.alerted_at and not each.cleared_at}
     stalls = find_stalls(members, config, alerted=stalled)
+    if not (stalls or incidents):
+        return changes
     due: dict[int, BaseIncident] = {}
     alerted: dict[int, BaseIncident] = {}
     for pk, stall in stalls.items():
@@ -136,6 +143,13 @@ def _read_incidents() -> tuple[dict[int, BaseIncident], set[int]]:
         else:
             taken.add(each.schedule_id)
     return own, taken
+
+
+@compiled
+def _all_incidents() -> QuerySet[Any]:
+    first = Incident.objects.order_by().values_list("schedule")
+    parallel = ParallelIncident.objects.order_by().values_list("schedule")
+    return first.union(parallel, all=True).order_by()
 
 
 def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: datetime) -> bool:

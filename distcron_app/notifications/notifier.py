@@ -128,7 +128,7 @@ class Notifier:
             self._recheck_at = now + _RECIPIENT_CHECK_SECONDS
         if not (self._has_recipients or config.ping_url):
             self._connection.close()
-        elif now >= self._keep_at:
+        elif now >= self._keep_at and connection.vendor != "sqlite":
             # An idle timeout that spares the heartbeat's connection then spares this one.
             self._keep_at = now + config.heartbeat_seconds / 2
             self._keeping.start(config)

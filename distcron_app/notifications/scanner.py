@@ -23,7 +23,7 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import atomic
+from distcron_app.db import atomic, db_alias
 from distcron_app.models import (
     DeletedSchedule,
     Incident,
@@ -52,6 +52,7 @@ _MIN_REMEMBERED, _MAX_REMEMBERED = timedelta(days=1), timedelta(days=90)
 _BATCH = 500
 # A node that loses the cursor this often leaves its events to the next scan.
 _MAX_RACES = 5
+_CURSOR_COLUMNS = [field.attname for field in NotificationLook._meta.concrete_fields]
 
 
 @compiled
@@ -67,7 +68,8 @@ def scan_until_now(config: Config) -> None:
     now = database_now()
     for _race in range(_MAX_RACES):
         scan(config, interval=timedelta(0))
-        if NotificationLook.objects.here().filter(until__gte=now).exists():
+        cursor = read_cursor()
+        if cursor is not None and cursor.until >= now:
             return
 
 
@@ -87,20 +89,28 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
         # The environment may have used its other cursor in the meantime.
         until = _latest(NotificationLook.objects.own_or_shared()) or until
     events = find_events(config, until - NotificationLook.OVERLAP, now)
-    rows = _build_notifications(events, config, now) if events else []
+    if not events:
+        _advance(cursor, now)
+        return
+    rows = _build_notifications(events, config, now)
     with atomic():
-        unchanged = NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until)
-        if unchanged.update(until=now, environment=current_environment().stamp):
+        if _advance(cursor, now):
             _close_alerts(
                 {each.schedule_id: each.at for each in events if each.event == Event.RECOVERED}
             )
             storing.insert(rows)
 
 
+def _advance(cursor: NotificationLook, now: datetime) -> bool:
+    """Move the cursor. Return False if another node has moved it since it was read."""
+    unchanged = NotificationLook.objects.filter(pk=cursor.pk, until=cursor.until)
+    return bool(unchanged.update(until=now, environment=current_environment().stamp))
+
+
 def open_cursor() -> NotificationLook:
     """Return this environment's cursor. If alerts were off, they apply from now on."""
     cursors = NotificationLook.objects
-    cursor = cursors.here().first()
+    cursor = read_cursor()
     if cursor is None:
         # It continues where it was on the shared cursor, unless that has long been left behind.
         latest = _latest(cursors.all()) or database_now() - _SCAN_INTERVAL
@@ -110,6 +120,18 @@ def open_cursor() -> NotificationLook:
         cursor.until = database_now() - _SCAN_INTERVAL
         cursors.filter(pk=cursor.pk, until=NotificationLook.OFF).update(until=cursor.until)
     return cursor
+
+
+def read_cursor() -> NotificationLook | None:
+    """Return this environment's cursor, if it has one."""
+    for row in _own_cursor(current_environment()).rows():
+        return NotificationLook.from_db(db_alias(), _CURSOR_COLUMNS, row)
+    return None
+
+
+@compiled
+def _own_cursor(environment: Environment) -> QuerySet[Any]:
+    return NotificationLook.objects.here(environment).values_list(*_CURSOR_COLUMNS)
 
 
 def _latest(cursors: Any) -> datetime | None:
@@ -239,6 +261,8 @@ def label_of(row: Any) -> str:
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:
     """Set when each unsaved notification is due, and that this environment sends it."""
+    if not rows:
+        return
     environment = current_environment().stamp
     send_times = _next_send_times({row.recipient for row in rows}, config, now)
     for row in rows:

@@ -7,17 +7,19 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, F, OuterRef, Q, Value
+from django.db.models import BigIntegerField, F, OuterRef, Q, QuerySet, Value
 from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.conf import Config, get_config
+from distcron_app.conf import Config, Environment, current_environment, get_config
+from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.instants import InstantField
 from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.attempts.execution import timeout_at
-from distcron_app.models import Incident, Run, Schedule
+from distcron_app.models import Incident, Node, Run, Schedule, served_queues
 from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.reasons import translate_reason
@@ -138,8 +140,10 @@ def find_stalls(
     not alert again and again.
     """
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    served = members.served
-    rows = list(_candidates(served, now, config))
+    candidates = _candidates(members.served, config, current_environment())
+    rows = candidates.rows(**_limits(now, config))
+    if not rows:
+        return {}
     in_turn = awaiting_turn(
         [pk for cause, pk, _run in rows if cause == Cause.UNCLAIMED],
         [run_id for cause, _pk, run_id in rows if cause == Cause.NOT_STARTED],
@@ -165,6 +169,23 @@ def find_stalls(
     _add_running_runs(stalls)
     _add_celery_queues(stalls)
     return stalls
+
+
+def may_have_stalls(now: datetime, config: Config) -> bool:
+    """Return False only if ``find_stalls()`` would find nothing. It needs no ``Membership``."""
+    # Nodes that wait for a trigger are left out, which can only add suspects.
+    nodes = [Node(state=Node.State.ACTIVE, queues=queues) for (queues,) in _served_queues().rows()]
+    if not nodes:
+        return True
+    candidates = _candidates(served_queues(nodes), config, current_environment())
+    with without_jit():
+        return bool(candidates.rows(**_limits(now, config)))
+
+
+@compiled
+def _served_queues() -> QuerySet[Any]:
+    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
+    return active.order_by().values_list("queues")
 
 
 def find_blocked(members: Membership) -> dict[int, Stall]:
@@ -203,14 +224,29 @@ def _add_celery_queues(stalls: dict[int, Stall]) -> None:
                 stalls[pk] = stalls[pk]._replace(celery_queue=queue)
 
 
-def _candidates(served: frozenset[str] | None, now: datetime, config: Config) -> Any:
-    """Return rows of (cause, schedule id, run id or 0)."""
-    # Plain values, so that the planner can estimate how few rows they select.
-    late = now - timedelta(seconds=config.allowed_delay_seconds())
+def _limits(now: datetime, config: Config) -> dict[str, Any]:
+    """Return the parameters of ``_candidates()``.
+
+    They are plain values, so that the planner can estimate how few rows they select.
+    """
     claimed_seconds = _CLAIMED_GRACE_PERIODS * config.misfire_grace_seconds
-    very_late = now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds))
-    ahead = now + CLOCK_TOLERANCE
-    here = Schedule.objects.here()
+    return {
+        "late": now - timedelta(seconds=config.allowed_delay_seconds()),
+        "very_late": now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds)),
+        "ahead": now + CLOCK_TOLERANCE,
+        # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
+        "locked_out": now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS)),
+    }
+
+
+@compiled
+def _candidates(served: frozenset[str] | None, config: Config, environment: Environment) -> Any:
+    """Return rows of (cause, schedule id, run id or 0)."""
+    late = Placeholder("late", InstantField())
+    very_late = Placeholder("very_late", InstantField())
+    ahead = Placeholder("ahead", InstantField())
+    locked_out = Placeholder("locked_out", InstantField())
+    here = Schedule.objects.here(environment)
     active = here.filter(state=Schedule.State.ACTIVE)
     runs = Run.objects.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
@@ -221,8 +257,6 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     # Only these can be held up; reading the history of every schedule would be slow.
     busy = Run.objects.active().monitored()
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
-    # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
-    locked_out = now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS))
     strict = active.filter(lock_level__in=config.strict_levels, next_run_at__lt=locked_out)
     strict_runs = (
         Run.objects.here()
@@ -262,7 +296,7 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
     return queryset.order_by().annotate(**columns).values_list(*columns)
 
 
-def _unclaimed(runs: Any, late: datetime) -> Any:
+def _unclaimed(runs: Any, late: Placeholder) -> Any:
     """Return queued runs that are overdue although no other run is in their way."""
     # A run that waited for its predecessor or in a pause gets the grace period from its end.
     overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()

@@ -254,6 +254,8 @@ class Sweeper:
         failing = {row[0]: row[1:] for row in found.rows()} if found.exists() else {}
         checked = self._checked_failures = dict(failing.items() & self._checked_failures.items())
         unchecked = first_unlocked_of(Schedule, failing.keys() - checked.keys(), BATCH)
+        if not unchecked:
+            return ()
         rows = list(Schedule.objects.filter(pk__in=unchecked).order_by("pk"))
         paused: list[str] = []
         for schedule in slices.take(rows):

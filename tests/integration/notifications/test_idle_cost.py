@@ -1,0 +1,159 @@
+"""Scans and stall checks are cheap while nothing happens, and still miss nothing."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+
+from distcron_app import schedules
+from distcron_app.conf import get_config
+from distcron_app.database.instants import database_now
+from distcron_app.models import Incident, Node, Notification, NotificationLook, Schedule
+from distcron_app.notifications.incidents import check_incidents
+from distcron_app.notifications.scanner import scan
+from tests.cost import at_most_calls
+from tests.factories import make_node, make_run, make_schedule
+from tests.integration.notifications.incidents import HOUR, MINUTE, invalid, repair, update
+from tests.integration.notifications.scans import ended
+
+pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+
+NOW = timedelta(0)
+
+
+@pytest.fixture
+def schedule(settings, frozen_clock):
+    """Return a schedule that is not due, after a first scan and check by a live node."""
+    settings.DISTCRON = {**settings.DISTCRON, "NOTIFY": ["ops@example.com"]}
+    make_node(expires_at=database_now() + HOUR)
+    schedule = make_schedule("report", notify_on="failed lost late paused recovered")
+    repair(schedule)
+    look()
+    return schedule
+
+
+@pytest.fixture
+def after(frozen_clock):
+    """Return a function that waits, looks once, and returns the kinds of all notifications."""
+
+    def wait(seconds):
+        frozen_clock.advance(seconds)
+        look()
+        return [row.kind for row in Notification.objects.order_by("pk")]
+
+    return wait
+
+
+def look():
+    scan(get_config())
+    check_incidents(get_config())
+
+
+@pytest.mark.parametrize("has_succeeded", [False, True])
+def test_a_quiet_look_builds_no_search(schedule, frozen_clock, has_succeeded):
+    frozen_clock.advance(10)
+    if has_succeeded:
+        ended(schedule, "succeeded")
+    with CaptureQueriesContext(connection) as statements, at_most_calls(10_000):
+        look()
+    on_tables = [each["sql"].split()[0] for each in statements if "distcron_" in each["sql"]]
+    assert (len(on_tables), on_tables.count("UPDATE")) == (9, 2)
+
+
+def test_a_quiet_look_advances_the_cursor(schedule, after):
+    # Pruning, other environments and older nodes read its age.
+    after(10)
+    cursor = NotificationLook.objects.get()
+    assert (cursor.until, cursor.checked_at) == (database_now(), database_now())
+
+
+def start_late(schedule):
+    ended(schedule, "succeeded", NOW, due_at=database_now() - HOUR)
+
+
+def pause_automatically(schedule):
+    values = {"state_by": Schedule.SCHEDULER_ACTOR, "state_at": database_now()}
+    update(schedule, state="paused", next_run_at=None, auto_pause_after=1, **values)
+
+
+def finish_before_the_failure_limit(schedule):
+    ended(schedule, "failed", HOUR)
+    ended(schedule, "cancelled", NOW)
+    update(schedule, alert_after=2, state="exhausted", next_run_at=None)
+
+
+def start_late_and_be_deleted(schedule):
+    start_late(schedule)
+    schedules.delete("report", reason="Test")
+
+
+@pytest.mark.parametrize(
+    ("happen", "kind"),
+    [
+        (lambda schedule: ended(schedule, "failed", NOW), "failed"),
+        (lambda schedule: ended(schedule, "lost", NOW), "lost"),
+        (lambda schedule: ended(schedule, "skipped", NOW, reason="misfire"), "late"),
+        (start_late, "late"),
+        (start_late_and_be_deleted, "late"),
+        (pause_automatically, "paused"),
+        (finish_before_the_failure_limit, "failed"),
+    ],
+)
+def test_an_event_that_another_process_stores_is_found_by_the_next_scan(
+    schedule, after, happen, kind
+):
+    assert after(10) == []
+    happen(schedule)
+    assert after(4) == [kind]
+
+
+def test_a_recovery_after_a_quiet_time_is_found_by_the_next_scan(schedule, after):
+    update(schedule, notify_on="")
+    ended(schedule, "failed", NOW)
+    assert after(4) == after(120) == after(120) == ["failed"]
+    ended(schedule, "succeeded", NOW)
+    assert after(4) == ["failed", "recovered"]
+
+
+def be_overdue(schedule):
+    update(schedule, next_run_at=database_now() - HOUR)
+
+
+def wait_for_a_claim(schedule):
+    update(schedule, state_at=database_now() - HOUR)
+    make_run(schedule=schedule, state="queued", due_at=database_now() - HOUR)
+
+
+def lose_the_queue(schedule):
+    Node.objects.update(queues=["other"])
+
+
+def have_only_a_draining_node_for_the_queue(schedule):
+    Node.objects.update(state="draining")
+    make_node(queues=["other"], expires_at=database_now() + HOUR)
+
+
+@pytest.mark.parametrize(
+    "happen",
+    [
+        invalid,
+        be_overdue,
+        wait_for_a_claim,
+        lose_the_queue,
+        have_only_a_draining_node_for_the_queue,
+    ],
+)
+def test_a_stall_is_noted_by_the_next_check(schedule, after, happen):
+    after(10)
+    happen(schedule)
+    after(10)
+    assert Incident.objects.get().opened_at == database_now()
+
+
+def test_a_stall_that_time_alone_causes_is_reported_and_resolved_on_time(schedule, after):
+    update(schedule, next_run_at=database_now() + MINUTE)
+    assert after(60 + get_config().misfire_grace_seconds - 5) == []
+    assert (after(10), after(10)) == ([], ["overdue"])
+    repair(schedule)
+    assert after(10) == ["overdue", "recovered"]

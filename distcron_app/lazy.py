@@ -20,8 +20,14 @@ from typing import Any
 # because Python resolves a deadlock among its own locks, but not one that includes ``_first_use``.
 _WAIT_SECONDS = 5.0
 # Nodes and their workers use these only through imports at the top of a module.
-_NOT_FOR_NODES = tuple(
-    f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")
+_NOT_FOR_NODES = (
+    *(f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")),
+    "wcwidth.",
+)
+# These import redis-py, which takes a tenth of a node's start.
+_FOR_REDIS = (
+    *(f"distcron_app.locks.{name}." for name in ("cluster", "redis", "redlock")),
+    *("django_redis.", "redis."),
 )
 # Jobs reach this one through ``schedules``. It imports the rest of what that needs.
 _FOR_JOBS = "distcron_app.transfer.upserts"
@@ -106,17 +112,18 @@ def exports(package_name: str, names: Mapping[str, Iterable[str]]) -> None:
     namespace.update(__getattr__=get_attribute, __dir__=lambda: sorted({*namespace, *sources}))
 
 
-def preload(**_signal_arguments: object) -> None:
+def preload(*, uses_redis: bool = True, **_signal_arguments: object) -> None:
     """Import everything deferred that a node or a job can use.
 
     Workers then share it, and a deploy that replaces the package cannot mix two releases in one
     process.
     """
+    skipped = _NOT_FOR_NODES if uses_redis else _NOT_FOR_NODES + _FOR_REDIS
     seen: set[str] = set()
     while pending := sorted(_declared - seen):
         seen.update(pending)
         for name in pending:
-            if name == _FOR_JOBS or not f"{name}.".startswith(_NOT_FOR_NODES):
+            if name == _FOR_JOBS or not f"{name}.".startswith(skipped):
                 _import(name)
 
 

@@ -20,6 +20,10 @@ EVENTS = ("failed", "lost", "late", "paused", "recovered")
 # Special recipient that disables notifications.
 NOBODY = "nobody"
 _CHANNEL_NAME = re.compile(r"[a-z][a-z0-9_-]{0,49}")
+# A subset of what Django accepts. Its own patterns would add 50 ms to the start of every process.
+_PLAIN_ADDRESS = re.compile(
+    r"(?=.{,254}$)[\w+-]+(\.[\w+-]+)*@([a-z0-9]([a-z0-9-]{,61}[a-z0-9])?\.)+[a-z]{2,63}", re.ASCII
+)
 _WEBHOOK_KEYS = ("webhook", "format", "secret", "routing_key", "chat_id")
 _WEBHOOK_FORMATS = ("facts", "chat", "discord", "pagerduty", "teams", "telegram")
 
@@ -137,6 +141,8 @@ def _clean_addresses(key: str, value: Any) -> tuple[str, ...]:
 
 
 def is_email_address(text: str) -> bool:
+    if _PLAIN_ADDRESS.fullmatch(text):
+        return True
     try:
         validate_email(text)
     except ValidationError:

@@ -186,6 +186,11 @@ class Config:
         return levels | dict(self.lock_levels)
 
     @property
+    def uses_redis(self) -> bool:
+        """Return whether a lock level uses Redis."""
+        return any("redis" in parts or "redlock" in parts for parts in self.levels.values())
+
+    @property
     def strict_levels(self) -> list[str]:
         """Return the levels at which nothing starts without its lock."""
         return [name for name, parts in self.levels.items() if not STRICT_PARTS.isdisjoint(parts)]

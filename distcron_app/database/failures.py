@@ -7,10 +7,15 @@ their messages.
 
 from __future__ import annotations
 
+import pkgutil
 import sqlite3
+from pathlib import Path
 
+from django.apps import apps
+from django.conf import settings
 from django.db import Error, InterfaceError, OperationalError, connections
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
 from django.utils.translation import gettext as _
 
 from distcron_app.db import database_option, db_alias
@@ -119,9 +124,22 @@ def is_missing_migration(error: BaseException) -> bool:
 
 def unapplied_migrations() -> list[str]:
     """Return the names of the migrations that the app still needs."""
+    if _has_newest_migration():
+        return []
     executor = MigrationExecutor(connections[db_alias()])
     plan = executor.migration_plan(executor.loader.graph.leaf_nodes("distcron"))
     return [migration.name for migration, _backwards in plan]
+
+
+def _has_newest_migration() -> bool:
+    """Look it up by name, because a plan imports the migrations of all the project's apps."""
+    recorder = MigrationRecorder(connections[db_alias()])
+    if "distcron" in settings.MIGRATION_MODULES or not recorder.has_table():
+        return False
+    directory = Path(apps.get_app_config("distcron").path, "migrations")
+    names = [module.name for module in pkgutil.iter_modules([str(directory)])]
+    newest = max((name for name in names if name[0].isdigit()), default="")
+    return recorder.migration_qs.filter(app="distcron", name=newest).exists()
 
 
 def describe_failure(error: BaseException) -> str:

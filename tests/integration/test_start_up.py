@@ -181,3 +181,14 @@ def test_preload_imports_what_jobs_use_but_no_pages(tmp_path: Path) -> None:
     assert modules >= {"croniter", "redis"}
     assert own(modules) >= {"lifecycle.pauses", "locks.redlock", "operations.runs", "parsing"}
     assert own(modules) & {*ADMIN_PAGES, "views.page"} == set()
+
+
+def test_a_node_without_redis_imports_only_what_it_needs(tmp_path: Path) -> None:
+    no_redis = "from django.conf import settings\nsettings.DISTCRON = {}\n"
+    imported(no_redis + command("migrate"), tmp_path)
+    modules = imported(no_redis + command("runscheduler", "--once", "--fresh"), tmp_path)
+    assert "scheduler.once" in own(modules)
+    assert modules & {"django_redis", "redis", "wcwidth"} == set()
+    assert "checks.doctor.runner" not in own(modules)
+    # A large project has hundreds.
+    assert "django.contrib.auth.migrations" not in modules

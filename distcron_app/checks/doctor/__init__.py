@@ -6,6 +6,9 @@ turn it into findings. The only write is a test lock with a TTL of one second in
 Finding codes are a stable, documented interface.
 """
 
+from typing import TYPE_CHECKING
+
+from distcron_app import lazy
 from distcron_app.checks.doctor.finding import (
     AREAS,
     OK,
@@ -15,8 +18,10 @@ from distcron_app.checks.doctor.finding import (
     merge_passed,
     serialize_finding,
 )
-from distcron_app.checks.doctor.runner import diagnose
-from distcron_app.checks.doctor.system_checks import run_deployment_checks
+
+if TYPE_CHECKING:
+    from distcron_app.checks.doctor.runner import diagnose
+    from distcron_app.checks.doctor.system_checks import run_deployment_checks
 
 __all__ = [
     "AREAS",
@@ -29,3 +34,6 @@ __all__ = [
     "run_deployment_checks",
     "serialize_finding",
 ]
+
+# A node's banner uses only two of the checks.
+lazy.exports(__name__, {"runner": ["diagnose"], "system_checks": ["run_deployment_checks"]})

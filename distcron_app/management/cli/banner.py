@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from django.conf import settings
 from django.core.management.base import CommandError
 from django.db import DatabaseError, InterfaceError
-from django.db.migrations.executor import MigrationExecutor
 from django.utils import formats
 from django.utils.translation import gettext as _
 
@@ -17,7 +16,7 @@ from distcron_app.checks.doctor.environments import check_environment
 from distcron_app.checks.doctor.finding import OK
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.database.failures import describe_failure
+from distcron_app.database.failures import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
@@ -47,10 +46,8 @@ def print_banner(
     try:
         before = clock.monotonic()
         connection.ensure_connection()
-        executor = MigrationExecutor(connection)
         connect_ms = (clock.monotonic() - before) * 1000
-        targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == "distcron"]
-        if executor.migration_plan(targets):
+        if unapplied_migrations():
             raise CommandError(
                 _("distcron has unapplied migrations. Run: python manage.py migrate")
                 + database_option(),

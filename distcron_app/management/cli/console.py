@@ -9,11 +9,12 @@ import os
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
+from distcron_app.lazy import deferred
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.width import (
     display_width,
@@ -23,7 +24,11 @@ from distcron_app.management.cli.width import (
     truncate,
     wrap,
 )
-from distcron_app.queries.serializers import json_document
+
+if TYPE_CHECKING:
+    from distcron_app.queries import serializers
+else:
+    serializers = deferred("distcron_app.queries.serializers")
 
 _COLOURS = {"green": "32", "red": "31", "yellow": "33", "cyan": "36", "grey": "90", "bold": "1"}
 _GAP = "  "
@@ -133,7 +138,7 @@ class Console:
 
         If the payload is a single list, ``--jsonl`` writes one line per item.
         """
-        envelope = json_document(verb)
+        envelope = serializers.json_document(verb)
         if not self.options.is_jsonl:
             self._write_json(envelope | data, indent=2)
             return

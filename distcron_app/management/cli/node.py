@@ -85,7 +85,7 @@ def run(
         max_memory_mb=config.worker_max_memory_mb,
         relays_log=relay is not None,
     )
-    preload()
+    preload(uses_redis=config.uses_redis)
     follow_rotations()
     # Before the node opens connections or starts threads, which would prevent forking.
     close_backends()
@@ -188,7 +188,6 @@ def _tune_gc() -> None:
     A batch creates tens of thousands of objects that reference counting frees, and each full
     collection would take as long as the batch.
     """
-    gc.collect()
     gc.freeze()
     gc.set_threshold(200_000, 20, 20)
 

@@ -7,10 +7,15 @@ not misalign columns.
 from __future__ import annotations
 
 import unicodedata
-
-from wcwidth import wcswidth
+from typing import TYPE_CHECKING
 
 from distcron_app.formatting import split_command
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    import wcwidth
+else:
+    wcwidth = deferred("wcwidth")
 
 # Fallbacks for streams that cannot encode the symbols used in messages.
 _ASCII = str.maketrans(
@@ -47,9 +52,9 @@ def display_width(text: str) -> int:
     >>> display_width("naïve"), display_width("日本"), display_width("e\\u0301")
     (5, 4, 1)
     """
-    width: int = wcswidth(text)
+    width: int = wcwidth.wcswidth(text)
     # Control characters have no width of their own, and are printed as escapes.
-    return width if width >= 0 else wcswidth(printable(text))
+    return width if width >= 0 else wcwidth.wcswidth(printable(text))
 
 
 def truncate(text: str, width: int, ellipsis: str = "…") -> str:

@@ -11,6 +11,7 @@ import sys
 import django
 from django.conf import settings
 
+from distcron_app.conf.config import get_valid_config
 from distcron_app.lazy import preload
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
@@ -54,7 +55,7 @@ def run_if_worker() -> None:
         # The system checks of a command import it, and with it views and signal receivers.
         importlib.import_module(urlconf)
     if not options.is_fresh:
-        preload()
+        preload(uses_redis=get_valid_config().uses_redis)
     run_worker(kind, link, options)
     raise SystemExit
 

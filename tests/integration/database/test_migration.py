@@ -7,9 +7,11 @@ import pytest
 from django.apps import apps
 from django.db import DatabaseError, connection, migrations, models, transaction
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 
 from distcron_app.database import migration as yielding
+from distcron_app.database.failures import unapplied_migrations
 from distcron_app.models import Run
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import started_run
@@ -147,3 +149,14 @@ def test_sqlmigrate_shows_the_usual_statements(backwards):
 
     assert collect(trial(COLUMNS[1:2])) == collect(trial(COLUMNS[1:2], migrations.Migration))
     assert indexed_tables() == []
+
+
+def test_the_newest_migration_is_reported_until_it_is_recorded():
+    ((_app, newest),) = MigrationExecutor(connection).loader.graph.leaf_nodes("distcron")
+    recorder = MigrationRecorder(connection)
+    assert unapplied_migrations() == []
+    recorder.record_unapplied("distcron", newest)
+    try:
+        assert unapplied_migrations() == [newest]
+    finally:
+        recorder.record_applied("distcron", newest)

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from django.core.exceptions import ValidationError
+from django.core.validators import validate_email
 
 from distcron_app import conf
 from distcron_app.checks import settings as checks
 from distcron_app.conf import Channel, Config
+from distcron_app.conf.channels import is_email_address
 from distcron_app.conf.recipients import events_problem, recipients_problem, resolve_recipients
 from distcron_app.jobs.definitions import cron
 from distcron_app.models import Notification, Schedule
@@ -123,3 +126,20 @@ def test_missing_site_url_and_sender_give_warnings(settings: Any) -> None:
     settings.DEFAULT_FROM_EMAIL = "cron@example.com"
     assert checks.check_notifications(None) == []
     assert conf.get_config().site_url == "https://cron.example.com"
+
+
+def test_an_address_is_valid_exactly_if_django_accepts_it():
+    users = ["ops", "a.b+c_d-e", "a..b", ".a", "a.", "", "a b", "é", "o'neil", "a" * 320]
+    domains = [
+        *("example.com", "a-b.c.example", "EXAMPLE.com", "localhost", "example", "bücher.de"),
+        *("-a.com", "a-.com", "a..com", "a.c", "a_b.com", "a.com.", "a.com\n", "[127.0.0.1]"),
+        *(f"{'a' * 63}.com", f"{'a' * 64}.com", f"a.{'b' * 63}", f"a.{'b' * 64}"),
+    ]
+    for user in users:
+        for domain in domains:
+            address, is_valid = f"{user}@{domain}", True
+            try:
+                validate_email(address)
+            except ValidationError:
+                is_valid = False
+            assert is_email_address(address) == is_valid, address

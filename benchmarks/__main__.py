@@ -29,7 +29,7 @@ BENCHMARKS: Mapping[str, int] = {
     "databases": 3,
     "soak": 33,
     "idle": 8,
-    "footprint": 12,
+    "footprint": 8,
     "many_schedules": 8,
     "lag": 4,
     "locks": 3,

@@ -1,122 +1,149 @@
 """Benchmark what distcron and its peers cost the project that installs them.
 
-    python -m benchmarks.footprint [--quick] [--rounds 7] [--settle 25] [--seconds 40]
+    python -m benchmarks.footprint [--quick] [--rounds 5] [--settle 25] [--seconds 60]
 
 Prints one JSON line. The systems take turns to start a web process of ``benchmarks.host`` and to
 migrate an empty database. Then each runs its scheduler, with two worker processes and nothing due.
-The last part compares them with a fresh node; see ``small_site``.
+Meanwhile, ``small_site`` compares them with a fresh node. The last part, ``waiting``, compares
+them with a sleeping node and APScheduler, and measures the idle CPU time for ``--seconds``.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import resource
+import contextlib
+import itertools
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
-from benchmarks import small_site
+from benchmarks import small_site, waiting
 from benchmarks.figures import Target, machine, ratio_target, ratios, summary, target
+from benchmarks.host.systems import BEAT, DJANGO_Q, FRESH, MANAGE, NODE, System, host_project
 from benchmarks.nodes import memory_mb
 from benchmarks.peers.running import Peer
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import PostgresServer, RedisServer, server_versions
-from benchmarks.table import FOOTPRINT_ROWS
+from benchmarks.table import FOOTPRINT_ROWS, WAITING_COLUMNS
+from benchmarks.waiting import Rounds
 
 BASELINE = "Django alone"
-_MANAGE = ["-m", "django"]
-_CELERY = ["-m", "celery", "--app", "benchmarks.host.celery_app"]
 _TRANSACTIONS = "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = %s"
 
-# The values of each round, by measurement and then by system.
-Rounds = Mapping[str, Mapping[str, Sequence[float]]]
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class System:
-    """A scheduler's Django app, and the Python arguments that start each of its processes."""
-
-    app: str
-    programs: Sequence[list[str]] = ()
-
-
-SYSTEMS = {
-    BASELINE: System(""),
-    "distcron": System("distcron_app", [[*_MANAGE, "runscheduler", "--processes", "2"]]),
-    "django-celery-beat": System(
-        "django_celery_beat",
-        [[*_CELERY, "beat", "--pidfile", ""], [*_CELERY, "worker", "--concurrency", "2"]],
-    ),
-    "django-q2": System("django_q", [[*_MANAGE, "qcluster"]]),
-}
-FRESH = System("distcron_app", [[*_MANAGE, "runscheduler", "--fresh"]])
+_SCHEDULERS = {"distcron": NODE, "django-celery-beat": BEAT, "django-q2": DJANGO_Q}
+SYSTEMS = {BASELINE: System(""), **_SCHEDULERS}
 # Whether each project is large, and the most memory of a fresh node, in web processes.
 _PROJECTS = {"Small project": (False, 2.2), "100 MB project that cannot fork": (True, 1.5)}
+
+_Values = dict[str, dict[str, list[float]]]
+
+
+class Sites:
+    """Creates projects that run side by side, each with its own database and Redis."""
+
+    def __init__(self, server: PostgresServer, stack: contextlib.ExitStack) -> None:
+        self._server = server
+        self._stack = stack
+        self._numbers = itertools.count()
+        self._databases: dict[Peer, str] = {}
+
+    def create(self, system: System, *, is_large: bool = False) -> Peer:
+        """Return a project with a copy of the database that ``measure_starts()`` has migrated."""
+        name = f"site_{next(self._numbers)}"
+        self._server.copy_database(_template(system), name)
+        cache = self._stack.enter_context(RedisServer())
+        project = host_project(system, self._server.url_of(name), cache.url, is_large=is_large)
+        self._databases[project] = name
+        return project
+
+    def transactions(self, project: Peer) -> int:
+        """Return the number of the project's transactions so far."""
+        # From another database, so that this query is not counted.
+        with self._server.connect("postgres") as connection:
+            (row,) = connection.execute(_TRANSACTIONS, [self._databases[project]])
+        return int(row[0])
 
 
 def main() -> None:
     options = read_options(
         __doc__,
-        {"rounds": 7, "settle": 25, "seconds": 40},
-        {"rounds": 1, "settle": 8, "seconds": 5},
+        {"rounds": 5, "settle": 25, "seconds": 60},
+        {"rounds": 1, "settle": 15, "seconds": 10},
     )
-    environment = machine("celery", "django-celery-beat", "django-q2", **server_versions())
-    rounds: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-
-    def record(name: str, values: Mapping[str, float]) -> None:
-        for key, value in values.items():
-            rounds[key][name].append(value)
-
-    with RedisServer() as cache, PostgresServer() as server:
-        projects = {name: host_project(each, server, cache) for name, each in SYSTEMS.items()}
-        for number in range(options.rounds + 1):
-            for name, project in projects.items():
-                progress(f"{name}, round {number} of {options.rounds}")
-                values = {**start_web_process(project), **migrate(project, server)}
-                if number:  # Round 0 caches the bytecode.
-                    record(name, values)
-        for name, system in SYSTEMS.items():
-            if system.programs:
-                progress(f"{name}, idle")
-                migrate(projects[name], server)
-                with projects[name].running(*system.programs):
-                    time.sleep(options.settle)
-                    record(name, idle(projects[name], server, options.seconds))
-        site, site_targets = measure_small_site(server, cache, options.rounds, options.settle)
-    table = compare(rounds)
+    peers = ("APScheduler", "celery", "django-celery-beat", "django-q2")
+    environment = machine(*peers, **server_versions())
+    with PostgresServer() as server, contextlib.ExitStack() as stack:
+        rounds = measure_starts(server, options.rounds)
+        sites = Sites(server, stack)
+        with contextlib.ExitStack() as running:
+            idle = {name: sites.create(system) for name, system in _SCHEDULERS.items()}
+            for name, project in idle.items():
+                running.enter_context(project.running(*_SCHEDULERS[name].programs))
+            site, site_targets = measure_small_site(sites, options.settle)
+            with counting_transactions(sites, idle, rounds):
+                site_targets.append(measure_start_delay(sites, options.rounds))
+            measure_idle_memory(idle, rounds)
+    waited = waiting.measure(options.rounds, options.settle, options.seconds)
+    table, waiting_table = compare(rounds), waiting.medians(waited)
     show("", {label: table[key] for key, label in FOOTPRINT_ROWS.items()})
     show("Idle memory (× a web process)", site["idle_ratio"])
-    results = {"footprint": table, "small_site": site, "medians": _medians(rounds)}
-    report("footprint", options, environment, results, targets(rounds) + site_targets)
+    show("Waiting", _by_system(waiting_table))
+    results = {
+        "footprint": table,
+        "small_site": site,
+        "waiting": waiting_table,
+        "medians": _medians(rounds),
+    }
+    goals = targets(rounds) + site_targets + waiting.targets(waited)
+    report("footprint", options, environment, results, goals)
+
+
+def measure_starts(server: PostgresServer, count: int) -> _Values:
+    """Start a web process and migrate an empty database ``count`` times with each system."""
+    rounds: _Values = defaultdict(lambda: defaultdict(list))
+    with RedisServer() as cache:
+        for number in range(count + 1):
+            for name, system in SYSTEMS.items():
+                progress(f"{name}, round {number} of {count}")
+                project = host_project(system, server.url_of(_template(system)), cache.url)
+                values = start_web_process(project)
+                server.copy_database("template0", _template(system))
+                values["migrate_seconds"] = project.cpu_seconds_of([*MANAGE, "migrate"])
+                if number:  # Round 0 caches the bytecode.
+                    for key, value in values.items():
+                        rounds[key][name].append(value)
+    return rounds
 
 
 def measure_small_site(
-    server: PostgresServer, cache: RedisServer, rounds: int, settle: float
+    sites: Sites, settle: float
 ) -> tuple[dict[str, dict[str, dict[str, float]]], list[Target]]:
     """Return the idle memory by project and system, and the targets of a fresh node."""
+    progress("idle memory")
     tables: dict[str, dict[str, dict[str, float]]] = defaultdict(lambda: defaultdict(dict))
     goals = []
-    systems = {name: each for name, each in SYSTEMS.items() if each.programs}
-    for name, system in {"distcron --fresh": FRESH, **systems}.items():
-        migrate(host_project(system, server, cache), server)
-        for label, (is_large, limit) in _PROJECTS.items():
-            progress(f"{name}, {label}")
-            project = host_project(system, server, cache, is_large=is_large)
-            used, web = small_site.idle_memory(
-                project, system.programs, settle, runs_job=system.app == FRESH.app
-            )
-            for key, value in {"idle_mb": used, "web_mb": web, "idle_ratio": used / web}.items():
-                tables[key][label][name] = round(value, 2)
-            if system is FRESH:
-                what = f"idle fresh node: {label}"
-                goals.append(ratio_target("a web process", what, [used], [web], limit, unit="MB"))
-                parent = small_site.parent_memory(project, system.programs[0])
-                tables["parent_mb"][label][name] = round(parent, 2)
-                goals.append(target(f"parent of --with: {label}", [parent], 15, unit="MB"))
-    project = host_project(FRESH, server, cache)
-    migrate(project, server)
-    delays = small_site.start_delays(project, FRESH.programs[0], rounds)
-    return tables, [*goals, ratio_target("a shell", "fresh start delay", *delays, 1.5, unit="s")]
+    projects: dict[tuple[str, str], tuple[Peer, System]] = {}
+    for name, system in {"distcron --fresh": FRESH, **_SCHEDULERS}.items():
+        for label, (is_large, _limit) in _PROJECTS.items():
+            projects[name, label] = sites.create(system, is_large=is_large), system
+    figures = small_site.idle_memory(list(projects.values()), settle)
+    for (name, label), (used, web) in zip(projects, figures, strict=True):
+        for key, value in {"idle_mb": used, "web_mb": web, "idle_ratio": used / web}.items():
+            tables[key][label][name] = round(value, 2)
+        if projects[name, label][1] is FRESH:
+            what, (is_large, limit) = f"idle fresh node: {label}", _PROJECTS[label]
+            goals.append(ratio_target("a web process", what, [used], [web], limit, unit="MB"))
+            project = sites.create(FRESH, is_large=is_large)
+            parent = small_site.parent_memory(project, FRESH.programs[0])
+            tables["parent_mb"][label][name] = round(parent, 2)
+            goals.append(target(f"parent of --with: {label}", [parent], 15, unit="MB"))
+    return tables, goals
+
+
+def measure_start_delay(sites: Sites, rounds: int) -> Target:
+    """Compare a command's start on a fresh node with its start from a shell."""
+    progress("start delay")
+    delays = small_site.start_delays(sites.create(FRESH), FRESH.programs[0], rounds)
+    return ratio_target("a shell", "fresh start delay", *delays, 1.5, unit="s")
 
 
 def start_web_process(project: Peer) -> dict[str, float]:
@@ -125,21 +152,28 @@ def start_web_process(project: Peer) -> dict[str, float]:
     return {"start_seconds": seconds, "web_mb": megabytes}
 
 
-def migrate(project: Peer, server: PostgresServer) -> dict[str, float]:
-    """Empty the database, and return the CPU time of the process that migrates it."""
-    server.copy_database("template0", "distcron")
-    before = _children_cpu_seconds()
-    project.run([*_MANAGE, "migrate"])
-    return {"migrate_seconds": _children_cpu_seconds() - before}
+@contextlib.contextmanager
+def counting_transactions(
+    sites: Sites, idle: Mapping[str, Peer], rounds: _Values
+) -> Iterator[None]:
+    """Record each idle project's transaction rate during the block."""
+    before = {name: sites.transactions(project) for name, project in idle.items()}
+    started_at = time.monotonic()
+    yield
+    seconds = time.monotonic() - started_at
+    for name, project in idle.items():
+        project.check()
+        rounds["idle_rate"][name].append((sites.transactions(project) - before[name]) / seconds)
 
 
-def idle(project: Peer, server: PostgresServer, seconds: float) -> dict[str, float]:
-    """Return the transaction rate and the memory (PSS) of the running processes."""
-    before, started_at = _transactions(server), time.monotonic()
-    time.sleep(seconds)
-    rate = (_transactions(server) - before) / (time.monotonic() - started_at)
-    project.check()
-    return {"idle_rate": rate, "idle_mb": sum(memory_mb(pid)["pss_mb"] for pid in project.pids)}
+def measure_idle_memory(idle: Mapping[str, Peer], rounds: _Values) -> None:
+    """Record the PSS of each project and stop it. distcron is last, so it shares no libraries."""
+    megabytes = {}
+    for name, project in reversed(list(idle.items())):
+        megabytes[name] = sum(memory_mb(pid)["pss_mb"] for pid in project.pids)
+        project.stop()
+    for name in idle:
+        rounds["idle_mb"][name].append(megabytes[name])
 
 
 def compare(rounds: Rounds) -> dict[str, dict[str, float]]:
@@ -172,31 +206,16 @@ def targets(rounds: Rounds) -> list[Target]:
     ]
 
 
-def host_project(
-    system: System, server: PostgresServer, cache: RedisServer, *, is_large: bool = False
-) -> Peer:
-    """Return the project of ``benchmarks.host`` with this scheduler installed."""
-    return Peer(
-        DJANGO_SETTINGS_MODULE="benchmarks.host.settings",
-        DISTCRON_BENCH_APP=system.app,
-        DISTCRON_BENCH_LARGE="1" if is_large else "",
-        DATABASE_URL=server.url,
-        REDIS_URL=cache.url,
-        PYTHONDONTWRITEBYTECODE="",
-    )
+def _template(system: System) -> str:
+    return f"migrated_{system.app}"
 
 
-def _children_cpu_seconds() -> float:
-    """Return the CPU time of the subprocesses that have exited, which excludes the servers."""
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
-
-
-def _transactions(server: PostgresServer) -> int:
-    # From another database, so that this query is not counted.
-    with server.connect("postgres") as connection:
-        (row,) = connection.execute(_TRANSACTIONS, ["distcron"])
-    return int(row[0])
+def _by_system(table: Mapping[str, Mapping[str, float]]) -> dict[str, dict[str, float]]:
+    rows = defaultdict[str, dict[str, float]](dict)
+    for key in WAITING_COLUMNS:
+        for name, value in table[key].items():
+            rows[name][key] = value
+    return rows
 
 
 def _ratio(seconds: Mapping[str, Sequence[float]], name: str) -> float:

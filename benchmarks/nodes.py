@@ -25,6 +25,8 @@ from benchmarks.servers import Database, PostgresServer, RedisServer, SqliteFile
 ROOT = Path(__file__).resolve().parent.parent
 START_SECONDS = 180.0
 TIMEOUT_SECONDS = 600.0
+# In /proc/PID/stat, after the name: a process's CPU time, and then that of its reaped children.
+_CPU_FIELDS, _REAPED_FIELDS = slice(11, 15), slice(13, 15)
 
 # These two statements must work on every database.
 _ENDED = """
@@ -274,6 +276,17 @@ def cpu_seconds(pid: int) -> float:
     return sum(map(_cpu_seconds, process_tree(pid)))
 
 
+def exact_cpu_seconds(pid: int) -> float:
+    """Like ``cpu_seconds()``, but without rounding the time of live processes to clock ticks."""
+    total = 0.0
+    for process in process_tree(pid):
+        with contextlib.suppress(OSError):
+            # The clock that clock_getcpuclockid(3) returns on Linux.
+            own = time.clock_gettime(~process << 3 | 2)
+            total += own + _stat_seconds(process, _REAPED_FIELDS)
+    return total
+
+
 def memory_mb(pid: int) -> dict[str, float]:
     """Return the memory of a process and its descendants. PSS counts a shared page once."""
     totals = {"pss_mb": 0.0, "rss_mb": 0.0}
@@ -296,9 +309,12 @@ def process_tree(pid: int) -> list[int]:
 
 
 def _cpu_seconds(pid: int) -> float:
-    # Includes reaped children.
+    return _stat_seconds(pid, _CPU_FIELDS)
+
+
+def _stat_seconds(pid: int, selected: slice) -> float:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:
         return 0.0
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+    return sum(map(int, fields[selected])) / os.sysconf("SC_CLK_TCK")

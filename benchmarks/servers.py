@@ -148,7 +148,11 @@ class PostgresServer(_Server):
     @property
     def url(self) -> str:
         """Return the URL of the database."""
-        return f"postgresql://postgres@{HOST}:{self.port}/distcron"
+        return self.url_of("distcron")
+
+    def url_of(self, database: str) -> str:
+        """Return the URL of any of the server's databases."""
+        return f"postgresql://postgres@{HOST}:{self.port}/{database}"
 
     @property
     def statements(self) -> Path:
@@ -175,8 +179,7 @@ class PostgresServer(_Server):
 
     def connect(self, database: str = "distcron") -> psycopg.Connection[Any]:
         """Return a new connection in autocommit, to be used in ``with``."""
-        url = self.url.rpartition("/")[0]
-        return psycopg.connect(f"{url}/{database}", autocommit=True, connect_timeout=30)
+        return psycopg.connect(self.url_of(database), autocommit=True, connect_timeout=30)
 
     def value(self, query: str, *parameters: object) -> Any:
         """Return the first value of the first row, or None if there are no rows."""

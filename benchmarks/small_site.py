@@ -5,15 +5,18 @@ Memory is ``Pss_Anon``, relative to a web process of the same project and schedu
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shlex
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
+from benchmarks.host.systems import NODE, System
 from benchmarks.nodes import process_tree
 from benchmarks.peers.running import Peer
 
@@ -23,28 +26,35 @@ _SHELL = ["-m", "django", "shell", "--no-imports", "-c"]
 _LEAD_SECONDS = 5
 
 
-def idle_memory(
-    project: Peer, programs: Sequence[list[str]], settle: float, *, runs_job: bool
-) -> tuple[float, float]:
-    """Return the megabytes of the idle programs, and of a web process."""
-    with project.running(_WEB, *programs):
-        if runs_job:
-            _scheduled_delay(project)
+def idle_memory(sites: Sequence[tuple[Peer, System]], settle: float) -> list[tuple[float, float]]:
+    """Return the megabytes of each site's idle programs, and of its web process.
+
+    The sites run at the same time, because they share no anonymous memory.
+    """
+    with contextlib.ExitStack() as stack:
+        for project, system in sites:
+            stack.enter_context(project.running(_WEB, *system.programs))
+        with ThreadPoolExecutor() as threads:
+            with_nodes = [project for project, system in sites if system.app == NODE.app]
+            list(threads.map(_run_command_now, with_nodes))
         time.sleep(settle)
-        project.check()
-        web, *others = [_anonymous_mb(process_tree(pid)) for pid in project.pids]
-    return sum(others), web
+        figures = []
+        for project, _system in sites:
+            project.check()
+            web, *others = [anonymous_mb(process_tree(pid)) for pid in project.pids]
+            figures.append((sum(others), web))
+    return figures
 
 
 def parent_memory(project: Peer, node: list[str]) -> float:
     """Return the megabytes that ``--with`` adds: the parent and the server's watchdog."""
     with project.running([*node, "--with", shlex.join([sys.executable, *_WEB])]):
-        _scheduled_delay(project)
+        _run_command_now(project)
         added = [project.pid]
         for pid in process_tree(project.pid):
             if "watchdog.py" in Path(f"/proc/{pid}/cmdline").read_text():
                 added.append(pid)
-        megabytes = _anonymous_mb(added)
+        megabytes = anonymous_mb(added)
         project.stop()
     return megabytes
 
@@ -61,8 +71,12 @@ def start_delays(project: Peer, node: list[str], rounds: int) -> tuple[list[floa
     return on_node[1:], from_shell[1:]
 
 
-def _scheduled_delay(project: Peer) -> float:
-    due = int(time.time()) + _LEAD_SECONDS
+def _run_command_now(project: Peer) -> None:
+    _scheduled_delay(project, lead_seconds=0)
+
+
+def _scheduled_delay(project: Peer, lead_seconds: int = _LEAD_SECONDS) -> float:
+    due = int(time.time()) + lead_seconds
     with tempfile.NamedTemporaryFile() as file:
         fields = {
             "key": f"stamp-{due}",
@@ -78,6 +92,7 @@ def _scheduled_delay(project: Peer) -> float:
         return float(file.read()) - due
 
 
-def _anonymous_mb(pids: Sequence[int]) -> float:
+def anonymous_mb(pids: Sequence[int]) -> float:
+    """Return the ``Pss_Anon`` of these processes."""
     text = "".join(Path(f"/proc/{each}/smaps_rollup").read_text() for each in pids)
     return sum(map(int, re.findall(r"Pss_Anon:\s*(\d+)", text))) * 1024 / 1e6

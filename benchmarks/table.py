@@ -91,6 +91,21 @@ _IDLE_ROWS = {
     "django-celery-beat, two workers": "django-celery-beat",
     "django-q2, two workers": "django-q2",
 }
+WAITING_COLUMNS = {
+    "memory_mb": "Memory (MB)",
+    "hourly_cpu_seconds": "CPU seconds an hour",
+    "delay_seconds": "Start delay (s)",
+}
+_WAITING_ROWS = {
+    "**distcron** with `--sleep`": "distcron --sleep",
+    "**distcron** with `--sleep`, in the 100 MB project": "distcron --sleep, 100 MB project",
+    "**distcron** with `--fresh`": "distcron --fresh",
+    "**distcron** with `--fresh`, without an alert recipient": "distcron --fresh, no recipient",
+    "**distcron**, two workers": "distcron",
+    "APScheduler": "APScheduler",
+    "django-celery-beat, two workers": "django-celery-beat",
+    "django-q2, two workers": "django-q2",
+}
 _SOFTWARE = {
     "distcron": "distcron",
     "python": "Python",
@@ -147,6 +162,8 @@ def render(results: Results) -> dict[str, str]:
         for name, result in results.items()
         for region, draw in _REGIONS[name].items()
     }
+    if waiting := results.get("footprint", {}).get("waiting"):
+        regions |= _waiting_regions(waiting)
     return {**regions, "errors": _errors(results), "environments": _environments(results)}
 
 
@@ -252,6 +269,21 @@ def _idle_memory(system: str, result: Result) -> str:
 
 def _parent_memory(result: Result) -> str:
     return str(round(result["small_site"]["parent_mb"]["Small project"]["distcron --fresh"]))
+
+
+def _waiting_regions(figures: Result) -> dict[str, str]:
+    rows = [
+        (label, *(figures[key].get(system, "") for key in WAITING_COLUMNS))
+        for label, system in _WAITING_ROWS.items()
+    ]
+    commands, sleeping = figures["command_seconds"], "distcron --sleep"
+    return {
+        "waiting": _table(["Scheduler", *WAITING_COLUMNS.values()], rows),
+        "idle-sleep": str(round(figures["memory_mb"][sleeping])),
+        "idle-apscheduler": str(round(figures["memory_mb"]["APScheduler"])),
+        "wake-seconds": f"{figures['wake_seconds'][sleeping]:.1f}",
+        "once-ratio": f"{commands['runscheduler --once'] / commands['check']:.1f}",
+    }
 
 
 def _start_delay(result: Result) -> str:

@@ -1,4 +1,6 @@
-"""Twenty yearly schedules in code. Only distcron imports this module."""
+"""Yearly schedules in code. Only distcron imports this module."""
+
+from django.conf import settings
 
 from distcron_app import cron, job
 
@@ -7,5 +9,5 @@ def close_books() -> None:
     """Do nothing."""
 
 
-for minute in range(20):
+for minute in range(settings.YEARLY_SCHEDULES):
     job(name=f"host.close_books_{minute}", schedule=cron(f"{minute} 3 1 1 *"))(close_books)

@@ -6,6 +6,7 @@ import contextlib
 import io
 import json
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -38,6 +39,13 @@ class Peer:
         if result.returncode:
             raise SystemExit(result.stderr)
         return result.stdout
+
+    def cpu_seconds_of(self, arguments: list[str]) -> float:
+        """Run a subprocess, and return the CPU time of it and its children."""
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        self.run(arguments)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
     def call(self, module: str, function: str, argument: int) -> Any:
         """Call a function from this package in a subprocess and return its result."""
@@ -92,12 +100,18 @@ class Peer:
         """The pids of all running programs."""
         return [process.pid for process in self._processes]
 
+    @property
+    def output(self) -> str:
+        """What the running programs have printed so far."""
+        # Not seek(), which would also move the position at which they write.
+        descriptor = self._log.fileno()
+        return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode(errors="replace")
+
     def check(self) -> None:
         """Exit if a subprocess has failed."""
         for process in self._processes:
             if process.poll():
-                self._log.seek(0)
-                raise SystemExit(f"{process.args!r} failed:\n{self._log.read().decode()}")
+                raise SystemExit(f"{process.args!r} failed:\n{self.output}")
 
     def until(self, condition: Callable[[], bool], name: str) -> None:
         """Wait for a condition. Exit if a subprocess fails first."""

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import footprint, schedule_options, schedulers, workloads
+from benchmarks import footprint, schedule_options, schedulers, waiting, workloads
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.backlog import count_errors
 from benchmarks.bursts import burst_figures
@@ -303,6 +303,26 @@ def test_the_footprint_is_relative_to_django_alone() -> None:
         ["2", "0.1"],
     ]
     assert [target.is_met for target in footprint.targets(rounds)].count(False) == 1
+
+
+def test_a_sleeping_nodes_hour_includes_one_wake() -> None:
+    idle = ["APScheduler", "distcron", "distcron, no recipient", waiting.SLEEPING_LARGE]
+    rates = {waiting.SLEEPING: [0.5], waiting.AWAKE: [28], "distcron --fresh, no recipient": [20]}
+    rounds = {
+        "rate": {name: [1] for name in idle} | rates,
+        "memory_mb": {name: [12] for name in [*idle, *rates]},
+        "wake_seconds": {waiting.SLEEPING: [2], waiting.SLEEPING_LARGE: [3]},
+        "delay_seconds": {waiting.SLEEPING: [2.5], waiting.AWAKE: [1]},
+        "command_seconds": {waiting.CHECK: [1], waiting.ONCE: [1.5], waiting.ONCE_FRESH: [1.2]},
+    }
+    results = read_results(RESULTS)
+    results["footprint"] |= {"waiting": waiting.medians(rounds)}
+    assert "| **distcron** with `--sleep` | 12 | 2.5 | 2.5 |" in render(results)["waiting"]
+    missed = [(each.what, each.value) for each in waiting.targets(rounds) if not each.is_met]
+    assert missed == [
+        ("idle CPU time: distcron --fresh", 1.4),
+        ("start delay that --sleep adds to --fresh", 1.5),
+    ]
 
 
 def test_the_readme_and_the_page_give_the_same_idle_memory() -> None:

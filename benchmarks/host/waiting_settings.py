@@ -1,0 +1,18 @@
+"""The project as a site on one host: no schedules in code, and distcron without Redis."""
+
+from __future__ import annotations
+
+import os
+
+from benchmarks.host.settings import *  # noqa: F403
+
+TIME_ZONE = "UTC"
+YEARLY_SCHEDULES = 0
+DEFAULT_FROM_EMAIL = "site@example.com"
+EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+DISTCRON = {
+    "MANAGEMENT_COMMANDS": ["stamp"],
+    "NOTIFY": os.environ["DISTCRON_BENCH_NOTIFY"].split(),
+    "SITE_URL": "https://example.com",
+    "LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"],
+}

@@ -21,6 +21,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, InstantField, SecondsBetween
+from distcron_app.database.jit import without_jit
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
@@ -103,7 +104,9 @@ def _own_recipients() -> QuerySet[Any]:
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
     """Return the unreported events after ``since``. Read-only."""
-    if not _leads(config, current_environment()).rows(since=since):
+    with without_jit():
+        leads = _leads(config, current_environment()).rows(since=since)
+    if not leads:
         return []
     stored = _Search(Schedule.objects.here(), config, since, now)
     events = [*stored.run_events(), *stored.pauses()]
@@ -128,20 +131,27 @@ def _leads(config: Config, environment: Environment) -> QuerySet[Any]:
     deleted = DeletedSchedule.objects.order_by()
     alerted = Notification.objects.filter(ended_at=None).order_by()
     finished = stored.filter(alert_after__gt=1, state=Schedule.State.EXHAUSTED)
-    punctual = stored.filter(_notifies_late(config))
     ended = Run.objects.filter(finished_at__gte=since)
     succeeded = ended.filter(state=Run.State.SUCCEEDED)
     parts: list[QuerySet[Any]] = [
         Run.objects.broken_since(since),
-        ended.filter(state=Run.State.SKIPPED, schedule__in=stored.values("pk")),
+        _having(stored, ended.filter(state=Run.State.SKIPPED)),
+        _having(stored.filter(_notifies_late(config)), succeeded.filter(_started_late(config))),
+        succeeded.filter(schedule__in=alerted.values("schedule")),
         ended.filter(state__in=Run.ENDED_STATES, schedule__in=finished.values("pk")),
         ended.filter(state__in=Run.ENDED_STATES, schedule__in=deleted.values("pk")),
-        succeeded.filter(schedule__in=alerted.values("schedule")),
-        succeeded.filter(_started_late(config), schedule__in=punctual.values("pk")),
         stored.filter(state=Schedule.State.PAUSED, state_at__gte=since),
     ]
     first, *others = (part.order_by().values_list("pk") for part in parts)
     return first.union(*others, all=True).order_by()
+
+
+def _having(schedules: QuerySet[Any], runs: RunQuerySet) -> QuerySet[Any]:
+    """Return the schedules that have one of these runs, which must be in one final state."""
+    # One lookup for each schedule. For a join, PostgreSQL may read all runs.
+    last = runs.filter(schedule=OuterRef("pk")).last_finished("finished_at")
+    having: QuerySet[Any] = schedules.alias(last=last).filter(last__isnull=False)
+    return having
 
 
 def _notifies_late(config: Config) -> Q:

@@ -21,7 +21,6 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, InstantField, SecondsBetween
-from distcron_app.database.jit import without_jit
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
@@ -104,9 +103,7 @@ def _own_recipients() -> QuerySet[Any]:
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
     """Return the unreported events after ``since``. Read-only."""
-    with without_jit():
-        leads = _leads(config, current_environment()).rows(since=since)
-    if not leads:
+    if not _leads(config, current_environment()).rows(since=since):
         return []
     stored = _Search(Schedule.objects.here(), config, since, now)
     events = [*stored.run_events(), *stored.pauses()]

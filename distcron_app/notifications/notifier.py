@@ -122,16 +122,15 @@ class Notifier:
 
     def stand_by(self) -> None:
         """Keep the connection open and try a new one now and then, both in the background."""
+        self._recheck_recipients()
         now, config = self._clock.monotonic(), self._config
-        if now >= self._recheck_at:
-            self._has_recipients = has_recipients(config)
-            self._recheck_at = now + _RECIPIENT_CHECK_SECONDS
         if not (self._has_recipients or config.ping_url):
             self._connection.close()
         elif now >= self._keep_at and connection.vendor != "sqlite":
             # An idle timeout that spares the heartbeat's connection then spares this one.
             self._keep_at = now + config.heartbeat_seconds / 2
-            self._keeping.start(config)
+            if not self._scanning.is_running:  # A scan uses the connection too.
+                self._keeping.start(config)
         if now >= self._probe_at and connection.vendor != "sqlite":
             self._probe_at = now + config.node_lease_seconds
             self._probing.start(config)
@@ -146,7 +145,15 @@ class Notifier:
         except Error as error:
             self._poll_error = cause_of(error)
             raise
+        finally:
+            self.stand_by()
         self._poll_error = ""
+
+    def _recheck_recipients(self) -> None:
+        now = self._clock.monotonic()
+        if now >= self._recheck_at:
+            self._has_recipients = has_recipients(self._config)
+            self._recheck_at = now + _RECIPIENT_CHECK_SECONDS
 
     def _scan(self, config: Config) -> None:
         if self._scanning.error:
@@ -156,7 +163,7 @@ class Notifier:
             scan(config)
 
     def _start_due(self, *, check_stalls: bool, ping: bool) -> None:
-        self.stand_by()
+        self._recheck_recipients()
         now = self._clock.monotonic()
         if ping and self._config.ping_url and now >= self._ping_at:
             self._ping_at = now + self._config.ping_seconds / _PING_CHECKS

@@ -172,14 +172,16 @@ def find_stalls(
 
 
 def may_have_stalls(now: datetime, config: Config) -> bool:
-    """Return False only if ``find_stalls()`` would find nothing. It needs no ``Membership``."""
+    """Return False only if ``find_stalls()`` would find nothing. It needs no ``Membership``.
+
+    Only for nodes, whose connections have JIT compilation off.
+    """
     # Nodes that wait for a trigger are left out, which can only add suspects.
     nodes = [Node(state=Node.State.ACTIVE, queues=queues) for (queues,) in _served_queues().rows()]
     if not nodes:
         return True
     candidates = _candidates(served_queues(nodes), config, current_environment())
-    with without_jit():
-        return bool(candidates.rows(**_limits(now, config)))
+    return bool(candidates.rows(**_limits(now, config)))
 
 
 @compiled

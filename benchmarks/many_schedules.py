@@ -13,7 +13,8 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from benchmarks.figures import Target, machine, ratio_target, summary, target
-from benchmarks.footprint import SYSTEMS, host_project, migrate
+from benchmarks.footprint import SYSTEMS
+from benchmarks.host.systems import MANAGE, host_project
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import PostgresServer, RedisServer, server_versions
 
@@ -34,8 +35,9 @@ def main() -> None:
         for size in sizes * options.rounds:
             for name in ("distcron", "django-celery-beat"):
                 progress(f"{name}, {size:,} schedules")
-                project = host_project(SYSTEMS[name], server, cache)
-                migrate(project, server)
+                project = host_project(SYSTEMS[name], server.url, cache.url)
+                server.copy_database("template0", "distcron")
+                project.run([*MANAGE, "migrate"])
                 timings = json.loads(project.run(["-m", "benchmarks.host.bulk", str(size)]))
                 for operation, (cpu, elapsed) in timings.items():
                     cpu_ms[operation][size].append(1000 * cpu / size)

@@ -88,6 +88,7 @@ class _Site:
             is_large=case.is_large,
             DJANGO_SETTINGS_MODULE="benchmarks.host.waiting_settings",
             DISTCRON_BENCH_NOTIFY="ops@example.com" if case.has_recipient else "",
+            DISTCRON_BENCH_YEARLY="0",
             DISTCRON_BENCH_LOCKS=str(folder / "locks"),
         )
         self.database = folder / "db.sqlite3"

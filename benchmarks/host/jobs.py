@@ -1,6 +1,6 @@
 """Yearly schedules in code. Only distcron imports this module."""
 
-from django.conf import settings
+import os
 
 from distcron_app import cron, job
 
@@ -9,5 +9,5 @@ def close_books() -> None:
     """Do nothing."""
 
 
-for minute in range(settings.YEARLY_SCHEDULES):
+for minute in range(int(os.environ.get("DISTCRON_BENCH_YEARLY", "20"))):
     job(name=f"host.close_books_{minute}", schedule=cron(f"{minute} 3 1 1 *"))(close_books)

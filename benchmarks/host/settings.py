@@ -9,7 +9,6 @@ from pathlib import Path
 from project.service_urls import database_settings
 
 SCHEDULER_APP = os.environ["DISTCRON_BENCH_APP"]
-YEARLY_SCHEDULES = 20
 
 SECRET_KEY = "benchmark-only"
 ROOT_URLCONF = "benchmarks.host.urls"

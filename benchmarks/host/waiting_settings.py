@@ -1,4 +1,4 @@
-"""The project as a site on one host: no schedules in code, and distcron without Redis."""
+"""The project as a site on one host: distcron has no Redis."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import os
 from benchmarks.host.settings import *  # noqa: F403
 
 TIME_ZONE = "UTC"
-YEARLY_SCHEDULES = 0
 DEFAULT_FROM_EMAIL = "site@example.com"
 EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
 DISTCRON = {

@@ -18,6 +18,7 @@ from django.db import connections
 from django.db.models import Expression, Field, Model, QuerySet, Value
 
 from distcron_app.database.instants import NOW_SQL, decode_now
+from distcron_app.database.plans import force_index
 from distcron_app.database.rowlocks import skip_locked_sql
 from distcron_app.db import db_alias
 
@@ -178,6 +179,23 @@ def have_rows(*queries: Compiled[Any]) -> list[bool]:
     columns = [query._column("({} LIMIT 1) IS NOT NULL") for query in combined]
     answers = dict(zip(combined, _select(columns) if columns else (), strict=True))
     return [bool(answers[query] if query in answers else query.rows(1)) for query in queries]
+
+
+def first_rows(slices: Sequence[tuple[Compiled[Any], int]], index: str) -> list[tuple[Any, ...]]:
+    """Return the first rows of each query by one index, in one round trip and unconverted.
+
+    Each query is given with its limit. They must have the same columns.
+    """
+    parts: list[str] = []
+    params: list[Any] = []
+    for query, limit in slices:
+        if query._statement is not None:
+            _compiler, sql, values = query._statement
+            parts.append(f"SELECT * FROM ({force_index(sql, index)} LIMIT {limit:d}) slice")  # noqa: S608
+            params += values
+    with connections[db_alias()].cursor() as cursor:
+        cursor.execute(" UNION ALL ".join(parts), params)
+        return list(cursor.fetchall())
 
 
 def _select(columns: list[_Column]) -> tuple[Any, ...]:

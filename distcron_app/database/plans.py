@@ -14,6 +14,11 @@ from django.db.models.lookups import Exact, In
 _TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")
 
 
+def force_index(sql: str, index: str) -> str:
+    """Make MySQL and MariaDB read the first table by this index. Other SQL is not changed."""
+    return _TABLE.sub(rf"\g<0> FORCE INDEX ({index})", sql, count=1)
+
+
 class ByIndex(Subquery):
     """A subquery of plain columns for which MySQL and MariaDB must use the index, if one is named.
 
@@ -27,8 +32,7 @@ class ByIndex(Subquery):
 
     def as_mysql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         sql, params = self.as_sql(compiler, connection)
-        hint = f" FORCE INDEX ({self._index})" if self._index else ""
-        return _TABLE.sub(rf"\g<0>{hint}", sql, count=1), params
+        return force_index(sql, self._index) if self._index else sql, params
 
 
 class Derived(ByIndex):
@@ -67,6 +71,29 @@ class IndexCondition(In):
         column, params = self.process_lhs(compiler, connection)
         values = ", ".join(f"'{value}'" for value in self.rhs)
         return f"likely({column} IN ({values}))", params
+
+
+class OnlyValue(IndexCondition):
+    """The condition of a ``OneValueIndex``, in a form that suits no other partial index.
+
+    After a quiet period, PostgreSQL takes all indexes of open runs to be empty, and picks any.
+    """
+
+    def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        column, params = self.process_lhs(compiler, connection)
+        return f"{column}::text LIKE '{self.rhs[0]}%%'", params
+
+
+class Unindexed(Func):
+    """A column by which SQLite must not search or sort.
+
+    Without statistics, it prefers any index that starts with the column to a much smaller range.
+    """
+
+    template = "%(expressions)s"
+
+    def as_sqlite(self, compiler: Any, connection: Any, **options: Any) -> tuple[str, Any]:
+        return self.as_sql(compiler, connection, template="+%(expressions)s", **options)
 
 
 def rarely(comparison: Q, using: str) -> Q:

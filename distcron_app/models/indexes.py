@@ -1,8 +1,8 @@
-"""A partial unique index that works on every database."""
+"""Partial indexes that work on every database."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from django.db import models
 
@@ -19,3 +19,20 @@ class UniqueIndex(models.Index):
         statement = super().create_sql(*args, **options)
         statement.template = statement.template.replace("CREATE INDEX", "CREATE UNIQUE INDEX", 1)
         return statement
+
+
+class OneValueIndex(models.Index):
+    """A partial index whose condition lists one value for its first field. Use ``OnlyValue``.
+
+    MySQL needs that column, because it indexes all rows. PostgreSQL must not have it: it drops a
+    comparison that the condition implies, and could then search by none of the other columns.
+    """
+
+    def create_sql(self, model: Any, schema_editor: Any, *args: Any, **options: Any) -> Any:
+        """Return the CREATE INDEX statement."""
+        fields, condition = self.fields, self.condition
+        if schema_editor.connection.vendor == "postgresql":
+            _lookup, (value,) = cast(Any, condition).children[0]
+            fields, condition = fields[1:], models.Q((f"{fields[0]}__startswith", value))
+        index = models.Index(fields=fields, name=self.name, condition=condition)
+        return index.create_sql(model, schema_editor, *args, **options)

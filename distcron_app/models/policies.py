@@ -335,9 +335,7 @@ class Policies(PrimaryModel):
     @property
     def active_limit(self) -> int | None:
         """Return how many runs may be active at once; None means any number."""
-        if self.max_active is None and self.overlap == self.Overlap.ALLOW:
-            return None
-        return self.max_active or 1
+        return active_limit(self.overlap, self.max_active)
 
     def delays(self) -> tuple[float, ...]:
         """Return the retry delays in seconds. Raise ValueError if they are invalid."""
@@ -363,6 +361,13 @@ class Policies(PrimaryModel):
 
 # The form, the CLI, the HTTP API, documents, the sync and the audit log all read this list.
 POLICY_FIELDS = tuple(field.name for field in Policies._meta.fields)
+
+
+def active_limit(overlap: str, max_active: int | None) -> int | None:
+    """Return how many runs these policies allow at once; None means any number."""
+    if max_active is None and overlap == Policies.Overlap.ALLOW:
+        return None
+    return max_active or 1
 
 
 def is_exclusive(overlap: str, max_active: int | None) -> bool:

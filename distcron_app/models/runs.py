@@ -19,7 +19,14 @@ from distcron_app.conf.routes import page_url
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import DatabaseNow, InstantField
-from distcron_app.database.plans import ByIndex, Derived, IndexCondition, SortedExact, rarely
+from distcron_app.database.plans import (
+    ByIndex,
+    Derived,
+    IndexCondition,
+    OnlyValue,
+    SortedExact,
+    rarely,
+)
 from distcron_app.models.backfills import Backfill
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import (
@@ -30,13 +37,16 @@ from distcron_app.models.environments import (
 )
 from distcron_app.models.failures import FailureSilence, JobSilence
 from distcron_app.models.fields import HistoryKey
-from distcron_app.models.indexes import UniqueIndex
+from distcron_app.models.indexes import OneValueIndex, UniqueIndex
 from distcron_app.models.job_targets import job_target
 from distcron_app.models.nodes import Node
 from distcron_app.models.schedules import Schedule
 
 # Sorts after every priority.
 _LAST_RANK = 1000
+QUEUE_INDEX = "distcron_run_queue"
+# The columns of that index after the state.
+_QUEUE_ORDER = ("attempt", "trigger", "schedule_id", "-priority", "due_at", "id")
 # ``Run.is_jitter_pending`` as a filter.
 IS_JITTER_PENDING = Q(
     scheduled_at__isnull=False, due_at__gt=models.F("scheduled_at"), attempt=0, reason=""
@@ -183,6 +193,11 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         rank = models.Case(models.When(is_due, then=-models.F("priority")), default=_LAST_RANK)
         return self.order_by(rank, "due_at", "id")
 
+    def in_lines(self) -> RunQuerySet:
+        """Return all queued runs in the order of ``QUEUE_INDEX``, which no other index has."""
+        queued = self.filter(OnlyValue(models.F("state"), [Run.State.QUEUED.value]))
+        return queued.order_by(*_QUEUE_ORDER)
+
     def due_in_order(self, within_seconds: float = 0.0) -> RunQuerySet:
         """Of runs chosen by id, return those due now or within ``within_seconds``, oldest first."""
         horizon = DatabaseNow(timedelta(seconds=within_seconds))
@@ -219,6 +234,9 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
             .filter(exactly=ExactText(models.OuterRef("concurrency_key")))
         )
         count = models.Case(
+            models.When(
+                schedule__max_active=None, schedule__overlap=Schedule.Overlap.ALLOW, then=0
+            ),
             models.When(concurrency_key="", then=_count(schedule_runs, "schedule")),
             default=_count(scope_runs, "concurrency_key"),
         )
@@ -257,6 +275,15 @@ def next_backfill_runs(environment: Environment | None = None) -> models.QuerySe
     )
     ready = Backfill.objects.active().here(environment).filter(sequential | concurrent)
     return ready.order_by().values_list(first)
+
+
+def takes_turns(trigger: str, ended_attempts: int, recoveries: int) -> bool:
+    """Return whether a run waits for those of its schedule that were due at the same time.
+
+    Scheduled and backfill runs do until they are retried, which keeps a catch-up in order. A
+    recovery does not change the result, so it needs the lock of the attempt that it replaces.
+    """
+    return trigger in ("timetable", "backfill") and ended_attempts <= recoveries
 
 
 def unindexed(condition: Q) -> models.Case:
@@ -549,6 +576,12 @@ class Run(PrimaryModel):
                 name="distcron_run_open",
                 condition=Q(state__in=["queued", "claimed", "running"]),
             ),
+            # For the first runs of a backlog.
+            OneValueIndex(
+                fields=["state", "attempt", "trigger", "schedule", "-priority", "due_at", "id"],
+                name=QUEUE_INDEX,
+                condition=Q(state__in=["queued"]),
+            ),
             models.Index(
                 fields=["schedule", "nominal_at"],
                 name="distcron_run_nominal",
@@ -654,6 +687,12 @@ class Run(PrimaryModel):
         """Return whether this is a backfill run that has not been started yet."""
         is_queued = self.state == self.State.QUEUED and self.attempt == 0 and not self.reason
         return is_queued and self.backfill_id is not None
+
+    @property
+    def takes_turns(self) -> bool:
+        """Return whether its current or next attempt waits for the runs that were due with it."""
+        ended_attempts = self.attempt - (self.state == self.State.RUNNING)
+        return takes_turns(self.trigger, ended_attempts, self.recoveries)
 
     @property
     def is_dispatched(self) -> bool:

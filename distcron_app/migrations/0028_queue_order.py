@@ -1,0 +1,23 @@
+"""Index the queued runs in the order in which they start. Old code may run beside this."""
+
+from django.db import migrations, models
+
+from distcron_app.database.migration import YieldingMigration
+from distcron_app.models.indexes import OneValueIndex
+
+
+class Migration(YieldingMigration):
+    dependencies = [
+        ("distcron", "0027_alert_after"),
+    ]
+
+    operations = [
+        migrations.AddIndex(
+            model_name="run",
+            index=OneValueIndex(
+                condition=models.Q(("state__in", ["queued"])),
+                fields=["state", "attempt", "trigger", "schedule", "-priority", "due_at", "id"],
+                name="distcron_run_queue",
+            ),
+        ),
+    ]

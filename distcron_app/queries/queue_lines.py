@@ -1,0 +1,120 @@
+"""Read a fixed number of queued runs, however many runs of one schedule are waiting.
+
+A *line* is the queued runs of one schedule that have the same trigger and attempt number. The
+index ``distcron_run_queue`` has each line in the order in which its runs start. A poll reads only
+the head of each long line, and the ranges of the index between them.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from django.db.models import Q, QuerySet
+
+from distcron_app.database.compiled import compiled, first_rows
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.models import Run, RunQuerySet
+from distcron_app.models.runs import QUEUE_INDEX, unindexed
+
+# A line is long from this many runs.
+LONG_LINE = 16
+# Each one adds ranges to the query. Any further lines are read with the rest of the queue.
+MAX_LONG_LINES = 16
+# The most runs that are read from each range between the long lines.
+SAMPLE_SIZE = 256
+# The runs of a long line that ``leading_runs`` includes.
+LEADING_COUNT = 64
+
+
+class Line(NamedTuple):
+    """The fields are in the order of the index."""
+
+    attempt: int
+    trigger: str
+    schedule_id: int
+
+    @property
+    def condition(self) -> Q:
+        return Q(**self._asdict())
+
+
+class Entry(NamedTuple):
+    """A queued run. ``is_near`` means that it is due, or will be before the next poll."""
+
+    pk: int
+    line: Line
+    is_near: bool
+
+
+class Sample(NamedTuple):
+    """The first runs of each long line, and up to ``SAMPLE_SIZE`` of each range between them."""
+
+    heads: dict[Line, list[Entry]]
+    others: list[Entry]
+
+
+def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample:
+    """Read the given number of runs from each long line, and the other runs, in one query."""
+    slices = [(_entries(line.condition, within_seconds), n) for line, n in head_sizes.items()]
+    for gap in _gaps(Line._fields, list(head_sizes)):
+        slices.append((_entries(gap, within_seconds), SAMPLE_SIZE))
+    sample = Sample({line: [] for line in head_sizes}, [])
+    for pk, attempt, trigger, schedule_id, is_near in first_rows(slices, QUEUE_INDEX):
+        line = Line(attempt, trigger, schedule_id)
+        sample.heads.get(line, sample.others).append(Entry(pk, line, bool(is_near)))
+    return sample
+
+
+def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
+    """Take the line of each run outside the known long lines, and return the new long ones."""
+    counts = Counter(lines).most_common(MAX_LONG_LINES - known_count)
+    return [line for line, count in counts if count >= LONG_LINE]
+
+
+def leading_runs() -> RunQuerySet:
+    """Return at least the open runs, except those far back in a long line.
+
+    Takes one query unless hundreds of runs are queued.
+    """
+    sizes: dict[Line, int] = {}
+    sample = read_sample(sizes, 0.0)
+    while len(sample.others) >= SAMPLE_SIZE:
+        found = long_lines((entry.line for entry in sample.others), known_count=len(sizes))
+        if not found:
+            return Run.objects.all()
+        sizes |= dict.fromkeys(found, LEADING_COUNT)
+        sample = read_sample(sizes, 0.0)
+    if not sizes:
+        return Run.objects.all()
+    ids = [entry.pk for entry in itertools.chain(sample.others, *sample.heads.values())]
+    ids += Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("pk", flat=True)
+    return Run.objects.filter(pk_in(ids))
+
+
+@compiled
+def _entries(part: Q, within_seconds: float) -> QuerySet[Any, Any]:
+    # A column and not a condition, or the database could pass any number of runs to find one.
+    is_near = unindexed(Q(due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))))
+    runs = Run.objects.in_lines().filter(part, schedule__isnull=False)
+    return runs.values_list("pk", *Line._fields, is_near)
+
+
+def _gaps(fields: Sequence[str], lines: Collection[tuple[Any, ...]]) -> Iterator[Q]:
+    """Yield the ranges of the index that together have everything but these lines."""
+    name = fields[0]
+    values = sorted({line[0] for line in lines})
+    for low, high in itertools.pairwise([None, *values, None]):
+        above = Q() if low is None else Q((f"{name}__gt", low))
+        below = Q() if high is None else Q((f"{name}__lt", high))
+        yield above & below
+    if len(fields) == 1:
+        return
+    for value in values:
+        rests = [line[1:] for line in lines if line[0] == value]
+        for gap in _gaps(fields[1:], rests):
+            yield Q((name, value)) & gap

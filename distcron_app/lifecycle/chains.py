@@ -145,8 +145,9 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     )
     triggers = [trigger for trigger in triggers if trigger.key not in already_triggered]
     followers = Schedule.objects.filter(pk_in(follower_ids)).only(*_FOLLOWER_FIELDS).in_bulk()
+    limited = [each for each in followers.values() if each.active_limit is not None]
     now = database_now()
-    batch = _FollowerBatch(followers, _follower_runs(followers.values()), now)
+    batch = _FollowerBatch(followers, _follower_runs(limited), now)
     for trigger in triggers:
         batch.add(trigger)
     replaced = replace_runs(batch.replaced, now)

@@ -8,21 +8,30 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.db.models import BigIntegerField, F, QuerySet
+
 from distcron_app.conf import current_environment
 from distcron_app.database import instances
-from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
+from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.instants import DatabaseNow, database_now
+from distcron_app.database.plans import IndexCondition, SortedExact
+from distcron_app.db import atomic, db_alias
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
+    active_runs,
     open_runs,
     overlap_action,
-    runs_in_scope,
 )
 from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
+from distcron_app.models.schedules import request_environment
+
+# Up to this many queued runs, the one that is named as blocking is the oldest.
+_BLOCKERS_READ = 64
+_LOCKED_FIELDS = ("overlap", "max_active", "environments")
 
 
 def queue_manual(
@@ -39,35 +48,71 @@ def queue_manual(
     is not affected. Raise ScheduleBusy if the scope has a queued or active run, not counting queued
     backfill runs. With ``behind``, wait for it instead, regardless of the queue limit.
     """
-    key = schedule.scope(arguments)
+    run = Run(
+        schedule=schedule,
+        schedule_name=schedule.name,
+        job=schedule.job,
+        arguments=dict(schedule.arguments if arguments is None else arguments),
+        delivery=schedule.delivery,
+        queue=schedule.queue,
+        priority=schedule.priority,
+        concurrency_key=schedule.scope(arguments),
+        trigger=Run.Trigger.MANUAL,
+        triggered_by=by,
+        nominal_at=nominal_at,
+        state=Run.State.QUEUED,
+    )
+    if behind and schedule.active_limit is None:
+        # No other run matters. A lock would keep nodes from claiming until the caller commits.
+        rows = _environments_and_time().rows(pk=schedule.pk)
+        if not rows:
+            raise Schedule.DoesNotExist("Schedule matching query does not exist.")
+        environments, now = rows[0]
+        return _insert(run, environments, now)
     with atomic():
-        lock_scopes([key], wait=True)
-        locked = Schedule.objects.select_for_update().get(pk=schedule.pk)
-        limit = locked.active_limit
-        blocking = list(runs_in_scope(Scope(schedule.pk, key)).blocking().order_by("id"))
-        if blocking and not behind:
-            raise _busy_error(schedule, blocking[0])
-        must_wait = limit is not None and len(blocking) >= limit
-        now = database_now()
-        return Run.objects.create(
-            schedule=schedule,
-            schedule_name=schedule.name,
-            job=schedule.job,
-            arguments=dict(schedule.arguments if arguments is None else arguments),
-            delivery=schedule.delivery,
-            queue=schedule.queue,
-            priority=schedule.priority,
-            concurrency_key=key,
-            trigger=Run.Trigger.MANUAL,
-            triggered_by=by,
-            requested_in=locked.request_environment,
-            nominal_at=nominal_at,
-            effective_at=nominal_at or now,
-            due_at=now,
-            state=Run.State.QUEUED,
-            reason=Run.Reason.OVERLAP if must_wait else Run.Reason.NONE,
-            details={"blocked_by": blocking[0].pk} if must_wait else None,
-        )
+        lock_scopes([run.concurrency_key], wait=True)
+        locked = Schedule.objects.select_for_update().only(*_LOCKED_FIELDS).get(pk=schedule.pk)
+        limit, scope = locked.active_limit, Scope(schedule.pk, run.concurrency_key)
+        count, first = _blocking(scope, enough=max(limit or 1, _BLOCKERS_READ))
+        if count and not behind:
+            raise _busy_error(schedule, Run.objects.filter(pk=first).first())
+        if limit is not None and count >= limit:
+            run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": first}
+        return _insert(run, locked.environments, database_now())
+
+
+@compiled
+def _environments_and_time() -> QuerySet[Any, Any]:
+    schedule = Schedule.objects.filter(pk=Placeholder("pk", BigIntegerField()))
+    return schedule.order_by().values_list("environments", DatabaseNow())
+
+
+def _insert(run: Run, environments: str, now: datetime) -> Run:
+    run.requested_in, run.due_at = request_environment(environments), now
+    run.effective_at = run.nominal_at or run.due_at
+    run.save(force_insert=True, using=db_alias())
+    return run
+
+
+def _blocking(scope: Scope, *, enough: int) -> tuple[int, int | None]:
+    """Count the runs that block a new one, or at least ``enough``. Also return the lowest id."""
+    # First, or a run that is queued for a retry in between would be in neither result.
+    executing = active_runs(of_new=(), of_retries=[scope])[scope]
+    queued = Run.objects.blocking().filter(state=Run.State.QUEUED)
+    queued = queued.filter(IndexCondition(F("state"), Run.OPEN_STATES))
+    # In the order of the index of open runs. Ordered by id, the whole backlog would be sorted.
+    own = queued.filter(SortedExact(F("schedule_id"), scope.schedule_id))
+    parts = [own.order_by("schedule_id")]
+    if scope.key:
+        with_key = queued.filter(concurrency_key=scope.key).exclude(concurrency_key="")
+        parts.append(with_key.order_by())
+    ids: set[int] = set()
+    for part in parts:
+        for pk, owner, key in part.values_list("pk", "schedule_id", "concurrency_key")[:enough]:
+            if Scope(owner, key).counts_for(scope):
+                ids.add(pk)
+    first = min(filter(None, [*ids, executing.blocked_by]), default=None)
+    return len(ids) + executing.active, first
 
 
 def _busy_error(schedule: Schedule, blocking: Run | None) -> ScheduleBusy:

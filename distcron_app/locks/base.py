@@ -165,11 +165,21 @@ def scope_lock_name(concurrency_key: str) -> str:
     return f"{_SCOPE_PREFIX}{hashlib.sha256(concurrency_key.encode()).hexdigest()[:32]}"
 
 
-def run_lock_name(schedule_id: int, due_at: datetime, key: str, *, is_exclusive: bool) -> str:
-    """Return the name of the lock for a stored run. ``key`` is its concurrency key, or ""."""
+def run_lock_name(
+    schedule_id: int, due_at: datetime, key: str, *, is_exclusive: bool, run_id: int | None = None
+) -> str:
+    """Return the name of the lock for a stored run. ``key`` is its concurrency key, or "".
+
+    Runs that may overlap share a lock if they are due in the same millisecond, unless they have a
+    ``run_id``.
+
+    >>> run_lock_name(42, EPOCH + timedelta(seconds=1), "", is_exclusive=False, run_id=7)
+    'schedule:42@1000#7'
+    """
     if is_exclusive:
         return scope_lock_name(key) if key else schedule_lock_name(schedule_id)
-    return occurrence_lock_name(schedule_id, due_at)
+    name = occurrence_lock_name(schedule_id, due_at)
+    return name if run_id is None else f"{name}#{run_id:d}"
 
 
 def is_run_lock(name: str) -> bool:

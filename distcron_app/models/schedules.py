@@ -461,9 +461,7 @@ class Schedule(Policies):
     @property
     def request_environment(self) -> str | None:
         """Return the ``requested_in`` value for a run or backfill that a user requests now."""
-        environment = current_environment()
-        is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
-        return environment.binding(self.environments, is_restricted=is_restricted)
+        return request_environment(self.environments)
 
     def environment_note(self) -> str:
         """Return a translated explanation of why the schedule does not run here, or ""."""
@@ -719,3 +717,10 @@ class Schedule(Policies):
 
 
 _STATES = dict(Schedule.State.choices)
+
+
+def request_environment(environments: str) -> str | None:
+    """Return ``Schedule.request_environment`` for a schedule with these ``environments``."""
+    environment = current_environment()
+    is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
+    return environment.binding(environments, is_restricted=is_restricted)

@@ -9,6 +9,8 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.db.models import Q
+
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.db import atomic, connection
@@ -25,6 +27,7 @@ from distcron_app.lifecycle.policies.overlap import (
     OverlapAction,
     Scope,
     ScopeIndex,
+    active_runs,
     open_runs,
     overlap_action,
     replace_runs,
@@ -40,13 +43,16 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
+from distcron_app.models.runs import unindexed
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
+
+_CANDIDATE_FIELDS = ("id", "schedule_id", "concurrency_key", "backfill_id", "trigger", "attempt")
 
 
 def claim_queued(
     owner_tokens: Mapping[int, str], node_id: UUID, *, only_if_active: Collection[int] = ()
 ) -> Claimed:
-    """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens.
+    """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens, first runs first.
 
     A run stays queued while its scope is at the concurrency limit, or its backfill is. A run
     delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
@@ -58,32 +64,50 @@ def claim_queued(
     """
     if not owner_tokens:
         return Claimed()
-    queued = Run.objects.here().filter(pk_in(owner_tokens), state="queued")
-    candidates = list(queued.values_list("pk", "schedule_id", "concurrency_key", "backfill_id"))
-    keys = {key for _pk, _schedule_id, key, _backfill in candidates if key}
+    queued = Run.objects.here().filter(pk_in(owner_tokens), unindexed(Q(state=Run.State.QUEUED)))
+    candidates = list(queued.order_by().values_list(*_CANDIDATE_FIELDS, named=True))
+    keys = {each.concurrency_key for each in candidates if each.concurrency_key}
     with atomic():
         locked_keys = {"", *lock_scopes(keys)}
-        rows = {
-            pk: schedule_id for pk, schedule_id, key, _backfill in candidates if key in locked_keys
-        }
-        schedules = _lock_schedules(set(rows.values()))
+        candidates = [each for each in candidates if each.concurrency_key in locked_keys]
+        schedules = _lock_schedules({each.schedule_id for each in candidates})
         if not schedules or (now := claim_time(node_id)) is None:
             return Claimed()
-        counts = open_runs(
-            [Scope(pk or 0, key) for _id, pk, key, _backfill in candidates if key in locked_keys]
-        )
-        backfills = _backfills(backfill for *_rest, backfill in candidates)
-        run_ids = [pk for pk, schedule_id in rows.items() if schedule_id in schedules]
+        candidates = [each for each in candidates if each.schedule_id in schedules]
+        counts = _count_others(candidates, schedules)
+        backfills = _backfills(each.backfill_id for each in candidates)
+        run_ids = [each.id for each in candidates]
         locked = (
             Run.objects.select_for_update(skip_locked=_can_skip_locked())
-            .filter(pk_in(run_ids), state="queued", due_at__lte=now)
+            .filter(pk_in(run_ids), unindexed(Q(state=Run.State.QUEUED, due_at__lte=now)))
             .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
             .order_by("id")
         )
         batch = _Batch(schedules, counts, backfills, now)
-        for run in locked:
+        places = {pk: place for place, pk in enumerate(owner_tokens)}
+        for run in sorted(locked, key=lambda run: places[run.pk]):
             batch.decide(run, may_claim=run.pk not in only_if_active)
         return batch.write(owner_tokens, node_id)
+
+
+def _count_others(
+    candidates: Sequence[Any], schedules: Mapping[int, Schedule]
+) -> dict[Scope, OpenRuns]:
+    """Count only the open runs that can affect the candidates, since a backlog has no bound."""
+    limited = [
+        each
+        for each in candidates
+        if each.backfill_id or schedules[each.schedule_id].active_limit is not None
+    ]
+    new = [each for each in limited if each.attempt == 0]
+    if any(each.backfill_id or each.trigger == Run.Trigger.TIMETABLE for each in new):
+        counts = open_runs(set(map(_scope_of, limited)))
+    else:
+        counts = active_runs(
+            of_new=set(map(_scope_of, new)),
+            of_retries={_scope_of(each) for each in limited if each.attempt},
+        )
+    return dict.fromkeys(map(_scope_of, candidates), OpenRuns()) | counts
 
 
 class _Batch:

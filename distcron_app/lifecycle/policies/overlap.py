@@ -10,14 +10,18 @@ from typing import Any, Literal, NamedTuple
 from django.db import models
 
 from distcron_app.database.bulk import inline_ids, update_instances
+from distcron_app.database.compiled import compiled
 from distcron_app.database.exact import ExactText
+from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.runs import unindexed
 
 # Stored in Run.cancel_cause and matched for translation, so the text must not change.
 REPLACE_CAUSE = "a newer occurrence replaces it"
 
 OverlapAction = Literal["start", "queue", "skip"]
+_Group = Literal["claimed", "running", "retrying", "waiting"]
 # The fields of a schedule that ``overlap_action`` reads.
 OVERLAP_FIELDS = ("kind", "overlap", "max_active", "max_queued")
 
@@ -78,6 +82,10 @@ class OpenRuns:
     blocked_by: int | None = None
     waiting: int = 0
 
+    def blocking(self, *, has_begun: bool) -> int:
+        """Return how many of them count towards the limit of a run; see ``overlap_action``."""
+        return self.executing if has_begun else self.active
+
     @property
     def skip_details(self) -> dict[str, Any]:
         """Return the ``details`` of a run that is skipped because of these runs."""
@@ -97,7 +105,7 @@ def overlap_action(
     """
     limit, policy = schedule.active_limit, schedule.effective_overlap
     overtakes = bool(runs.waiting) and policy in _FIFO_POLICIES and not was_queued
-    blocking = runs.executing if has_begun else runs.active
+    blocking = runs.blocking(has_begun=has_begun)
     if limit is None or (blocking < limit and not overtakes):
         return "start"
     queue_limits: dict[str, int] = {
@@ -121,9 +129,25 @@ def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
     A scope without a key covers all runs of its schedule. A scope with a key covers the runs of any
     schedule with that key, and its own schedule's runs that have none.
     """
-    keys = {scope.key for scope in scopes if scope.key}
-    own = _count_open_runs("schedule_id", inline_ids({scope.schedule_id for scope in scopes}))
-    shared = _count_open_runs("concurrency_key", keys) if keys else {}
+    return _count_scopes(scopes, ("claimed", "running", "retrying", "waiting"))
+
+
+def active_runs(
+    *, of_new: Collection[Scope], of_retries: Collection[Scope]
+) -> dict[Scope, OpenRuns]:
+    """Like ``open_runs``, but count only the runs that can block one which is already queued.
+
+    ``of_new`` has the scopes of first attempts, and ``of_retries`` those of later ones. No waiting
+    run blocks either, and no retry blocks another. A backlog may have any number of both.
+    """
+    counts = _count_scopes(set(of_retries) - set(of_new), ("claimed", "running"))
+    return counts | _count_scopes(of_new, ("claimed", "running", "retrying"))
+
+
+def _count_scopes(scopes: Collection[Scope], groups: tuple[_Group, ...]) -> dict[Scope, OpenRuns]:
+    keys = frozenset(scope.key for scope in scopes if scope.key)
+    own = _count_open_runs("schedule_id", frozenset(each.schedule_id for each in scopes), groups)
+    shared = _count_open_runs("concurrency_key", keys, groups)
     return {
         scope: _sum_counts(
             each
@@ -136,66 +160,78 @@ def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
     }
 
 
-def runs_in_scope(scope: Scope) -> RunQuerySet:
-    """Return the runs that ``open_runs`` counts for ``scope``."""
-    own = models.Q(schedule=scope.schedule_id)
-    if scope.key:
-        # The first condition uses the index; the second ignores the collation.
-        same = models.Q(concurrency_key=scope.key, exactly=ExactText(models.Value(scope.key)))
-        own = same | (own & models.Q(concurrency_key=""))
-    return Run.objects.open().annotate(exactly=ExactText("concurrency_key")).filter(own)
-
-
 class _RunCounts(NamedTuple):
     key: str
-    active: int
-    executing: int
+    group: _Group
+    total: int
+    first: int
     backfilling: int
-    first: int | None
-    waiting: int
-    first_waiting: int | None
 
 
 def _sum_counts(counted: Iterable[_RunCounts]) -> OpenRuns:
     rows = list(counted)
-    active_ids = [row.first for row in rows if row.first is not None]
-    waiting_ids = [row.first_waiting for row in rows if row.first_waiting is not None]
+    active = [row for row in rows if row.group != "waiting"]
     return OpenRuns(
-        active=sum(row.active for row in rows),
-        executing=sum(row.executing for row in rows),
-        backfilling=sum(row.backfilling for row in rows),
-        blocked_by=min(active_ids or waiting_ids, default=None),
-        waiting=sum(row.waiting for row in rows),
+        active=sum(row.total for row in active),
+        executing=sum(row.total for row in rows if row.group in Run.ACTIVE_STATES),
+        backfilling=sum(row.backfilling for row in active),
+        blocked_by=min((row.first for row in active or rows), default=None),
+        waiting=sum(row.total for row in rows if row.group == "waiting"),
     )
 
 
-def _count_open_runs(column: str, values: object) -> dict[Any, list[_RunCounts]]:
-    """Count open runs by ``column``, with one entry per schedule and concurrency key.
+def _count_open_runs(
+    column: str, values: frozenset[Any], groups: tuple[_Group, ...]
+) -> dict[Any, list[_RunCounts]]:
+    """Count open runs by ``column``, with one entry per schedule, concurrency key and group.
 
     Keys are compared exactly, regardless of the collation.
     """
-    is_active = ~models.Q(state=Run.State.QUEUED) | models.Q(attempt__gt=0)
-    rows = (
-        Run.objects.open()
-        .not_held()
-        .filter(**{f"{column}__in": values})
-        .order_by()
-        .annotate(exactly=ExactText("concurrency_key"))
-        .values_list("schedule_id", "concurrency_key", "exactly")
-        .annotate(
-            active=models.Count("id", filter=is_active),
-            executing=models.Count("id", filter=~models.Q(state=Run.State.QUEUED)),
-            backfilling=models.Count("id", filter=is_active & models.Q(backfill__isnull=False)),
-            first=models.Min("id", filter=is_active),
-            waiting=models.Count("id", filter=_IN_QUEUE),
-            first_waiting=models.Min("id", filter=_IN_QUEUE),
-        )
-    )
     grouped: dict[Any, list[_RunCounts]] = {}
+    rows = _counts(column, values, groups).rows() if values else []
     for schedule_id, key, _exactly, *counts in rows:
         name = schedule_id if column == "schedule_id" else key
         grouped.setdefault(name, []).append(_RunCounts(key, *counts))
     return grouped
+
+
+@compiled
+def _counts(
+    column: str, values: frozenset[Any], groups: tuple[_Group, ...]
+) -> models.QuerySet[Any, Any]:
+    """Select each group by its own range of an index, which passes over the other queued runs."""
+    parts = [
+        _runs_of(group, column, values)
+        .order_by()
+        .annotate(exactly=ExactText("concurrency_key"))
+        .values_list("owner", "concurrency_key", "exactly")
+        .annotate(
+            kind=models.Value(group),
+            total=models.Count("id"),
+            first=models.Min("id"),
+            backfilling=models.Count("backfill_id"),
+        )
+        for group in groups
+    ]
+    return parts[0].union(*parts[1:], all=True).order_by()
+
+
+def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
+    runs = Run.objects.annotate(owner=Unindexed("schedule_id", output_field=models.IntegerField()))
+    if column == "schedule_id":
+        runs = runs.filter(owner__in=inline_ids(values))
+    elif group == "waiting":
+        return runs.filter(_IN_QUEUE, concurrency_key__in=values).not_held()
+    else:
+        # The index of keys has the whole backlog of a key.
+        runs = runs.filter(unindexed(models.Q(concurrency_key__in=values)))
+    if group == "retrying":
+        return runs.in_lines().filter(attempt__gt=0)
+    if group == "waiting":
+        automatic = runs.in_lines().filter(attempt=0, trigger__in=Run.AUTOMATIC_TRIGGERS)
+        return automatic.filter(unindexed(_IN_QUEUE)).not_held()
+    # One state at a time, because PostgreSQL may not search the index by a list of them.
+    return runs.filter(state=group)
 
 
 # Chained runs that are not claimed yet are replaced too.

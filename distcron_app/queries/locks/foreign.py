@@ -55,7 +55,8 @@ def held_up(waiting: Mapping[int, int]) -> set[int]:
         if due_at := run.due_at if run else schedule.next_run_at:
             key = run.concurrency_key if run else schedule.scope()
             exclusive = is_exclusive(schedule.overlap, schedule.max_active)
-            name = run_lock_name(pk, due_at, key, is_exclusive=exclusive)
+            run_id = run.pk if run and not run.takes_turns else None
+            name = run_lock_name(pk, due_at, key, is_exclusive=exclusive, run_id=run_id)
             names.setdefault(schedule.lock_level, {})[pk] = name
     found: set[int] = set()
     for level, wanted in names.items():

@@ -97,7 +97,10 @@ class Delivery:
         schedule = run.schedule or Schedule(pk=run.schedule_id)
         level = get_level(schedule.lock_level, config=self._config)
         exclusive = is_exclusive(schedule.overlap, schedule.max_active)
-        name = run_lock_name(schedule.pk, run.due_at, run.concurrency_key, is_exclusive=exclusive)
+        run_id = None if run.takes_turns else run.pk
+        name = run_lock_name(
+            schedule.pk, run.due_at, run.concurrency_key, is_exclusive=exclusive, run_id=run_id
+        )
         return Grant(level, name, self._token, is_exclusive=exclusive)
 
     def _acquire(self, request: Grant) -> str:

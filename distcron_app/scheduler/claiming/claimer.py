@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import dataclasses
 import math
+from collections.abc import Callable
 
 from distcron_app.clock import Clock
 from distcron_app.lifecycle import Claimed
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.overflow import select_overflow
 from distcron_app.scheduler.claiming.slots import Slots
+from distcron_app.scheduler.due import DueSchedule
 from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
@@ -75,12 +78,15 @@ class Claimer:
         """Claim queued runs, and then the runs of due schedules."""
         session = self._session
         in_burst = self.dispatcher.is_due and self._slots.in_flight
-        if session.outcomes.pending_count and session.leases.schedules() and not in_burst:
+        may_block = session.leases.schedules() or self.dispatcher.has_backlog_at_limit
+        if session.outcomes.pending_count and may_block and not in_burst:
             # A finished run blocks its successors until it is written. The rest of a burst does
             # not wait for any run, so it is claimed first.
             session.flush(force=True)
         started_at = self._clock.monotonic()
-        queued, tick = self._claim_queued(), self._claim_due()
+        ahead = self._claim_ahead_of_backlog()
+        queued = self._claim_queued()
+        tick = ahead or self._claim_due()
         self.lag_seconds = max(0.0, tick.lag_seconds)
         self._ended_at_last_poll, self._idle_until = self._ended(), 0.0
         if not (queued.runs or tick.claimed.runs):
@@ -140,7 +146,20 @@ class Claimer:
         self._timer.record_queue_poll(started_at)
         return queued
 
-    def _claim_due(self) -> Tick:
+    def _claim_ahead_of_backlog(self) -> Tick | None:
+        """Let due schedules go first while a backlog takes every slot. Return None if none did."""
+        turns = self.dispatcher.turns
+        if not turns.is_backlog_filling_slots or self._slots.capacity()[0] <= 0:
+            return None
+        tick = self._claim_due(turns.ahead_of_backlog)
+        if tick.claimed == Claimed() and not tick.invalid:
+            return None
+        # It has left the other due schedules out.
+        return dataclasses.replace(tick, wait_seconds=0.0)
+
+    def _claim_due(
+        self, select: Callable[[list[DueSchedule]], list[DueSchedule]] | None = None
+    ) -> Tick:
         capacity, reserved = self._slots.capacity()
         started_at = self._clock.monotonic()
         tick = self.dispatcher.tick(
@@ -149,10 +168,11 @@ class Claimer:
             reserved=reserved,
             shard=self._session.heartbeat.shard,
             active_here=self._session.runs.ids,
+            select=select,
         )
         count = len(tick.claimed.runs)
         self._slots.prefetch.record_claim(count, self._clock.monotonic() - started_at)
-        if 0 < count < capacity:
+        if 0 < count < capacity and select is None:
             self._timer.mark_caught_up()
         self._supervisor.accept(tick.claimed.runs, self._slots)
         return tick

@@ -24,6 +24,7 @@ from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
 from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
 from distcron_app.scheduler.claiming.planner import Planner
+from distcron_app.scheduler.claiming.turns import Turns
 from distcron_app.scheduler.due import (
     HEAD_START,
     READ_AHEAD,
@@ -88,6 +89,7 @@ class Dispatcher:
         self.gate = gate or LockGate(config, clock, find_level)
         self._reader = DueReader(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
+        self.turns = Turns()
         self._locked_schedules = self._reader.locked_schedules
         self._locked_runs = self._reader.locked_runs
         self._filled_capacity = False
@@ -106,6 +108,11 @@ class Dispatcher:
     def is_due(self) -> bool:
         """Return True if a schedule is known to be due now, without a query."""
         return self._reader.has_preloaded_due
+
+    @property
+    def has_backlog_at_limit(self) -> bool:
+        """Return True if the last poll found many runs that wait for active ones to end."""
+        return self._reader.queue.is_at_limit
 
     @property
     def seconds_until_due(self) -> float:
@@ -187,7 +194,7 @@ class Dispatcher:
             rows += self._reader.queued_when_full(
                 self._leases.schedules(), scopes=self._holds_scopes, without=blocked_levels
             )
-        self.has_queued = bool(rows)
+        self.has_queued = bool(rows) or self.has_backlog_at_limit
         if rows:
             self._database_time = rows[0].now
         waits = [(row.due_at - row.now).total_seconds() for row in rows if row.due_at > row.now]
@@ -197,14 +204,22 @@ class Dispatcher:
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
         overlapping = dict.fromkeys(self._select_overlapping(due), "")
         claimed = self._write_runs(overlapping, node_id) if overlapping else Claimed()
+        if capacity + reserved <= 0:
+            return claimed
+        backfills = {row.pk for row in backfill_rows}
+        held = self._leases.names()
+        ordered = self.turns.order(due, backfills=backfills)
+        free = [row for row in ordered if row.lock_name not in held]
         for _batch in range(batches):
-            if claimed.runs or not (selected := self._select_queued(due, capacity, reserved)):
+            if claimed.runs or not (selected := self._select_queued(free, capacity, reserved)):
                 break
             claimed = _merge([claimed, self._claim_runs(selected, node_id)])
-            tried = {row.scope for row in selected}
-            due = [row for row in due if row.scope not in tried]
-        if {row.pk for row in backfill_rows} & {run.run_id for run in claimed.runs}:
-            # The backfill's next run may be allowed to start concurrently.
+            free = _after_trying(free, selected)
+        started = {run.run_id for run in claimed.runs}
+        self.turns.record(due, started, is_full=len(started) >= capacity)
+        # A batch may have been cut off, or a backfill's next run may start concurrently.
+        is_cut_off = free or (self._reader.queue.has_backlog and len(started) > 1)
+        if started and (is_cut_off or started & backfills):
             self.queued_wait_seconds = 0.0
         return claimed
 
@@ -321,13 +336,8 @@ class Dispatcher:
         return selected
 
     def _select_queued(
-        self, due: Sequence[QueuedRun], capacity: int, reserved: int
+        self, free: Sequence[QueuedRun], capacity: int, reserved: int
     ) -> list[QueuedRun]:
-        held = self._leases.names()
-        # Only the first run of each scope. One that waits for a retry still occupies its scope,
-        # so it goes before the others.
-        first = {row.scope: row for row in sorted(reversed(due), key=lambda row: row.attempt > 0)}
-        free = [row for row in due if first[row.scope] is row and row.lock_name not in held]
         urgent = [row for row in free if self._is_urgent(row)][: capacity + reserved]
         others = [row for row in free if not self._is_urgent(row)]
         return urgent + others[: min(capacity, capacity + reserved - len(urgent))]
@@ -445,11 +455,16 @@ class Dispatcher:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
         acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
         tokens: dict[QueuedRun, str] = {}
+        # The scopes in which a later run would take the place of one that lacks its lock.
+        refused: set[tuple[int, str]] = set()
         for row, request in requests.items():
             grant = acquired.get(request.owner_token)
             if grant or self.gate.may_bypass(request, (row.now - row.due_at).total_seconds()):
-                tokens[row] = request.owner_token
                 self._unconfirmed[request.owner_token] = grant or request
+                if row.scope not in refused:
+                    tokens[row] = request.owner_token
+            elif row.active_limit is not None or row.takes_turns:
+                refused.add(row.scope)
         if not tokens:
             # The holders of the locks are about to release them or to start these runs.
             self.queued_wait_seconds = min(self.queued_wait_seconds, backoff_seconds())
@@ -519,6 +534,13 @@ def _waits_for_predecessor(
     active_seconds = (now - running_since).total_seconds()
     limit = OVERLAP_GRACE_SECONDS + config.trigger_interval_seconds
     return due_at <= running_since and active_seconds <= limit
+
+
+def _after_trying(rows: Sequence[QueuedRun], tried: Sequence[QueuedRun]) -> list[QueuedRun]:
+    """Return the runs for the next batch. Only a scope without a limit or turns can have more."""
+    ids = {row.pk for row in tried}
+    scopes = {row.scope for row in tried if row.active_limit is not None or row.takes_turns}
+    return [row for row in rows if row.pk not in ids and row.scope not in scopes]
 
 
 def _highest_priority(rows: Iterable[DueSchedule], count: int) -> list[DueSchedule]:

@@ -15,7 +15,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.locks import Lease, Level, new_owner_token
-from distcron_app.models import is_exclusive
 from distcron_app.scheduler.claiming.refused_locks import RefusedLocks
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant
@@ -69,8 +68,7 @@ class LockGate:
         except ConfigurationError as error:
             self.unavailable[row.lock_level] = error.problem
             return None
-        exclusive = is_exclusive(row.overlap, row.max_active)
-        return Grant(level, row.lock_name, new_owner_token(), is_exclusive=exclusive)
+        return Grant(level, row.lock_name, new_owner_token(), is_exclusive=row.is_exclusive)
 
     def acquire(self, requests: Iterable[Grant]) -> dict[str, Grant]:
         """Make one call per level; return the acquired locks by owner token."""

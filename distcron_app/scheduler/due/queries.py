@@ -24,6 +24,7 @@ from django.db.models.lookups import Exact
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
+from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.db import connection
 from distcron_app.jobs import registry
@@ -39,6 +40,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.models.runs import IS_JITTER_PENDING, next_backfill_runs, unindexed
+from distcron_app.queries.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
     QueuedRun,
@@ -57,6 +59,8 @@ _QUEUED_COLUMNS = (
     "schedule__max_active",
     "job",
     "pending",
+    "trigger",
+    "recoveries",
 )
 
 
@@ -147,6 +151,7 @@ class RunFilter(NamedTuple):
     jobs: tuple[str, ...] | None = None
     lane: Lane = ALL_WORK
     environment: Environment = Environment()
+    without_lines: tuple[Line, ...] = ()
 
     def runs(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
         return self.columns(queued.startable())
@@ -169,6 +174,8 @@ class RunFilter(NamedTuple):
             queued = queued.filter(job__in=self.jobs)
         if self.min_priority is not None:
             queued = queued.filter(priority__gte=self.min_priority)
+        for line in self.without_lines:
+            queued = queued.exclude(unindexed(line.condition))
         return queued
 
 
@@ -220,6 +227,34 @@ def _queued_among(
     return wanted.runs(
         runs.due_in_order(wanted.within_seconds) if of_backfills else runs.in_queue_order()
     )
+
+
+def candidates_among(wanted: RunFilter, ids: list[int]) -> Callable[..., list[tuple[Any, ...]]]:
+    """Like ``queued_among``, but for any queued runs, and whether or not others are in the way."""
+    if connection.vendor == "postgresql":
+        return functools.partial(_candidates_by_ids(wanted).rows, ids=array_literal(ids))
+    return Compiled(_candidates_among(wanted, ids)).rows
+
+
+@compiled
+def _candidates_by_ids(wanted: RunFilter) -> QuerySet[Any, Any]:
+    return _candidates_among(wanted, Placeholder("ids", TextField()))
+
+
+def _candidates_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QuerySet[Any, Any]:
+    runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
+    return wanted.columns(runs.begun_or_due().not_held().in_queue_order())
+
+
+@compiled
+def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySet[Any, Any]:
+    """Select the runs of a line that have none of these concurrency keys, or have start jitter."""
+    runs = Run.objects.queued_due(wanted.within_seconds).filter(line.condition)
+    if not keys:
+        return wanted.runs(runs)
+    has_key = Q(exact_key__in=[ExactText(Value(key)) for key in keys])
+    runs = runs.alias(exact_key=ExactText("concurrency_key"))
+    return wanted.runs(runs.filter(IS_JITTER_PENDING | ~has_key))
 
 
 def read_registered(

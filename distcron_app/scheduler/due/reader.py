@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import operator
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -15,7 +15,7 @@ from distcron_app.database.compiled import Compiled, have_rows
 from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import Shard
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Schedule
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.scheduler.due.cache import ScheduleCache
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
@@ -32,15 +32,14 @@ from distcron_app.scheduler.due.queries import (
     first_backfill,
     first_due,
     first_queued,
-    head_of_queue,
     heads_of_backfills,
     oldest_due,
     poll_columns,
     queued_among,
-    queued_runs,
     read_registered,
     urgent_due,
 )
+from distcron_app.scheduler.due.queue import QueueReader
 from distcron_app.scheduler.due.types import (
     DueSchedule,
     QueuedRun,
@@ -83,8 +82,7 @@ class DueReader:
         self.locked_runs = LockedWork(clock, locked_queued_runs)
         # Whether the last poll found more due schedules than one query returns.
         self.has_backlog = False
-        # The same for queued runs.
-        self._is_queue_long = False
+        self.queue = QueueReader(config, clock, self.locked_runs)
         # The rows of the last poll, if none of them was due yet.
         self._preloaded: list[DueSchedule] = []
         # The database's time at the last query, and the monotonic time of that query.
@@ -151,6 +149,9 @@ class DueReader:
 
     def may_have_work(self, *, without: Sequence[str]) -> bool:
         """Return whether any lane has a schedule, a queued run or a backfill that is due soon."""
+        if self.queue.has_backlog:
+            # The query would sort all of it.
+            return True
         soon = self._schedule_filter(without, self._lookahead_seconds)._replace(lane=ALL_WORK)
         queued = first_queued(self._config.poll_seconds, soon.environment)
         work = (first_due(soon), queued, first_backfill(soon.environment))
@@ -240,7 +241,7 @@ class DueReader:
             return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            self._run_filter(capacity, without), lambda wanted: self._read_queue(wanted, limit)
+            self._run_filter(capacity, without), lambda wanted: self.queue.read(wanted, limit)
         )
 
     def queued_when_full(
@@ -250,7 +251,7 @@ class DueReader:
         if not (scopes or any(map(self._cache.may_have_jitter, schedule_ids))):
             return []
         delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)
-        return self._read_runs(delayed.rows, self._config.batch_size)
+        return self.queue.fetch(delayed.rows, self._config.batch_size)
 
     def backfill_runs(
         self, capacity: int, reserved: int, *, without: Sequence[str]
@@ -264,27 +265,9 @@ class DueReader:
             return []
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
-            wanted, lambda each: self._read_runs(queued_among(each, ids, of_backfills=True), limit)
+            wanted,
+            lambda each: self.queue.fetch(queued_among(each, ids, of_backfills=True), limit),
         )
-
-    def _read_queue(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
-        """Examine only the head of a long queue, unless too few of the runs there can start."""
-        if self._is_queue_long:
-            # Another node may claim a batch between the two queries.
-            head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
-            rows = self._read_runs(queued_among(wanted, head), limit) if head else []
-            if len(rows) == limit:
-                return rows
-        rows = self._read_runs(queued_runs(wanted).rows, limit)
-        self._is_queue_long = len(rows) == limit
-        return rows
-
-    def _read_runs(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
-        def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
-            rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
-            return [QueuedRun(*row) for row in rows]
-
-        return self.locked_runs.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
 
     def _run_filter(self, capacity: int, without: Sequence[str]) -> RunFilter:
         lowest = None if capacity > 0 else self._config.reserved_priority

@@ -10,7 +10,10 @@ from distcron_app.clock import EPOCH
 from distcron_app.lifecycle import ScheduleSnapshot
 from distcron_app.locks.base import occurrence_lock_name, run_lock_name
 from distcron_app.models import is_exclusive, timetable_of
+from distcron_app.models.policies import active_limit
+from distcron_app.models.runs import takes_turns
 from distcron_app.models.timetables import skipped_days
+from distcron_app.queries.queue_lines import Line
 from distcron_app.timetable import Timetable
 from distcron_app.timetable.calendars import Exclusions
 from distcron_app.timetable.planning import SchedulingRules
@@ -55,6 +58,10 @@ class DueSchedule(NamedTuple):
         return self.cached.rules
 
     @property
+    def scope(self) -> tuple[int, str]:
+        return _scope(self.pk, self.cached.scope)
+
+    @property
     def late_seconds(self) -> float:
         return (self.now - self.next_run_at).total_seconds()
 
@@ -91,18 +98,44 @@ class QueuedRun(NamedTuple):
     overlap: str
     max_active: int | None
     job: str
-    is_jitter_pending: bool = False
+    is_jitter_pending: bool
+    trigger: str
+    recoveries: int
 
     @property
     def scope(self) -> tuple[int, str]:
-        """Return the group in which runs take turns: the concurrency key, or else the schedule."""
-        return (0, self.concurrency_key) if self.concurrency_key else (self.schedule_id, "")
+        return _scope(self.schedule_id, self.concurrency_key)
+
+    @property
+    def line(self) -> Line:
+        return Line(self.attempt, self.trigger, self.schedule_id)
+
+    @property
+    def active_limit(self) -> int | None:
+        return active_limit(self.overlap, self.max_active)
+
+    @property
+    def is_exclusive(self) -> bool:
+        return is_exclusive(self.overlap, self.max_active)
+
+    @property
+    def takes_turns(self) -> bool:
+        return takes_turns(self.trigger, self.attempt, self.recoveries)
 
     @property
     def lock_name(self) -> str:
-        exclusive = is_exclusive(self.overlap, self.max_active)
-        key = self.concurrency_key
-        return run_lock_name(self.schedule_id, self.due_at, key, is_exclusive=exclusive)
+        return run_lock_name(
+            self.schedule_id,
+            self.due_at,
+            self.concurrency_key,
+            is_exclusive=self.is_exclusive,
+            run_id=None if self.takes_turns else self.pk,
+        )
+
+
+def _scope(schedule_id: int, concurrency_key: str) -> tuple[int, str]:
+    """Return the group to which a limit applies: the concurrency key, or else the schedule."""
+    return (0, concurrency_key) if concurrency_key else (schedule_id, "")
 
 
 def from_microseconds(microseconds: int) -> datetime:

@@ -128,7 +128,8 @@ def test_chained_runs_take_a_fixed_number_of_statements(node: Node, has_keys: bo
         counts: list[int] = []
         with counting(counts):
             lifecycle.finish(reports)
-        tokens = {run.pk: new_owner_token() for run in Run.objects.filter(state="queued")}
+        queued = Run.objects.filter(state="queued").order_by("pk")
+        tokens = {run.pk: new_owner_token() for run in queued}
         with counting(counts):
             chained = lifecycle.claim_queued(tokens, node.pk).runs
         assert [

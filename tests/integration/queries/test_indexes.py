@@ -15,7 +15,6 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Finished, ScheduleSnapshot
 from distcron_app.lifecycle.nodes import Shard
-from distcron_app.lifecycle.policies.overlap import Scope, runs_in_scope
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.due import MIN_READ_ROWS, DueReader
 from tests.factories import make_node, make_schedule
@@ -220,5 +219,3 @@ def test_the_open_runs_of_a_concurrency_key_are_found_by_a_small_index() -> None
     keyed = Run.objects.filter(state__in=Run.OPEN_STATES, concurrency_key__in=["a", "b"])
     plan = plan_of(keyed.exclude(concurrency_key=""))
     assert indexes_used(plan, ["distcron_run_scope"])
-    plan = plan_of(runs_in_scope(Scope(1, "a")))
-    assert indexes_used(plan, ["distcron_run_scope", "distcron_run_open"])

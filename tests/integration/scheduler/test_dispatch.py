@@ -499,6 +499,7 @@ class TestQueued:
     def test_the_head_of_a_long_queue_gives_the_same_runs_as_all_of_it(
         self, monkeypatch: pytest.MonkeyPatch, blocked: int
     ) -> None:
+        monkeypatch.setattr("distcron_app.scheduler.due.queue.SAMPLE_SIZE", 3)
         monkeypatch.setattr("distcron_app.scheduler.due.reader.MIN_READ_ROWS", 1)
         runs = [make_run(state="queued", due_at=whole_second(ago - 20)) for ago in range(10)]
         reader = due_reading.DueReader(dataclasses.replace(CONFIG, batch_size=2), Clock())

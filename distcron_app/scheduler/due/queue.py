@@ -1,0 +1,197 @@
+"""Choose the queries that find the queued runs that could start."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import operator
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.lifecycle.policies.overlap import Scope, active_runs
+from distcron_app.models import Run, Schedule
+from distcron_app.queries.queue_lines import (
+    LONG_LINE,
+    SAMPLE_SIZE,
+    Entry,
+    Line,
+    Sample,
+    long_lines,
+    read_sample,
+)
+from distcron_app.scheduler.due.locked import LockedWork
+from distcron_app.scheduler.due.queries import (
+    RunFilter,
+    behind_head,
+    candidates_among,
+    head_of_queue,
+    queued_among,
+    queued_runs,
+)
+from distcron_app.scheduler.due.types import QueuedRun
+
+# The share of its time that a node may spend on fruitless searches of a long line.
+_SEARCH_SHARE = 0.05
+# Runs read from a long line for each one that could start at the last poll.
+_HEAD_GROWTH = 4
+
+
+@dataclasses.dataclass(slots=True)
+class _LongLine:
+    head_size: int
+    # The monotonic time from which the runs behind its head may be searched again.
+    search_at: float = 0.0
+
+
+class QueueReader:
+    """Remembers the long lines between polls; see ``queue_lines``."""
+
+    def __init__(self, config: Config, clock: Clock, locked: LockedWork) -> None:
+        self._config = config
+        self._clock = clock
+        self._locked = locked
+        self._lines: dict[Line, _LongLine] = {}
+        # Whether the last poll found more runs outside the long lines than one query returns.
+        self._is_long = False
+        # Whether it found a long line of runs that this node starts, even if they had to wait.
+        self.has_backlog = False
+        # Whether some of those wait for other runs to end.
+        self.is_at_limit = False
+
+    def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
+        """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
+        sample = self._sample(wanted, limit)
+        wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
+        self.has_backlog = self.is_at_limit = False
+        if len(sample.others) >= SAMPLE_SIZE:
+            others = self._read_others(wanted_others, limit)
+            # The sample may have ended before their lines.
+            self._add_long_lines((row.line for row in others), limit)
+            rows = self._read_heads(wanted, Sample(sample.heads, []), limit) + others
+        elif sample.heads:
+            rows = self._read_heads(wanted, sample, limit)
+        elif any(entry.is_near for entry in sample.others):
+            rows = self.fetch(queued_runs(wanted).rows, SAMPLE_SIZE)
+        else:
+            rows = []
+        for line, head in sample.heads.items():
+            if len(head) < LONG_LINE:
+                del self._lines[line]
+        return sorted(rows, key=_place_in_queue)
+
+    def fetch(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
+        """Call the ``rows`` method of a query of runs, leaving out the locked ones."""
+
+        def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
+            rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
+            return [QueuedRun(*row) for row in rows]
+
+        return self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
+
+    def _sample(self, wanted: RunFilter, limit: int) -> Sample:
+        while True:
+            sizes = {line: min(each.head_size, limit) for line, each in self._lines.items()}
+            sample = read_sample(sizes, wanted.within_seconds)
+            if not self._add_long_lines((entry.line for entry in sample.others), limit):
+                return sample
+
+    def _add_long_lines(self, lines: Iterable[Line], head_size: int) -> bool:
+        found = long_lines(lines, known_count=len(self._lines))
+        for line in found:
+            self._lines[line] = _LongLine(head_size)
+        return bool(found)
+
+    def _read_others(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
+        """Examine only the head of a long queue, unless too few of the runs there can start."""
+        if self._is_long:
+            # Another node may claim a batch between the two queries.
+            head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
+            rows = self.fetch(queued_among(wanted, head), limit) if head else []
+            if len(rows) == limit:
+                return rows
+        rows = self.fetch(queued_runs(wanted).rows, limit)
+        self._is_long = len(rows) == limit
+        return rows
+
+    def _read_heads(self, wanted: RunFilter, sample: Sample, limit: int) -> list[QueuedRun]:
+        """Return the runs of the sample that could start, and those that a head hides."""
+        ids = [entry.pk for entry in sample.others if entry.is_near]
+        for head in sample.heads.values():
+            ids += [entry.pk for entry in head if entry.is_near]
+        candidates = self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
+        rows = _within_limits(candidates)
+        for line, head in sample.heads.items():
+            known = self._lines[line]
+            own = [row for row in candidates if row.line == line]
+            count = sum(row.line == line for row in rows)
+            self.has_backlog |= bool(own)
+            self.is_at_limit |= count < len(own)
+            if len(head) >= min(known.head_size, limit) and _may_hide_runs(head, own, count):
+                rows += self._search(wanted, line, own, limit)
+            known.head_size = max(LONG_LINE, _HEAD_GROWTH * count)
+        return list({row.pk: row for row in rows}.values())
+
+    def _search(
+        self, wanted: RunFilter, line: Line, head: Sequence[QueuedRun], limit: int
+    ) -> list[QueuedRun]:
+        """Search a whole line. After a search without a result, wait at least one poll interval."""
+        known, now = self._lines[line], self._clock.monotonic()
+        if now < known.search_at:
+            return []
+        keys = tuple(sorted({row.concurrency_key for row in head}))
+        rows = self.fetch(behind_head(wanted, line, keys).rows, limit)
+        if not rows:
+            pause = (self._clock.monotonic() - now) / _SEARCH_SHARE
+            known.search_at = now + max(pause, self._config.poll_seconds)
+        return rows
+
+
+def _may_hide_runs(head: Sequence[Entry], candidates: Sequence[QueuedRun], startable: int) -> bool:
+    """Return whether runs behind a head could start, although some in it cannot.
+
+    They may have another queue, job, priority or concurrency key, or await an overlap decision.
+    """
+    if startable == len(head):
+        return False
+    if len(candidates) < len(head) or head[0].line.trigger == Run.Trigger.TIMETABLE:
+        return True
+    return any(row.concurrency_key for row in candidates)
+
+
+def _within_limits(rows: Sequence[QueuedRun]) -> list[QueuedRun]:
+    """Keep as many runs of each scope as it has room for. The claim checks again, under a lock."""
+    # Retries keep their places. Counting them again would mean reading a whole bulk retry.
+    retries = Counter(row.scope for row in rows if row.attempt)
+    rows = [
+        row
+        for row in rows
+        if row.attempt
+        or row.is_jitter_pending
+        or retries[row.scope] < (row.active_limit or math.inf)
+    ]
+    limited = [row for row in rows if row.active_limit is not None]
+    counts = active_runs(
+        of_new={Scope(row.schedule_id, row.concurrency_key) for row in limited if not row.attempt},
+        of_retries={Scope(row.schedule_id, row.concurrency_key) for row in limited if row.attempt},
+    )
+    kept: list[QueuedRun] = []
+    taken = Counter[tuple[tuple[int, str], bool]]()
+    for row in rows:
+        if row.active_limit is None or row.is_jitter_pending:
+            kept.append(row)
+            continue
+        existing = counts[Scope(row.schedule_id, row.concurrency_key)]
+        has_begun = row.attempt > 0
+        if existing.blocking(has_begun=has_begun) + taken[row.scope, has_begun] < row.active_limit:
+            kept.append(row)
+            taken[row.scope, has_begun] += 1
+    return kept
+
+
+def _place_in_queue(row: QueuedRun) -> tuple[Any, ...]:
+    """Return the sort key for the order of ``RunQuerySet.in_queue_order()``."""
+    is_due = row.due_at <= row.now
+    return not is_due, -row.priority if is_due else 0, row.due_at, row.pk

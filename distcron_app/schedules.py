@@ -42,6 +42,7 @@ from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
+from distcron_app.queries.schedule_lookup import find_schedule
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ class Entry:
 def get(key: str) -> Schedule:
     """Return the schedule with exactly this key."""
     key = _clean("key", key, as_text)
-    schedule = Schedule.objects.filter(key=key).first()
+    schedule = find_schedule(key)
     if schedule is None or schedule.key != key:  # MySQL ignores case.
         raise Schedule.DoesNotExist(_("Schedule %r does not exist.") % key)
     return schedule
@@ -269,7 +270,9 @@ def run_now(
     ``arguments`` replace the schedule's for this run. Raise ScheduleBusy if a run is already queued
     or active, unless ``queue_if_busy`` is set.
     """
-    with _operation():
+    # The action has its own transaction, and a second one would cost each request two statements.
+    with _errors_by_field():
+        reserve_write(Schedule)
         return actions.RUN_NOW.perform(
             get(key),
             arguments=_clean("arguments", arguments, to_json),

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
+from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic, on_commit
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
@@ -86,6 +87,7 @@ def run_now(
     key = audit_key("run_now", schedule.pk, idempotency_key)
 
     def queue() -> Run:
+        reserve_write(Schedule)
         check_run_arguments(schedule, arguments)
         run = lifecycle.queue_manual(
             schedule, by=author.name, arguments=arguments, nominal_at=nominal_at, behind=behind

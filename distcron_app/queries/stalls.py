@@ -7,7 +7,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, F, OuterRef, Q, Value
+from django.db.models import BigIntegerField, Case, Exists, F, OuterRef, Q, Value, When
 from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -17,9 +17,10 @@ from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.attempts.execution import timeout_at
-from distcron_app.models import Incident, Run, Schedule
+from distcron_app.models import ChainLink, Incident, Run, Schedule
 from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
+from distcron_app.queries.queue_lines import leading_runs
 from distcron_app.queries.reasons import translate_reason
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class Stall(NamedTuple):
 def find_stalls(
     members: Membership, config: Config, *, alerted: Collection[int] = ()
 ) -> dict[int, Stall]:
-    """Return the stalled schedules by id. Takes one query, and more to confirm suspects.
+    """Return the stalled schedules by id. Takes two queries, and more to confirm suspects.
 
     The ``alerted`` ones stay stalled while they wait, so that a queue that moves now and then does
     not alert again and again.
@@ -212,20 +213,22 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
     ahead = now + CLOCK_TOLERANCE
     here = Schedule.objects.here()
     active = here.filter(state=Schedule.State.ACTIVE)
-    runs = Run.objects.filter(schedule__state__in=_WATCHED_STATES)
+    # If any run of a backlog is stalled, its first ones are.
+    leading = leading_runs()
+    runs = leading.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
     claimed = runs.filter(
         Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
     )
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
     # Only these can be held up; reading the history of every schedule would be slow.
-    busy = Run.objects.active().monitored()
+    busy = here.filter(pk__in=leading.active().values("schedule"))
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
     # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
     locked_out = now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS))
     strict = active.filter(lock_level__in=config.strict_levels, next_run_at__lt=locked_out)
     strict_runs = (
-        Run.objects.here()
+        leading.here()
         .monitored()
         .begun_or_due()
         .not_held()
@@ -246,8 +249,8 @@ def _candidates(served: frozenset[str] | None, now: datetime, config: Config) ->
         _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
-        _rows(Cause.SKIPPED, _last_held_up(busy, "schedule")),
-        _rows(Cause.SKIPPED, _last_held_up(constrained, "pk")),
+        _rows(Cause.SKIPPED, _last_held_up(busy)),
+        _rows(Cause.SKIPPED, _last_held_up(constrained)),
     ]
     invalid = _rows(Cause.INVALID, here.filter(state=Schedule.State.INVALID))
     return invalid.union(*parts, all=True).order_by()
@@ -275,16 +278,19 @@ def _unclaimed(runs: Any, late: datetime) -> Any:
     return overdue.startable()
 
 
-def _history(column: str) -> Any:
+def _history() -> Any:
     """Return the runs of the outer query's schedule that started or were held up, newest first."""
-    runs = Run.objects.of_schedule(OuterRef(column)).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
+    runs = Run.objects.of_schedule(OuterRef("pk")).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
     # Other skips, such as holidays, neither extend nor end a streak.
     held_up = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.EXPIRED])
     return runs.filter(Q(attempt__gt=0) | held_up)
 
 
-def _last_held_up(queryset: Any, column: str) -> Any:
-    last_attempt = _history(column).newest("attempt")
+def _last_held_up(queryset: Any) -> Any:
+    # The search would pass over every run of a schedule that has only manual ones.
+    is_follower = Exists(ChainLink.objects.filter(follower=OuterRef("pk")).order_by())
+    is_automatic = ~Q(kind=Schedule.Kind.MANUAL) | Q(runs_planned__gt=0) | Q(is_follower)
+    last_attempt = Case(When(is_automatic, then=_history().newest("attempt")))
     return queryset.alias(last_attempt=last_attempt).filter(last_attempt=0)
 
 
@@ -295,7 +301,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     """
     if not (suspects and limit):
         return {}
-    runs = _history("pk")
+    runs = _history()
     active: Any = Schedule.objects.filter(
         pk__in=set(suspects) - _within_timeout(suspects, since), state__in=_WATCHED_STATES
     )

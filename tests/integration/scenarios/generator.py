@@ -51,6 +51,8 @@ _ACTIONS = (
     *("prune", "silence", "environment", "short_break", "long_break", "deploy", "timed_pause"),
     "pause_into_outage",
 )
+# The last is enough for a node to read only the first of them.
+_BURST_SIZES = (3, 6, 18)
 # Most of a scenario's time goes into these.
 _NODE_TURNS = (4, 5, 6, 8)
 
@@ -72,6 +74,8 @@ class Generator:
         self.start = rng.choice(STARTS)
         # Separate, so that the number of polls does not change the steps.
         self._node_random = random.Random(seed)
+        self._burst_random = random.Random(-seed - 1)
+        self._burst_rate = 0.3 * (self._burst_random.random() < 0.25)
         self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
         # Most schedules then run in both environments.
@@ -121,6 +125,7 @@ class Generator:
                 yield from getattr(self, f"_{name}")()
             if self._is_shared and self._chance(0.6):
                 yield from self._visit_staging()
+            yield from self._burst()
             yield from self._follow_up()
             yield from self._disturb_jobs()
             if self._is_sparse and self._chance(0.35):
@@ -287,6 +292,17 @@ class Generator:
         for each in self._pick(self._existing()):
             arguments = self._arguments() if self._chance(0.5) else None
             yield Step("run_now", each, arguments, self._chance(0.7))
+
+    def _burst(self) -> Iterator[Step]:
+        """Queue many manual runs, as a view does for each upload."""
+        rng, schedules = self._burst_random, self._existing()
+        if rng.random() >= self._burst_rate or not schedules:
+            return
+        self._burst_rate = 0
+        schedule, has_arguments = rng.choice(schedules), rng.random() < 0.5
+        self._model.covered.add(("burst", schedule["overlap"]))
+        for _ in range(rng.choice(_BURST_SIZES)):
+            yield Step("run_now", schedule, self._arguments() if has_arguments else None, True)
 
     def _run_at(self) -> Iterator[Step]:
         for each in self._pick(self._existing()):

@@ -644,14 +644,16 @@ class Model:
     def _may_wait(self, scope: str) -> bool:
         """Return whether the manual lets its queued runs wait although they are below the limit.
 
-        It does if the limits differ during a retry, or if runs became due at the same instant.
+        It does if the limits differ during a retry, or if scheduled or backfill runs that were
+        never retried became due at the same instant.
         """
         runs = self._in_scope(scope)
         is_retrying = any(run.is_active and run.state == "queued" for run in runs)
         if is_retrying and len({run.schedule.max_active for run in runs}) > 1:
             return True
         running = {(run.schedule, run.due_at) for run in runs if run.state == "running"}
-        return any((run.schedule, run.due_at) in running for run in filter(self.may_start, runs))
+        waiting = filter(_takes_turns, filter(self.may_start, runs))
+        return any((run.schedule, run.due_at) in running for run in waiting)
 
     def _is_blocked(self, run: Run) -> bool:
         if run.waits_for == "jitter":
@@ -721,6 +723,10 @@ def _place_in_queue(run: Run) -> tuple[object, ...]:
     if run.attempt or run.origin == "backfill":
         return (0 if run.attempt else 2,)
     return 1, -run.priority, run.due_at, run.id or 0
+
+
+def _takes_turns(run: Run) -> bool:
+    return run.origin not in ("manual", "run --at", "chain") and run.attempt <= run.recoveries
 
 
 def _timing(run: Run) -> str:

@@ -95,6 +95,14 @@ def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
         missing -= play([best], webhook)
 
 
+@pytest.mark.tier("ci")
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("overlap", [] if REPLAY else sorted({policy for policy, _ in OVERLAPS}))
+def test_a_burst_of_manual_runs(db, webhook, overlap):
+    seeds = (seed for seed in range(2000) if ("burst", overlap) in rehearse(seed).model.covered)
+    assert any(("burst", overlap) in play([seed], webhook) for seed in seeds)
+
+
 @pytest.mark.tier("scale")
 @pytest.mark.parametrize("first", [] if REPLAY else range(FIRST, FIRST + COUNT, BATCH))
 def test_many_scenarios(db, webhook, first):

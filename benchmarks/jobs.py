@@ -7,7 +7,7 @@ import os
 import time
 
 from benchmarks.counting import count_one, count_schedule
-from benchmarks.query import run_query
+from benchmarks.query import run_counted_query, run_query
 from distcron_app import JobContext, job
 
 
@@ -46,6 +46,12 @@ def query(context: JobContext) -> None:
     """Run one ORM query."""
     run_query()
     count_schedule(context.schedule_id)
+
+
+@job
+def counted_query() -> None:
+    """Like ``query``, for many runs of one schedule."""
+    run_counted_query()
 
 
 @job(shared_loop=True)

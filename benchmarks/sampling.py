@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import statistics
 import time
 from collections.abc import Callable
 
@@ -10,6 +11,7 @@ from benchmarks.servers import until
 
 START_SECONDS = 120.0
 WARM_UP_SECONDS = 1.5
+TIMED_CALLS = 200
 POLL_SECONDS = 0.25
 # The shares of the backlog at which the warm-up and the measurement end early.
 WARM_UP_SHARE, MEASURED_SHARE = 0.25, 0.8
@@ -48,3 +50,13 @@ def _wait(completed: Callable[[], int], limit: float, seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline and completed() < limit:
         time.sleep(POLL_SECONDS)
+
+
+def median_call_ms(call: Callable[[], object]) -> float:
+    """Make ``TIMED_CALLS`` calls, and return their median time."""
+    seconds = []
+    for _ in range(TIMED_CALLS):
+        started_at = time.perf_counter()
+        call()
+        seconds.append(time.perf_counter() - started_at)
+    return 1000 * statistics.median(seconds)

@@ -55,6 +55,13 @@ _SCHEDULER_ROWS = {
     "django-q2, without its polling delay": "django-q2",
     "django-celery-beat": "django-celery-beat",
 }
+_WAITING_ROWS = {
+    '**distcron**, `overlap="allow"`': "allow",
+    "distcron, `max_active=4`": "max-active",
+    "distcron, one run at a time": "default",
+    "django-ox, four threads in each worker": "django-ox",
+    "django-tasks-db": "django-tasks-db",
+}
 OPTION_ROWS = {
     "One retry within 1 s": "retry",
     "Half chained to the other half": "chain",
@@ -198,6 +205,15 @@ def _schedulers(result: Result) -> str:
     ]
     rows.append(["Faster peer ÷ distcron", *(_lead(int(size), bursts[size]) for size in bursts)])
     return _table(["Schedules due together", *(f"{int(size):,}" for size in bursts)], rows)
+
+
+def _waiting_runs(result: Result) -> str:
+    rows = []
+    for label, case in _WAITING_ROWS.items():
+        figures = result["systems"][case]
+        long = result["systems"].get(f"{case}-long", {})
+        rows.append([label, figures["call_ms"], figures["per_second"], long.get("per_second", "")])
+    return _table(["System", "One call (ms)", "Runs/s", "Runs/s, ten times the backlog"], rows)
 
 
 def _burst(size: int, figures: Mapping[str, float]) -> str:
@@ -356,6 +372,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
         "wal": partial(_figure, "noop", "wal_bytes", scale=_GB_PER_MILLION),
     },
     "schedule_options": {"schedule-options": _schedule_options},
+    "waiting_runs": {"waiting-runs": _waiting_runs},
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
     "footprint": {

@@ -113,6 +113,12 @@ class Alerts:
             first.scheduled_at < run.scheduled_at <= (first.first_started_at or first.scheduled_at)
             for first in (each.first_in_chain for each in blocking)
         )
+        # So does the run's own chain, if a manual run was requested while that waited to start.
+        own = run.first_in_chain
+        began_at = own.first_started_at or own.scheduled_at
+        was_held_up |= any(
+            own.scheduled_at < each.first_in_chain.scheduled_at <= began_at for each in blocking
+        )
         if run.origin == "chain" and (origins & _BURSTS or was_held_up):
             outcome = Outcome(run, "late", now)
             is_burst = all(_runs_back_to_back(each.first_in_chain) for each in (run, *blocking))

@@ -42,8 +42,8 @@ _HEAD_GROWTH = 4
 @dataclasses.dataclass(slots=True)
 class _LongLine:
     head_size: int
-    # The monotonic time from which the runs behind its head may be searched again.
-    search_at: float = 0.0
+    # The monotonic time from which each filter may search the runs behind its head again.
+    search_at: dict[RunFilter, float] = dataclasses.field(default_factory=dict)
 
 
 class QueueReader:
@@ -139,13 +139,13 @@ class QueueReader:
     ) -> list[QueuedRun]:
         """Search a whole line. After a search without a result, wait at least one poll interval."""
         known, now = self._lines[line], self._clock.monotonic()
-        if now < known.search_at:
+        if now < known.search_at.get(wanted, 0.0):
             return []
         keys = tuple(sorted({row.concurrency_key for row in head}))
         rows = self.fetch(behind_head(wanted, line, keys).rows, limit)
         if not rows:
             pause = (self._clock.monotonic() - now) / _SEARCH_SHARE
-            known.search_at = now + max(pause, self._config.poll_seconds)
+            known.search_at[wanted] = now + max(pause, self._config.poll_seconds)
         return rows
 
 

@@ -75,7 +75,7 @@ def queue_manual(
         limit, scope = locked.active_limit, Scope(schedule.pk, run.concurrency_key)
         count, first = _blocking(scope, enough=max(limit or 1, _BLOCKERS_READ))
         if count and not behind:
-            raise _busy_error(schedule, Run.objects.filter(pk=first).first())
+            raise _busy_error(schedule, Run.objects.filter(pk=first or 0).first())
         if limit is not None and count >= limit:
             run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": first}
         return _insert(run, locked.environments, database_now())

@@ -253,9 +253,14 @@ SINGLE_SHARD = Shard()
 
 def current_shard(node_id: UUID) -> Shard:
     """Return the node's position among the active scheduling nodes."""
-    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
-    ids = list(active.order_by("pk").values_list("pk", flat=True))
+    ids = [pk for (pk,) in _active_ids().rows()]
     return Shard(ids.index(node_id), len(ids)) if node_id in ids else SINGLE_SHARD
+
+
+@compiled
+def _active_ids() -> QuerySet[Any, Any]:
+    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
+    return active.order_by("pk").values_list("pk")
 
 
 def request_drain(node_id: UUID) -> bool:

@@ -7,21 +7,23 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, F, OuterRef, Q, QuerySet, Value
+from django.db.models import BigIntegerField, Case, Exists, F, OuterRef, Q, QuerySet, Value, When
 from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.conf import Config, Environment, current_environment, get_config
-from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import InstantField
 from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
-from distcron_app.models import Incident, Node, Run, Schedule, served_queues
+from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule, served_queues
 from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
+from distcron_app.queries.queue_lines import leading_run_ids
 from distcron_app.queries.reasons import translate_reason
 
 if TYPE_CHECKING:
@@ -134,14 +136,13 @@ class Stall(NamedTuple):
 def find_stalls(
     members: Membership, config: Config, *, alerted: Collection[int] = ()
 ) -> dict[int, Stall]:
-    """Return the stalled schedules by id. Takes one query, and more to confirm suspects.
+    """Return the stalled schedules by id. Takes two queries, and more to confirm suspects.
 
     The ``alerted`` ones stay stalled while they wait, so that a queue that moves now and then does
     not alert again and again.
     """
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    candidates = _candidates(members.served, config, current_environment())
-    rows = candidates.rows(**_limits(now, config))
+    rows = _read_candidates(members.served, now, config)
     if not rows:
         return {}
     in_turn = awaiting_turn(
@@ -180,8 +181,7 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     nodes = [Node(state=Node.State.ACTIVE, queues=queues) for (queues,) in _served_queues().rows()]
     if not nodes:
         return True
-    candidates = _candidates(served_queues(nodes), config, current_environment())
-    return bool(candidates.rows(**_limits(now, config)))
+    return bool(_read_candidates(served_queues(nodes), now, config))
 
 
 @compiled
@@ -241,27 +241,45 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
     }
 
 
-@compiled
-def _candidates(served: frozenset[str] | None, config: Config, environment: Environment) -> Any:
+def _read_candidates(
+    served: frozenset[str] | None, now: datetime, config: Config
+) -> list[tuple[Any, ...]]:
     """Return rows of (cause, schedule id, run id or 0)."""
+    # If any run of a backlog is stalled, its first ones are.
+    ids, environment = leading_run_ids(), current_environment()
+    if ids is None:
+        query = _all_candidates(served, config, environment)
+    else:
+        query = Compiled(_candidates(served, config, environment, Run.objects.filter(pk_in(ids))))
+    return query.rows(**_limits(now, config))
+
+
+@compiled
+def _all_candidates(served: frozenset[str] | None, config: Config, environment: Environment) -> Any:
+    return _candidates(served, config, environment, Run.objects.all())
+
+
+def _candidates(
+    served: frozenset[str] | None, config: Config, environment: Environment, leading: RunQuerySet
+) -> Any:
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
     ahead = Placeholder("ahead", InstantField())
     locked_out = Placeholder("locked_out", InstantField())
     here = Schedule.objects.here(environment)
     active = here.filter(state=Schedule.State.ACTIVE)
-    runs = Run.objects.filter(schedule__state__in=_WATCHED_STATES)
+    runs = leading.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
     claimed = runs.filter(
         Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
     )
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
     # Only these can be held up; reading the history of every schedule would be slow.
-    busy = Run.objects.active().monitored()
+    busy = here.filter(pk__in=leading.active().values("schedule"))
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
     strict = active.filter(lock_level__in=config.strict_levels, next_run_at__lt=locked_out)
     strict_runs = (
-        Run.objects.here()
+        leading.here()
         .monitored()
         .begun_or_due()
         .not_held()
@@ -282,8 +300,8 @@ def _candidates(served: frozenset[str] | None, config: Config, environment: Envi
         _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
-        _rows(Cause.SKIPPED, _last_held_up(busy, "schedule")),
-        _rows(Cause.SKIPPED, _last_held_up(constrained, "pk")),
+        _rows(Cause.SKIPPED, _last_held_up(busy)),
+        _rows(Cause.SKIPPED, _last_held_up(constrained)),
     ]
     invalid = _rows(Cause.INVALID, here.filter(state=Schedule.State.INVALID))
     return invalid.union(*parts, all=True).order_by()
@@ -311,16 +329,19 @@ def _unclaimed(runs: Any, late: Placeholder) -> Any:
     return overdue.startable()
 
 
-def _history(column: str) -> Any:
+def _history() -> Any:
     """Return the runs of the outer query's schedule that started or were held up, newest first."""
-    runs = Run.objects.of_schedule(OuterRef(column)).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
+    runs = Run.objects.of_schedule(OuterRef("pk")).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
     # Other skips, such as holidays, neither extend nor end a streak.
     held_up = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.EXPIRED])
     return runs.filter(Q(attempt__gt=0) | held_up)
 
 
-def _last_held_up(queryset: Any, column: str) -> Any:
-    last_attempt = _history(column).newest("attempt")
+def _last_held_up(queryset: Any) -> Any:
+    # The search would pass over every run of a schedule that has only manual ones.
+    is_follower = Exists(ChainLink.objects.filter(follower=OuterRef("pk")).order_by())
+    is_automatic = ~Q(kind=Schedule.Kind.MANUAL) | Q(runs_planned__gt=0) | Q(is_follower)
+    last_attempt = Case(When(is_automatic, then=_history().newest("attempt")))
     return queryset.alias(last_attempt=last_attempt).filter(last_attempt=0)
 
 
@@ -331,7 +352,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     """
     if not (suspects and limit):
         return {}
-    runs = _history("pk")
+    runs = _history()
     active: Any = Schedule.objects.filter(
         pk__in=set(suspects) - _within_timeout(suspects, since), state__in=_WATCHED_STATES
     )

@@ -10,7 +10,7 @@ class Migration(YieldingMigration):
     initial = True  # for --fake-initial
 
     dependencies = [
-        ("distcron", "0027_alert_after"),
+        ("distcron", "0028_queue_order"),
     ]
 
     operations = [

@@ -25,6 +25,7 @@ BENCHMARKS: Mapping[str, int] = {
     "schedulers": 7,
     "workloads": 9,
     "schedule_options": 6,
+    "waiting_runs": 4,
     "celery_workers": 4,
     "databases": 3,
     "soak": 33,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from datetime import timedelta
 
 from django.db import models
@@ -168,6 +168,11 @@ def served_queues(alive: Iterable[Node], waiting: Iterable[Node] = ()) -> frozen
     """
     accepting = [node for node in alive if node.state == Node.State.ACTIVE and not node.is_celery]
     accepting += waiting
-    if any(not node.queues for node in accepting):
+    return merge_queues([node.queues for node in accepting])
+
+
+def merge_queues(queue_lists: Collection[list[str]]) -> frozenset[str] | None:
+    """Return the queues that nodes with these ``queues`` serve; None means every queue."""
+    if not all(queue_lists):
         return None
-    return frozenset(queue for node in accepting for queue in node.queues)
+    return frozenset(queue for queues in queue_lists for queue in queues)

@@ -20,7 +20,8 @@ from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
-from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule, served_queues
+from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
+from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.queue_lines import leading_run_ids
@@ -178,16 +179,13 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     Only for nodes, whose connections have JIT compilation off.
     """
     # Nodes that wait for a trigger are left out, which can only add suspects.
-    nodes = [Node(state=Node.State.ACTIVE, queues=queues) for (queues,) in _served_queues().rows()]
-    if not nodes:
-        return True
-    return bool(_read_candidates(served_queues(nodes), now, config))
+    queue_lists = [queues for (queues,) in _served_queues().rows()]
+    return not queue_lists or bool(_read_candidates(merge_queues(queue_lists), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
-    return active.order_by().values_list("queues")
+    return Node.objects.accepting().order_by().values_list("queues")
 
 
 def find_blocked(members: Membership) -> dict[int, Stall]:
@@ -246,22 +244,29 @@ def _read_candidates(
 ) -> list[tuple[Any, ...]]:
     """Return rows of (cause, schedule id, run id or 0)."""
     # If any run of a backlog is stalled, its first ones are.
-    ids, environment = leading_run_ids(), current_environment()
+    ids = leading_run_ids()
+    levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:
-        query = _all_candidates(served, config, environment)
+        query = _all_candidates(served, levels, environment)
     else:
-        query = Compiled(_candidates(served, config, environment, Run.objects.filter(pk_in(ids))))
+        query = Compiled(_candidates(served, levels, environment, Run.objects.filter(pk_in(ids))))
     return query.rows(**_limits(now, config))
 
 
 @compiled
-def _all_candidates(served: frozenset[str] | None, config: Config, environment: Environment) -> Any:
-    return _candidates(served, config, environment, Run.objects.all())
+def _all_candidates(
+    served: frozenset[str] | None, levels: tuple[str, ...], environment: Environment
+) -> Any:
+    return _candidates(served, levels, environment, Run.objects.all())
 
 
 def _candidates(
-    served: frozenset[str] | None, config: Config, environment: Environment, leading: RunQuerySet
+    served: frozenset[str] | None,
+    levels: tuple[str, ...],
+    environment: Environment,
+    leading: RunQuerySet,
 ) -> Any:
+    """``levels`` are the strict lock levels, and ``leading`` has the open runs to look at."""
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
     ahead = Placeholder("ahead", InstantField())
@@ -277,7 +282,7 @@ def _candidates(
     # Only these can be held up; reading the history of every schedule would be slow.
     busy = here.filter(pk__in=leading.active().values("schedule"))
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
-    strict = active.filter(lock_level__in=config.strict_levels, next_run_at__lt=locked_out)
+    strict = active.filter(lock_level__in=levels, next_run_at__lt=locked_out)
     strict_runs = (
         leading.here()
         .monitored()
@@ -287,7 +292,7 @@ def _candidates(
             state__in=[Run.State.QUEUED, Run.State.CLAIMED],
             node=None,
             due_at__lt=locked_out,
-            schedule__lock_level__in=config.strict_levels,
+            schedule__lock_level__in=levels,
         )
     )
     parts = [

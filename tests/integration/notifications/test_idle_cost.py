@@ -58,7 +58,7 @@ def test_a_quiet_look_builds_no_search(schedule, frozen_clock, has_succeeded):
     with CaptureQueriesContext(connection) as statements, at_most_calls(10_000):
         look()
     on_tables = [each["sql"].split()[0] for each in statements if "distcron_" in each["sql"]]
-    assert (len(on_tables), on_tables.count("UPDATE")) == (9, 2)
+    assert (len(on_tables), on_tables.count("UPDATE")) == (10, 2)
 
 
 def test_a_quiet_look_advances_the_cursor(schedule, after):

@@ -16,7 +16,7 @@ from distcron_app.queries.queue_lines import (
     LONG_LINE,
     MAX_LONG_LINES,
     SAMPLE_SIZE,
-    leading_runs,
+    leading_run_ids,
 )
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scheduler.loops import Loop
@@ -165,7 +165,7 @@ class TestHiddenRuns:
         schedule = make_schedule()
         queued = waiting(schedule, SAMPLE_SIZE + 10)
         others = [make_run(schedule, "running").pk, make_run(state="queued").pk]
-        seen = set(leading_runs().values_list("pk", flat=True))
+        seen = set(leading_run_ids())
         assert seen == {*queued[:LEADING_COUNT], *others}
 
 

@@ -55,7 +55,7 @@ _SCHEDULER_ROWS = {
     "django-q2, without its polling delay": "django-q2",
     "django-celery-beat": "django-celery-beat",
 }
-_WAITING_ROWS = {
+_BACKLOG_ROWS = {
     '**distcron**, `overlap="allow"`': "allow",
     "distcron, `max_active=4`": "max-active",
     "distcron, one run at a time": "default",
@@ -226,7 +226,7 @@ def _schedulers(result: Result) -> str:
 
 def _waiting_runs(result: Result) -> str:
     rows = []
-    for label, case in _WAITING_ROWS.items():
+    for label, case in _BACKLOG_ROWS.items():
         figures = result["systems"][case]
         long = result["systems"].get(f"{case}-long", {})
         rows.append([label, figures["call_ms"], figures["per_second"], long.get("per_second", "")])
@@ -296,7 +296,10 @@ def _waiting_regions(figures: Result) -> dict[str, str]:
     return {
         "waiting": _table(["Scheduler", *WAITING_COLUMNS.values()], rows),
         "idle-sleep": str(round(figures["memory_mb"][sleeping])),
-        "idle-apscheduler": str(round(figures["memory_mb"]["APScheduler"])),
+        "cpu-sleep": str(round(figures["hourly_cpu_seconds"][sleeping])),
+        "cpu-node": str(round(figures["hourly_cpu_seconds"]["distcron"])),
+        "cpu-beat": str(round(figures["hourly_cpu_seconds"]["django-celery-beat"])),
+        "cpu-q2": str(round(figures["hourly_cpu_seconds"]["django-q2"])),
         "wake-seconds": f"{figures['wake_seconds'][sleeping]:.1f}",
         "once-ratio": f"{commands['runscheduler --once'] / commands['check']:.1f}",
     }

@@ -113,6 +113,12 @@ _WAITING_ROWS = {
     "django-celery-beat, two workers": "django-celery-beat",
     "django-q2, two workers": "django-q2",
 }
+_CPU_REGIONS = {
+    "cpu-sleep": "distcron --sleep",
+    "cpu-node": "distcron",
+    "cpu-beat": "django-celery-beat",
+    "cpu-q2": "django-q2",
+}
 _SOFTWARE = {
     "distcron": "distcron",
     "python": "Python",
@@ -293,13 +299,11 @@ def _waiting_regions(figures: Result) -> dict[str, str]:
         for label, system in _WAITING_ROWS.items()
     ]
     commands, sleeping = figures["command_seconds"], "distcron --sleep"
+    hourly = figures["hourly_cpu_seconds"]
     return {
+        **{name: str(round(hourly[each])) for name, each in _CPU_REGIONS.items() if each in hourly},
         "waiting": _table(["Scheduler", *WAITING_COLUMNS.values()], rows),
         "idle-sleep": str(round(figures["memory_mb"][sleeping])),
-        "cpu-sleep": str(round(figures["hourly_cpu_seconds"][sleeping])),
-        "cpu-node": str(round(figures["hourly_cpu_seconds"]["distcron"])),
-        "cpu-beat": str(round(figures["hourly_cpu_seconds"]["django-celery-beat"])),
-        "cpu-q2": str(round(figures["hourly_cpu_seconds"]["django-q2"])),
         "wake-seconds": f"{figures['wake_seconds'][sleeping]:.1f}",
         "once-ratio": f"{commands['runscheduler --once'] / commands['check']:.1f}",
     }

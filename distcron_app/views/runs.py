@@ -165,6 +165,8 @@ class RunPage(Page):
         can_view = self.request.user.has_perm(operations.VIEW_LOCK)
         if run.state not in Run.ACTIVE_STATES or run.schedule is None or not can_view:
             return None
+        if run.schedule.active_limit != 1:
+            return None  # runs that may overlap do not hold their schedule's lock
         if run.is_dispatched or (run.node_id is None and SentTask.from_result(run.result)):
             return None  # the Celery worker takes the lock when it starts the run
         try:

@@ -289,6 +289,8 @@ class SchedulePage(Page):
         """Return the schedule's lock status, if the user may view locks."""
         if not self.request.user.has_perm(operations.VIEW_LOCK):
             return None
+        if schedule.active_limit != 1:
+            return None  # runs that may overlap do not hold their schedule's lock
         try:
             return locks.lock_for_schedule(schedule, self.membership.now)
         except ConfigurationError:

@@ -110,8 +110,8 @@ def lock_by_name(name: str, now: datetime) -> LockReport:
 def lock_for_schedule(schedule: Schedule, now: datetime) -> LockReport:
     """Report on the lock of a schedule or its concurrency key, at the schedule's level.
 
-    While a run is active, the lock is included even if it was not found. Blocks and raises like
-    ``lock_by_name()``.
+    While a run is active, the lock is included even if it was not found, unless runs may overlap.
+    Blocks and raises like ``lock_by_name()``.
     """
     key = schedule.scope()
     return _schedule_report(
@@ -142,7 +142,7 @@ def _schedule_report(schedule: Schedule, name: str, now: datetime) -> LockReport
     )
     active = [run for run in _active_runs(runs) if lock_name_for_run(run) == name]
     report = _report_at_levels([schedule.lock_level], name, active, now)
-    if report.locks or not active:
+    if report.locks or not active or schedule.active_limit != 1:
         return report
     return dataclasses.replace(report, locks=(_missing_lock(name, active[-1], now),))
 

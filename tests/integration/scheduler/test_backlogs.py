@@ -215,3 +215,15 @@ class TestFairness:
         queued, tick = claimer.claim()
         (run,) = queued.runs + tick.claimed.runs
         assert run.schedule_id == (other if goes_first else backlog).pk
+
+
+@pytest.mark.parametrize(
+    ("policy", "is_expected"),
+    [({"overlap": "allow"}, False), ({"max_active": 4}, False), ({}, True)],
+)
+def test_pages_expect_a_schedules_lock_only_if_its_runs_cannot_overlap(
+    admin_client, member, policy, is_expected
+):
+    run = make_run(make_schedule(**policy), "running", attempt=1, node=make_node())
+    for row in (run, run.schedule):
+        assert ("although the run" in admin_client.get(row.get_absolute_url()).text) == is_expected

@@ -42,7 +42,6 @@ from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
-from distcron_app.queries.schedule_lookup import find_schedule
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
 if TYPE_CHECKING:
@@ -52,7 +51,7 @@ if TYPE_CHECKING:
     from distcron_app.models import schedule_batches
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
-    from distcron_app.queries import cron_preview, related_rows
+    from distcron_app.queries import cron_preview, related_rows, schedule_lookup
     from distcron_app.queries.cron_preview import Preview, preview
     from distcron_app.transfer import upserts
     from distcron_app.transfer.documents import pause_reason
@@ -60,6 +59,7 @@ if TYPE_CHECKING:
     from distcron_app.transfer.upserts import Mode, SaveResult
     from distcron_app.transfer.values import as_text
 else:
+    schedule_lookup = deferred("distcron_app.queries.schedule_lookup")
     # Projects import this module in models.py, and so in every process.
     Actor = deferred("distcron_app.operations.actor:Actor")
     actions = deferred("distcron_app.operations.actions")
@@ -131,7 +131,7 @@ class Entry:
 def get(key: str) -> Schedule:
     """Return the schedule with exactly this key."""
     key = _clean("key", key, as_text)
-    schedule = find_schedule(key)
+    schedule = schedule_lookup.find_schedule(key)
     if schedule is None or schedule.key != key:  # MySQL ignores case.
         raise Schedule.DoesNotExist(_("Schedule %r does not exist.") % key)
     return schedule

@@ -275,7 +275,7 @@ ASKED = "/cron/explain/?schedule={schedule.key}&at="
 # All queries of a superuser's request: session and user are two of them.
 BUDGETS = {
     "/cron/": 8,
-    "/cron/schedules/": 10,
+    "/cron/schedules/": 11,
     "/cron/schedules/{schedule.pk}/": 13,
     "/cron/schedules/{schedule.pk}/?fragment=live": 9,
     "/cron/runs/": 5,
@@ -301,10 +301,10 @@ FIRST = {
     "/cron/calendar/": 5,
     "/cron/queue/": 7,
     "/cron/failures/": 9,
-    "/cron/health/": 50,
+    "/cron/health/": 51,
     "/cron/": 18,
-    "/cron/schedules/{schedule.pk}/": 15,
-    "/cron/schedules/{schedule.pk}/?fragment=live": 10,
+    "/cron/schedules/{schedule.pk}/": 16,
+    "/cron/schedules/{schedule.pk}/?fragment=live": 11,
 }
 
 

@@ -92,7 +92,8 @@ class ImportEntry:
     ``imported_from`` lets a later import find the schedule again. Entries of one ``group`` are
     imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
     ``is_exported`` marks an entry of an export, whose key need not be a slug. ``checked``
-    holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip.
+    holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip. With
+    ``if_missing``, a stored schedule stays as it is, and gains only the links to new schedules.
     """
 
     key: str
@@ -110,6 +111,7 @@ class ImportEntry:
     is_exported: bool = False
     checked: Checked | None = dataclasses.field(default=None, compare=False, repr=False)
     is_unneeded: bool = False
+    if_missing: bool = False
 
 
 @compat.old_members
@@ -247,6 +249,8 @@ def import_batch(
     """
 
     def prepare(entry: ImportEntry, stored: Schedule | None, lookups: _Lookups) -> _Prepared:
+        if entry.if_missing and stored is not None and not entry.problem:
+            return _kept(entry, stored, lookups.describe(stored)), None
         if entry.problem:
             refused = _refused(entry, None, ())
             return dataclasses.replace(refused, problems=(entry.problem,)), None
@@ -276,6 +280,11 @@ def _record_sources(results: Sequence[ImportResult]) -> None:
         if each.after and each.wanted.imported_from is not None
     }
     update_rows(Schedule, ["imported_from"], sources)
+
+
+def _kept(entry: ImportEntry, stored: Schedule, words: str) -> ImportResult:
+    entry = dataclasses.replace(entry, imported_from=None, notes=())
+    return ImportResult(wanted=entry, outcome="unchanged", words=words, before=stored, after=stored)
 
 
 def _refused(
@@ -520,6 +529,11 @@ def update_links(
         if not dry_run:
             ChainGraph.lock()
         stored = stored_links()
+        created = {each.wanted.key for each in results if each.outcome == "created"}
+        for entry in entries:
+            if entry.if_missing and entry.key in requested.keys() - created:
+                to_new = {(event, key) for event, key in requested[entry.key] if key in created}
+                requested[entry.key] = {*stored[entry.key], *to_new}
         changed = {key: links for key, links in requested.items() if links != stored[key]}
         problems = link_problems(changed, stored, [each.key for each in entries]) if changed else {}
         for keys in () if dry_run else batches(sorted(changed.keys() - problems.keys())):

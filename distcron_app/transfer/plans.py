@@ -13,12 +13,18 @@ from distcron_app.transfer.importer import ImportEntry, ImportResult, import_sch
 
 
 def plan_import(
-    entries: Sequence[ImportEntry], author: Actor, new_calendars: Collection[str] = ()
+    entries: Sequence[ImportEntry],
+    author: Actor,
+    new_calendars: Collection[str] = (),
+    *,
+    if_missing: bool = False,
 ) -> list[ImportResult]:
     """Return the outcome of each entry.
 
     An entry with a problem takes its group with it, and every entry that would start it.
     """
+    if if_missing:
+        entries = [dataclasses.replace(each, if_missing=True) for each in entries]
     plan = import_schedules(entries, author, dry_run=True, coming_calendars=new_calendars)
     groups: dict[str, list[int]] = defaultdict(list)
     starters: dict[str, list[int]] = defaultdict(list)

@@ -269,6 +269,14 @@ def add_yes(parser: CommandParser) -> None:
     parser.add_argument("--yes", action="store_true", help=_("Do not prompt for confirmation."))
 
 
+def add_if_missing(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--if-missing",
+        action="store_true",
+        help=_("Create only what is missing, and keep existing schedules with their edits."),
+    )
+
+
 def add_dry_run(parser: CommandParser) -> None:
     parser.add_argument(
         "--dry-run",

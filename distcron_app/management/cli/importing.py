@@ -17,6 +17,7 @@ from django.utils.translation import ngettext
 from distcron_app import operations
 from distcron_app.management.cli.arguments import (
     add_dry_run,
+    add_if_missing,
     add_reason,
     add_user,
     add_yes,
@@ -94,7 +95,7 @@ def import_valid_entries(console: Console, options: dict[str, Any], source: Impo
     if options["pause_removed"]:
         actions.PAUSE.check(actor.user)
         source = dataclasses.replace(source, pauses=unpaused(source.removed))
-    results = plan = plan_import(source.wanted, actor)
+    results = plan = plan_import(source.wanted, actor, if_missing=options["if_missing"])
     if review_plan(console, options, source, plan):
         results = apply_with_progress(console, source, plan, actor)
         # After an interruption, the schedule that replaces a removed one may still be missing.
@@ -203,6 +204,7 @@ def add_source_flags(parser: CommandParser) -> None:
 
 
 def add_import_flags(parser: CommandParser) -> None:
+    add_if_missing(parser)
     add_yes(parser)
     add_dry_run(parser)
     add_reason(parser, required=False)

@@ -18,6 +18,7 @@ from distcron_app.jobs.commands.command_names import (
 )
 from distcron_app.management.cli.arguments import (
     add_dry_run,
+    add_if_missing,
     add_reason,
     add_timezone,
     add_user,
@@ -64,6 +65,7 @@ SCHEMAS: Schemas = {
     "add": [
         record(
             dry_run=BOOLEAN,
+            created=BOOLEAN,
             key=STRING,
             job=STRING,
             command_line=nullable(STRING),
@@ -98,6 +100,7 @@ def add_arguments(parser: CommandParser) -> None:
     )
     add_timezone(parser)
     add_set_flag(parser)
+    add_if_missing(parser)
     add_dry_run(parser)
     add_reason(parser, required=False)
     add_user(parser)
@@ -106,23 +109,26 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     actor = permitted_actor(options, operations.ADD_SCHEDULES)
     key, dry_run = options["key"], options["dry_run"]
-    if Schedule.objects.filter(key=key).exists():
+    if not options["if_missing"] and Schedule.objects.filter(key=key).exists():
         hint = _("To edit it: python manage.py schedulerctl edit %s") % key
         raise Exit(REFUSED, _("schedule %r: already exists.") % key, hint=hint)
     (result,) = import_schedules([_import_entry(key, options)], actor, dry_run=dry_run)
     if result.problems or result.after is None:
         raise Exit(USAGE, " ".join(result.problems))
-    warn_about_job(console, result)
-    warn_about_cron(console, result)
-    warn_about_zones(console, result)
-    warn_without_runs(console, result, dry_run=dry_run)
-    warn_of_standstill(console)
+    created = result.before is None
+    if created:
+        warn_about_job(console, result)
+        warn_about_cron(console, result)
+        warn_about_zones(console, result)
+        warn_without_runs(console, result, dry_run=dry_run)
+        warn_of_standstill(console)
     schedule = result.after
-    next_run = next_run_time(schedule, is_planned=not dry_run)
+    next_run = next_run_time(schedule, is_planned=not (dry_run and created))
     if console.options.as_json:
         console.json(
             "add",
             dry_run=dry_run,
+            created=created,
             key=schedule.key,
             job=schedule.job,
             command_line=command_line(schedule.job, schedule.arguments) or None,
@@ -137,7 +143,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     console.details(
         [(_("when"), when), (_("next"), format_next_run(schedule, next_run, zone_name))]
     )
-    if dry_run:
+    if not created:
+        console.info(_("The schedule exists already, and was not changed."))
+    elif dry_run:
         console.dry_run_notice()
     else:
         console.info(_("To run it now: python manage.py schedulerctl run %s --wait") % schedule.key)
@@ -161,7 +169,8 @@ def _import_entry(key: str, options: dict[str, Any]) -> ImportEntry:
             "CRON is required unless you pass --set interval_seconds=60 or --set kind=manual."
         )
         raise Exit(USAGE, message)
-    return ImportEntry(key=key, origin=key, columns={**fields, **assigned})
+    columns = {**fields, **assigned}
+    return ImportEntry(key=key, origin=key, columns=columns, if_missing=options["if_missing"])
 
 
 def _reject_interval(text: str) -> None:

@@ -65,7 +65,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         verb="import", name=name, wanted=entries, calendars=calendars, warnings=warnings
     )
     actor = import_actor(options, source)
-    plan = plan_import(entries, actor, {item.calendar.name for item in calendars if item.is_new})
+    new_calendars = {item.calendar.name for item in calendars if item.is_new}
+    plan = plan_import(entries, actor, new_calendars, if_missing=options["if_missing"])
     if any(item.problems for item in plan) and not options["skip_invalid"]:
         source = dataclasses.replace(source, calendars=())
         show_report(console, source, plan, dry_run=options["dry_run"])

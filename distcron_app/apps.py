@@ -19,7 +19,7 @@ from distcron_app.lazy import deferred
 if TYPE_CHECKING:
     from distcron_app.lifecycle import pauses
     from distcron_app.models import loading
-    from distcron_app.operations import roles
+    from distcron_app.operations import permission_labels, roles
     from distcron_app.queries import last_success
     from distcron_app.transfer import code_schedules, sync
 else:
@@ -27,6 +27,7 @@ else:
     last_success = deferred("distcron_app.queries.last_success")
     loading = deferred("distcron_app.models.loading")
     pauses = deferred("distcron_app.lifecycle.pauses")
+    permission_labels = deferred("distcron_app.operations.permission_labels")
     roles = deferred("distcron_app.operations.roles")
     sync = deferred("distcron_app.transfer.sync")
 
@@ -72,6 +73,7 @@ class DistcronConfig(AppConfig):
         occurrences_dropped.connect(_skip_dropped)
         for name in ("Backfill", "Calendar", "CalendarEntry", "Run", "Schedule"):
             pre_save.connect(_before_save, sender=self.get_model(name))
+        post_migrate.connect(_relabel_permissions, sender=self, dispatch_uid="distcron_labels")
         post_migrate.connect(_sync_after_migrate, sender=self, dispatch_uid="distcron_sync")
 
 
@@ -93,6 +95,10 @@ def _before_save(instance: Any, raw: bool, using: str, **_options: Any) -> None:
 
 def _create_default_groups(**options: Any) -> None:
     roles.create_default_groups(**options)
+
+
+def _relabel_permissions(**options: Any) -> None:
+    permission_labels.relabel_permissions(**options)
 
 
 def _sync_after_migrate(**options: Any) -> None:

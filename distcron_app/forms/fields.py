@@ -16,11 +16,11 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
-from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField, require_date
+from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField, require_date, time_alone
 from distcron_app.jobs import registry
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import check_run_arguments
-from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant
+from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
 from distcron_app.timetable.text.phrases import DAY_START
 
 _ZONE_HELP = _("Time zone: {zone}. {note}")
@@ -73,10 +73,16 @@ class UntilField(PickedDateTimeField):
     def set_zone(self, zone: tzinfo, note: str | Promise = "") -> None:
         """Interpret input in ``zone``, and say so in the help text, followed by ``note``."""
         self.zone = zone
-        note = format_lazy("{} {}", _("A date alone means the start of that day."), note)
+        alone = _("A date alone means the start of that day, and a time alone the next such time.")
+        note = format_lazy("{} {}", alone, note)
         self.help_text = format_lazy(_ZONE_HELP, zone=str(zone), note=note)
 
     def clean(self, value: Any) -> datetime | None:
+        if of_day := time_alone(value):
+            try:
+                return read_relative(of_day, self.zone, now=database_now(), direction=1)
+            except ValueError as error:
+                raise ValidationError(str(error)) from error
         with timezone.override(self.zone):
             at: datetime | None = super().clean(value)
         if at is None:

@@ -87,6 +87,11 @@ class PickedDateTimeField(parsed.DateTimeField):
         return at.astimezone(zone)
 
 
+def time_alone(value: object) -> str:
+    """Return the time of a ``DateTimePicker`` that has no date, or ""."""
+    return value.removeprefix("T") if isinstance(value, _TimeAlone) else ""
+
+
 def require_date(value: object) -> None:
     """Raise ValidationError if a ``DateTimePicker`` has only a time."""
     if isinstance(value, _TimeAlone):

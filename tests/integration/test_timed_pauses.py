@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 from django.http import QueryDict
 
 from distcron_app import schedules
 from distcron_app.admin.preview import build_preview
+from distcron_app.forms.fields import UntilField
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.queries.badges import feed
 from distcron_app.queries.run_explanations import upcoming_runs
@@ -212,3 +214,15 @@ def test_the_overview_counts_a_resuming_schedule_with_the_others():
 
     assert [(time.at.hour, time.count) for time in summary.upcoming] == [(21, 2)]
     assert summary.counts["soon"] == 2
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [("18:00", "2090-03-06T18:00:00+07:00"), ("02:30", "2090-03-07T02:30:00+07:00")],
+)
+def test_a_time_without_a_date_means_the_next_such_time(typed, expected):
+    field = UntilField()
+    field.set_zone(ZoneInfo("Asia/Jakarta"))
+    value = field.widget.value_from_datadict({"until_date": "", "until_time": typed}, {}, "until")
+
+    assert field.clean(value) == datetime.fromisoformat(expected)

@@ -145,7 +145,7 @@ def _print_schedules(console: TextConsole) -> None:
         values = {
             "key": upcoming.key,
             "time": times.format_short_datetime(at, settings.TIME_ZONE, now),
-            "distance": format_relative(at, now),
+            "distance": format_relative(at, now) if at > now else _("due now"),
         }
         console.write_line("  " + _("next: %(key)s, %(time)s (%(distance)s)") % values)
 

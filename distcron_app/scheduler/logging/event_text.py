@@ -66,7 +66,9 @@ class EventFormatter:
     def _on_run_finished(self, fields: Fields) -> str:
         late = _("  reported late") if fields["late"] else ""
         error = f"  {fields['error']}" if fields["error"] else ""
-        return _about_run(fields, _duration(fields["duration_seconds"]) + error + late)
+        # Not the run's duration, which includes the worker's work before and after the job.
+        spent = _("%s in the job") % _duration(fields["duration_seconds"])
+        return _about_run(fields, spent + error + late)
 
     def _on_retry_planned(self, fields: Fields) -> str:
         delay = (fields["due_at"] - self._clock.now()).total_seconds()

@@ -25,3 +25,12 @@ def test_banner_lists_invalid_schedules_and_the_next_run() -> None:
     broken, following = written.getvalue().splitlines()
     assert broken.startswith("  ! geo-import: Job 'geo.jobs.load': not registered.")
     assert following.startswith("  next: invoice-close, Sun 01 Jan 2090 07:00 WIB (in ")
+
+
+@pytest.mark.django_db
+def test_banner_says_that_a_run_whose_time_has_passed_is_due_now() -> None:
+    make_invoice_schedule()
+    Schedule.objects.update(next_run_at=FAR.replace(year=2020))
+    written = io.StringIO()
+    _print_schedules(TextConsole(written, time_zone="Asia/Jakarta", colour=False))
+    assert written.getvalue().endswith(" (due now)\n")

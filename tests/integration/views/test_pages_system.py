@@ -76,6 +76,11 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     assert list(verbs) == ["maintenance_on", "maintenance_off"]
 
 
+def test_drain_says_how_to_keep_a_host_out_of_service(admin_client: Client) -> None:
+    path = reverse("distcron:drain_node", args=[make_node("web-1").pk])
+    assert "stop the node through its process manager" in admin_client.get(path).text
+
+
 @pytest.mark.tier("ci")
 def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) -> None:
     member = make_node("web-1", running=2)

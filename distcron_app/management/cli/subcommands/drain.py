@@ -85,6 +85,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         )
         preview = _("Node %s would finish its active runs and stop.") % node.name
         console.info(preview if dry_run and result.outcome == "asked" else result.in_words())
+        if result.outcome == "asked":
+            console.info(_("To keep it out of service, stop it through its process manager."))
     is_waiting = options["wait"] and not dry_run
     has_ended = is_waiting and _wait(node, options["timeout"])
     node.refresh_from_db()

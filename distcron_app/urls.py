@@ -109,6 +109,7 @@ urlpatterns = [
     route("locks/", "locks.LocksPage", name="locks"),
     route("locks/release/", "actions.locks.ReleaseLock", name="release_lock"),
     route("health/", "health.HealthPage", name="health"),
+    route("latency/", "latency.LatencyPage", name="latency"),
     route("notifications/", "notifications.NotificationsPage", name="notifications"),
     route("notifications/test/", "actions.alerts.SendTestAlert", name="test_alert"),
     route("audit/", "audit.AuditPage", name="audit"),

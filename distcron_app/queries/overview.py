@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from operator import attrgetter
 
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
-from distcron_app.models import Deployment, FailureKey, Incident, Run, RunQuerySet, Schedule
+from distcron_app.models import FailureKey, Incident, Run, RunQuerySet, Schedule
 from distcron_app.models.failing import unresolved_misses
 from distcron_app.queries.failures import PERIOD_DAYS
 from distcron_app.queries.health import Health, failing_outcomes, read_health
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
-from distcron_app.queries.nodes import Membership, deployments_since, unserved_queues
+from distcron_app.queries.nodes import Membership, unserved_queues
 from distcron_app.queries.runs import BriefRun, newest_runs
 from distcron_app.queries.schedule_summary import (
     ScheduleFailures,
     UpcomingTime,
     count_failures,
+    recent_success_ids,
     summarize_failures,
     summarize_schedules,
 )
@@ -33,7 +35,10 @@ from distcron_app.queries.statistics import (
 # Each list links to a page with the rest.
 _MAX_ROWS = 10
 _MAX_OVERDUE_ROWS = 3
-_MINUTES = 60
+# Few enough to leave room for the upcoming runs on the first screen.
+_MAX_RUNNING_ROWS = 4
+_MAX_UPCOMING_ROWS = 7
+_MAX_PAUSED_NAMES = 3
 _RUNS_READ = 40  # per schedule, for the median duration and consecutive failures
 # Elapsed times are rounded to this step, so that unchanged polls can return 304.
 _STEP_SECONDS = 10
@@ -54,7 +59,8 @@ class ScheduleFailure:
 
     ``count`` covers the last day and the older runs that still make a schedule failing. ``run`` is
     the latest, of a failing schedule if there is one. If a later run of its schedule succeeded,
-    ``consecutive`` is 0 and ``recovery_run_id`` is the first success.
+    ``consecutive`` is 0 and ``recovery_run_id`` is the first success. ``is_open`` means that its
+    schedule counts as failing.
     """
 
     run: Run
@@ -64,6 +70,7 @@ class ScheduleFailure:
     # The shortest period of the failures page that includes these runs.
     days: int
     consecutive: int
+    is_open: bool
     recovery_run_id: int | None = None
 
     @property
@@ -104,35 +111,33 @@ class Overview:
     numbers: Mapping[str, int]
     active: Sequence[RunProgress]
     upcoming: Sequence[UpcomingTime]
+    # Each is the latest outcome of its schedule.
+    successes: Sequence[Run]
     failures: Sequence[ScheduleFailure]
+    # The runs of the last day that succeeded, and those that failed or were lost.
+    success_count: int
     problem_count: int
-    # Overdue and invalid schedules.
+    # Overdue, invalid and automatically paused schedules.
     broken: Sequence[Schedule]
+    # The schedules that were paused on purpose.
     paused: Sequence[Schedule]
     # All active runs, with the columns needed to assess their locks.
     claimed: Sequence[Run]
-    # The last hour by minute, ending with the current one.
-    minutes: Sequence[totals.Totals]
+    has_silent_nodes: bool
     # The number of overdue schedules if there are too many to list, otherwise 0.
     many_overdue: int = 0
     # Queues that no node serves, with how many active schedules are in each.
     unserved: Sequence[tuple[str, int]] = ()
     # The number of recipients with undelivered alerts.
     unreached: int = 0
-    # Release changes in the last hour.
-    deployments: Sequence[Deployment] = ()
     # Runs that an outage dropped, each with its last time, of schedules that have not run since.
     missed: Sequence[tuple[Run, datetime]] = ()
     has_more_missed: bool = False
 
     @property
     def failing(self) -> Sequence[ScheduleFailure]:
-        """Return unresolved failures, and lost runs, which always need a user's decision."""
-        return [
-            failure
-            for failure in self.failures
-            if not failure.recovery_run_id or failure.run.state == Run.State.LOST
-        ]
+        """Return the failures that no success has followed, and no user has acknowledged."""
+        return [each for each in self.failures if each.is_open and not each.recovery_run_id]
 
     @property
     def failing_count(self) -> int:
@@ -142,25 +147,23 @@ class Overview:
     @property
     def recovered(self) -> Sequence[ScheduleFailure]:
         """Return the failures whose schedule has succeeded since."""
-        return [failure for failure in self.failures if failure not in self.failing]
+        return [failure for failure in self.failures if failure.recovery_run_id]
 
     @property
-    def start_delay_p99_seconds(self) -> float | None:
-        """Return the 99th percentile start delay in the last hour, or None without runs."""
-        milliseconds = totals.sum_totals(self.minutes).lag_p99_ms
-        return None if milliseconds is None else milliseconds / 1000
+    def unlisted_active_count(self) -> int:
+        return len(self.claimed) - len(self.active)
 
     @property
-    def is_start_delay_capped(self) -> bool:
-        """Return whether ``start_delay_p99_seconds`` is only a lower bound."""
-        return bool(totals.sum_totals(self.minutes).lag_p99_ms == totals.MAX_LAG_MS)
+    def has_problem_rows(self) -> bool:
+        """Return whether the list of what needs attention has a row."""
+        of_schedules = (self.failing, self.broken, self.blocked, self.missed, self.many_overdue)
+        of_nodes = (self.unserved, self.unreached, self.health.checks["cannot_alert"])
+        return any(of_schedules) or any(of_nodes)
 
     @property
-    def is_clear(self) -> bool:
-        """Return whether nothing needs attention."""
-        cannot_alert = bool(self.health.checks["cannot_alert"])
-        problems = (self.failures, self.broken, self.unserved, self.unreached, self.many_overdue)
-        return not (any(problems) or self.blocked or self.paused or self.missed or cannot_alert)
+    def is_healthy(self) -> bool:
+        """Return the headline's verdict, which is stricter than the health checks alone."""
+        return self.health.is_healthy and not self.has_problem_rows and not self.has_silent_nodes
 
 
 def overview(
@@ -174,15 +177,16 @@ def overview(
     outcomes = count_failures(failing_outcomes())
     failing = {each.schedule_id or 0: each.latest_run_id for each in outcomes}
     groups = _group_by_error(recent, outcomes, now)
-    claimed, failed_runs = _runs(list(groups))
+    success_ids = recent_success_ids(summary.counts["schedules"], _MAX_ROWS)
+    claimed, failed_runs, successes = _runs([*groups, *success_ids])
     locks = read_locks(claimed, now)
     health = read_health(members, locks, failing=failing)
-    running = claimed[:_MAX_ROWS]
+    running = claimed[:_MAX_RUNNING_ROWS]
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
     newest = newest_runs([pk for pk in ids if pk is not None], _RUNS_READ)
     # Many overdue schedules usually share one cause, and would hide the other problems.
     is_many = summary.counts["overdue"] > _MAX_OVERDUE_ROWS
-    broken = [*(() if is_many else summary.overdue), *summary.invalid]
+    broken = [*(() if is_many else summary.overdue), *summary.invalid, *summary.auto_paused]
     misses = unresolved_misses(Run).select_related("schedule").only(*_MISSED_COLUMNS)
     missed = list(misses.order_by("-id")[: _MAX_ROWS + 1])
     return Overview(
@@ -191,17 +195,18 @@ def overview(
         blocked=_blocked(health),
         numbers=summary.counts,
         active=[_progress(run, newest.get(run.schedule_id or 0, ()), now) for run in running],
-        upcoming=summary.upcoming,
-        failures=_failures(groups, failed_runs, newest, now),
+        upcoming=summary.upcoming[:_MAX_UPCOMING_ROWS],
+        successes=[run for run in successes if run.pk in success_ids],
+        failures=_failures(groups, failed_runs, newest, failing, now),
+        success_count=totals.count_successes(now - RECENT_PERIOD),
         problem_count=sum(group.total for group in recent),
         broken=broken[:_MAX_ROWS],
-        paused=summary.paused,
+        paused=summary.paused[:_MAX_PAUSED_NAMES],
         many_overdue=summary.counts["overdue"] if is_many else 0,
         claimed=claimed,
-        minutes=totals.per_minute(now, _MINUTES),
+        has_silent_nodes=bool(members.silent),
         unserved=unserved_queues(members.served),
         unreached=health.checks["undelivered"],
-        deployments=deployments_since(members, now - timedelta(minutes=_MINUTES)),
         missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
     )
@@ -238,15 +243,20 @@ def _blocked(health: Health) -> list[tuple[Schedule, str]]:
     return [(schedule, health.stalls[schedule.pk].describe(schedule)) for schedule in schedules]
 
 
-def _runs(failed_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run]]:
-    """Return all active runs, oldest first, and by id the given runs that are still failed."""
+def _runs(ended_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run], list[Run]]:
+    """Return all active runs, oldest first, and of the given runs the failures and the successes.
+
+    The failures are by id, and the success that finished last comes first.
+    """
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
-    others = Run.objects.filter(pk__in=failed_ids, state__in=Run.BROKEN_STATES).order_by()
+    others = Run.objects.filter(pk__in=ended_ids).exclude(state__in=Run.OPEN_STATES).order_by()
     runs = sorted(
         _with_columns(active).union(_with_columns(others), all=True), key=lambda run: run.pk
     )
     claimed = [run for run in runs if run.state in Run.ACTIVE_STATES]
-    return claimed, {run.pk: run for run in runs if run.state in Run.BROKEN_STATES}
+    failures = {run.pk: run for run in runs if run.state in Run.BROKEN_STATES}
+    successes = [run for run in runs if run.state == Run.State.SUCCEEDED and run.finished_at]
+    return claimed, failures, sorted(successes, key=attrgetter("finished_at"), reverse=True)
 
 
 def _with_columns(runs: RunQuerySet) -> RunQuerySet:
@@ -267,19 +277,24 @@ def _failures(
     groups: Mapping[int, Sequence[ScheduleFailures]],
     runs: Mapping[int, Run],
     newest: Mapping[int, Sequence[BriefRun]],
+    failing: Container[int | None],
     now: datetime,
 ) -> list[ScheduleFailure]:
-    """Return the unresolved failures first."""
+    """Return the unresolved failures first, and of those the ones with the most schedules."""
     failures = [
-        _failure(runs[pk], parts, newest.get(runs[pk].schedule_id or 0, ()), now)
+        _failure(runs[pk], parts, newest.get(runs[pk].schedule_id or 0, ()), failing, now)
         for pk, parts in groups.items()
         if pk in runs
     ]
-    return sorted(failures, key=lambda failure: not failure.consecutive)
+    return sorted(failures, key=lambda each: (not each.consecutive, -each.schedule_count))
 
 
 def _failure(
-    run: Run, parts: Sequence[ScheduleFailures], newest: Sequence[BriefRun], now: datetime
+    run: Run,
+    parts: Sequence[ScheduleFailures],
+    newest: Sequence[BriefRun],
+    failing: Container[int | None],
+    now: datetime,
 ) -> ScheduleFailure:
     later = (
         other.pk for other in newest if other.state == Run.State.SUCCEEDED and other.pk > run.pk
@@ -293,5 +308,6 @@ def _failure(
         schedule_count=len({each.schedule_id for each in parts}),
         days=next((days for days in PERIOD_DAYS if age <= timedelta(days)), PERIOD_DAYS[-1]),
         consecutive=0 if recovery_run_id else count_consecutive_failures(newest),
+        is_open=run.schedule_id in failing,
         recovery_run_id=recovery_run_id,
     )

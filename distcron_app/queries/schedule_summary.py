@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Max, Min, Q
+from django.db.models import Count, Max, Min, OuterRef, Q
 
 from distcron_app.errors import TimetableError
 from distcron_app.models import FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
@@ -24,6 +24,8 @@ _MAX_UPCOMING_GROUPS = 200
 _MAX_SKIPPING_SCHEDULES = 200
 # Bound the work of finding the runs after timed pauses.
 _MAX_RESUMING_SCHEDULES = 2000
+# Bound the search for recent successes, which costs three index lookups for each schedule.
+_MAX_SEARCHED_SCHEDULES = 200
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,21 +68,28 @@ class ScheduleFailures(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleSummary:
-    """``counts`` has the keys "schedules", "paused", "invalid", "overdue" and "soon"."""
+    """``counts`` has the keys "schedules", "paused", "auto_paused", "invalid", "overdue", "soon".
+
+    ``paused`` schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
+    """
 
     counts: Mapping[str, int]
     overdue: Sequence[Schedule]
     invalid: Sequence[Schedule]
     paused: Sequence[Schedule]
+    auto_paused: Sequence[Schedule]
     upcoming: Sequence[UpcomingTime]
 
 
 def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
     """Count the schedules by status, and list up to ``limit`` of each."""
     active, cutoff = Q(state=Schedule.State.ACTIVE) & runs_here(), overdue_cutoff(now)
+    paused = Q(state=Schedule.State.PAUSED) & runs_here()
+    is_automatic = Q(state_by=Schedule.SCHEDULER_ACTOR)
     conditions = {
-        "paused": Q(state=Schedule.State.PAUSED) & runs_here(),
-        "resuming": Q(state=Schedule.State.PAUSED, paused_until__isnull=False) & runs_here(),
+        "paused": paused & ~is_automatic,
+        "auto_paused": paused & is_automatic,
+        "resuming": paused & Q(paused_until__isnull=False),
         "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
         "overdue": active & Q(next_run_at__lt=cutoff),
         "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
@@ -108,8 +117,31 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         overdue=first("overdue", "next_run_at"),
         invalid=first("invalid", "name"),
         paused=first("paused", "name"),
+        auto_paused=first("auto_paused", "name"),
         upcoming=upcoming[:limit],
     )
+
+
+def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
+    """Return the newest successful runs that are their schedule's latest outcome.
+
+    A frequent job takes one place, so it does not hide the nightly ones. Of many schedules, only
+    those with one of the newest runs are searched.
+    """
+    if schedule_count > _MAX_SEARCHED_SCHEDULES:
+        newest = Run.objects.order_by("-id").values_list("schedule", flat=True)
+        searched = set(newest[:_MAX_SEARCHED_SCHEDULES])
+    else:
+        searched = set(Schedule.objects.order_by().values_list("pk", flat=True))
+    own = Run.objects.filter(schedule=OuterRef("pk"))
+    states = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
+    latest = [own.filter(state=state).last_finished("pk") for state in states]
+    schedules = Schedule.objects.filter(runs_here(), pk__in=searched).order_by()
+    ids = []
+    for success, *failures in schedules.values_list(*latest):
+        if success and success > max(filter(None, failures), default=0):
+            ids.append(success)
+    return sorted(ids, reverse=True)[:limit]
 
 
 def summarize_failures(now: datetime) -> list[ScheduleFailures]:

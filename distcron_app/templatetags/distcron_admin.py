@@ -73,5 +73,5 @@ def _tile_context(perms: Any) -> dict[str, Any]:
         "alive": len(members.alive) + len(members.sleeping),
         "known": len(members.alive) + len(members.sleeping) + len(members.silent),
         "overview": summary,
-        "is_healthy": summary.health.is_healthy,
+        "is_healthy": summary.is_healthy,
     }

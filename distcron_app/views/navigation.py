@@ -50,6 +50,7 @@ SECTIONS = (
             Tab("nodes", "view_node", _("Nodes"), "n"),
             Tab("locks", "view_lock", _("Locks"), "l"),
             Tab("health", "view_dashboard", _("Health"), "h"),
+            Tab("latency", "view_dashboard", _("Latency"), "y"),
         ],
     ),
     Section(

@@ -72,7 +72,7 @@ def test_from_the_login_to_the_overview(open_context: OpenContext, live_server: 
     page.on("response", answers.append)
     links.click()
     page.get_by_text("3 nodes alive").wait_for()
-    page.locator("canvas").nth(1).wait_for()
+    page.locator("canvas").wait_for()
     bodies = {urlsplit(answer.url).path: answer.body() for answer in answers if answer.ok}
     assert sum(len(gzip.compress(body)) for body in bodies.values()) < MOST_BYTES
     own = [body for path, body in bodies.items() if path.endswith(".js") and "uplot" not in path]
@@ -120,8 +120,11 @@ def test_axes_have_readable_units_and_are_not_clipped(sign_in, bucket, locale, u
     page = sign_in(locale=locale).new_page()
     page.add_init_script(RECORD_AXIS_LABELS)
     page.goto("/cron/")
-    page.wait_for_function("unit => labels.some(({text}) => text.endsWith(` ${unit}`))", arg=unit)
+    page.wait_for_function("labels.length")
     labels = page.evaluate("labels")
+    page.goto("/cron/latency/")
+    page.wait_for_function("unit => labels.some(({text}) => text.endsWith(` ${unit}`))", arg=unit)
+    labels += page.evaluate("labels")
     assert min(label["left"] for label in labels) >= 0
     assert max(len(label["text"]) for label in labels) <= 7
 
@@ -131,7 +134,7 @@ def test_the_last_hour_can_be_read_without_javascript(sign_in: SignIn) -> None:
     page.goto("/cron/")
     page.get_by_text("Show as table").click()
     assert page.locator("[data-dc-hour] tbody tr").count() == 60
-    assert not page.locator(".dc-plots").is_visible()
+    assert not page.locator(".dc-plot").is_visible()
 
 
 def test_timeline_limits_the_number_of_bars(page: Page, rows: dict[str, Any]) -> None:
@@ -172,21 +175,22 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     assert page.locator(".dc-table--runs tbody tr").count()
 
 
-def test_a_new_release_is_marked_in_the_charts(page: Page, rows: dict[str, Any]) -> None:
+@pytest.mark.parametrize("path", ["/cron/", "/cron/latency/"])
+def test_a_new_release_is_marked_in_the_charts(page: Page, rows: dict[str, Any], path) -> None:
     newer = Node.objects.filter(pk=rows["nodes"][0].pk)
     at = database_now() - timedelta(minutes=45)
     newer.update(started_at=at, release="2.4.1")
     Deployment.objects.create(at=at, release="2.4.1", before="2026.11.1")
-    page.goto("/cron/")
+    page.goto(path)
     marks = page.locator("[data-dc-plot]").get_by_text("▲ 2.4.1")
-    marks.nth(1).wait_for()
+    marks.wait_for()
     # 45 minutes ago is a quarter into the hour. Measure in one step: a poll redraws the charts.
     positions = page.evaluate(
         """[...document.querySelectorAll(".dc-plot-mark")]
             .filter((mark) => mark.textContent.includes("2.4.1"))
             .map((mark) => mark.offsetLeft / mark.parentElement.clientWidth)"""
     )
-    assert positions == pytest.approx([0.25, 0.25], abs=0.05)
+    assert positions == pytest.approx([0.25], abs=0.05)
     page.get_by_text("Show as table").click()
     assert page.locator("[data-dc-hour] td").get_by_text("▲ 2.4.1").is_visible()
     assert inspect(page) == []

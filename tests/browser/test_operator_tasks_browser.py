@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from distcron_app.database.instants import database_now
-from distcron_app.models import Run, RunTotal
+from distcron_app.models import Run, RunTotal, Schedule
 from tests.browser.conftest import SignIn
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_schedule
 from tests.integration.queries.history import make_slowing_history
@@ -110,7 +110,7 @@ def test_a_capped_start_delay_says_at_least(page: Page) -> None:
         start = minute - timedelta(minutes=ago)
         RunTotal.objects.create(node=node, period="minute", start=start, succeeded=1, lag_19=1)
 
-    page.goto("/cron/")
+    page.goto("/cron/latency/")
     page.keyboard.press("p")  # a refresh would redraw the chart, and clear its legend
 
     expect(page.get_by_role("link", name="start delay")).to_contain_text("at least 4 min 22 s")
@@ -141,7 +141,18 @@ def test_overview_on_a_phone_starts_with_the_running_job(sign_in: SignIn) -> Non
     make_past_run(make_schedule("import"), "running", node=make_node("web-1"))
     page = sign_in(java_script_enabled=False, viewport={"width": 360, "height": 640}).new_page()
     page.goto("/cron/")
-    parts = (".dc-health", ".dc-running", "#attention", ".dc-system", ".dc-numbers")
+    parts = (".dc-health", "#running", "#upcoming", "#succeeded")
     tops = [page.locator(part).bounding_box()["y"] for part in parts]
     assert tops == sorted(tops)
-    assert tops[1] < 500
+    assert tops[2] < 560
+
+
+def test_the_first_screen_of_the_overview_has_all_three_answers(sign_in: SignIn, shops) -> None:
+    node = make_node("web-1", lease_seconds=3600)
+    for number, schedule in enumerate(Schedule.objects.all()[:30]):
+        make_past_run(schedule, "failed", error=f"Error {number}", fingerprint=f"E{number}")
+        make_past_run(schedule, "running", node=node, progress_percent=40)
+    page = sign_in(java_script_enabled=False, viewport={"width": 1280, "height": 800}).new_page()
+    page.goto("/cron/")
+    for card in ("attention", "running", "upcoming"):
+        expect(page.locator(f"#{card} li").first).to_be_in_viewport(ratio=1)

@@ -136,7 +136,7 @@ def test_pages_report_a_database_outage_and_keep_the_last_data(
     assert answer is not None and answer.status == 503
     assert other.locator(".dc-live--stale").inner_text().startswith("Stale")
     other.get_by_text("Stale data").wait_for()
-    other.locator(".dc-numbers").wait_for()
+    other.locator("#upcoming").wait_for()
     third.goto("/cron/schedules/")
     third.get_by_role("heading", name="Database unavailable").wait_for()
     third.goto("/login/")

@@ -151,7 +151,7 @@ def test_refresh_is_suspended_while_details_are_open(page: Page, rows: dict[str,
 
 def test_refresh_is_suspended_while_a_link_has_focus(page: Page) -> None:
     page.goto("/cron/")
-    page.locator(".dc-numbers a").first.focus()
+    page.locator("#upcoming a").first.focus()
     asked = polls(page)
     page.clock.run_for(MINUTE_MS)
     assert asked == []

@@ -79,7 +79,7 @@ def test_every_word_of_the_dashboard_is_from_a_catalogue(
 ) -> None:
     runs = (row for row in rows.values() if isinstance(row, Run))
     addresses = [
-        *(reverse(f"distcron:{name}") for name in (*DASHBOARD, "health", "audit")),
+        *(reverse(f"distcron:{name}") for name in (*DASHBOARD, "health", "latency", "audit")),
         *(row.get_absolute_url() for row in (*Schedule.objects.all(), *runs)),
         "/cron/explain/?schedule=greet-team&at=2027-03-12T06:00",
         "/cron/schedules/chosen/pause/?all=yes",

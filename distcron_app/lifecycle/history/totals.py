@@ -117,6 +117,12 @@ def per_day(now: datetime, days: int = 371) -> list[Totals]:
     return _read(Period.DAY, now, days)
 
 
+def count_successes(since: datetime) -> int:
+    """Return how many runs have succeeded since a minute of the last 48 hours."""
+    rows = RunTotal.objects.filter(period=Period.MINUTE, start__gte=since)
+    return int(rows.aggregate(count=Sum("succeeded"))["count"] or 0)
+
+
 def sum_totals(several: Sequence[Totals]) -> Totals:
     """Add up one or more periods. The result has the ``start`` of the first."""
     return Totals(

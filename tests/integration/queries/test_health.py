@@ -192,7 +192,7 @@ def test_every_interface_reports_the_same(schedule, admin_client, admin_user, ca
 
     html = admin_client.get("/cron/").text
     assert ("Healthy" in html) is healthy
-    assert ("No problems found" in html) is (problem in (None, "no_nodes"))
+    assert ('id="attention"' in html) is (problem not in (None, "no_nodes"))
 
 
 @pytest.mark.tier("ci")

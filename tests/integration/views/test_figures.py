@@ -22,8 +22,7 @@ def test_runs_that_wait_in_a_worker_do_not_count_as_busy_slots(admin_client):
     make_schedule()
     make_node("full", slots=16, running=47)
     make_node("quiet", slots=16, running=2)
-    for page in ("/cron/", "/cron/queue/"):
-        assert "18 of 32 slots busy" in text_of(admin_client.get(page))
+    assert "18 of 32 slots busy" in text_of(admin_client.get("/cron/queue/"))
     assert "14 slots free" in text_of(admin_client.get("/cron/queue/"))
     for page in ("/cron/queue/", "/cron/nodes/", "/admin/distcron/node/"):
         assert "16 of 16" in text_of(admin_client.get(page))

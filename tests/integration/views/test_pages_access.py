@@ -57,6 +57,7 @@ PAGES = [
     ("begin_maintenance", None, "change_maintenance"),
     ("end_maintenance", None, "change_maintenance"),
     ("health", None, "view_dashboard"),
+    ("latency", None, "view_dashboard"),
     ("audit", None, "view_auditentry"),
 ]
 
@@ -274,7 +275,7 @@ def test_database_outage_shows_an_error_page(
     def refuse() -> None:
         raise OperationalError("connection refused by db.internal")
 
-    monkeypatch.setattr("distcron_app.views.overview.read_membership", refuse)
+    monkeypatch.setattr("distcron_app.views.page.read_membership", refuse)
     answer = admin_client.get("/cron/")
     assert answer.status_code == 503
     assert "Database unavailable" in answer.text
@@ -288,7 +289,7 @@ def test_server_error_has_a_custom_page(
     def fail() -> None:
         raise RuntimeError("a secret detail")
 
-    monkeypatch.setattr("distcron_app.views.overview.read_membership", fail)
+    monkeypatch.setattr("distcron_app.views.page.read_membership", fail)
     admin_client.raise_request_exception = False
     answer = admin_client.get("/cron/")
     assert answer.status_code == 500

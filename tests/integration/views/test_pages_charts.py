@@ -322,11 +322,14 @@ def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Cl
         make_schedule("mended"),
         make_schedule("paused"),
     )
-    Schedule.objects.filter(pk=paused.pk).update(state="paused", next_run_at=None)
-    failed, lost = make_past_run(failing, "failed"), make_past_run(mended, "lost")
+    Schedule.objects.filter(pk=paused.pk).update(
+        state="paused", state_by=Schedule.SCHEDULER_ACTOR, next_run_at=None
+    )
+    failed = make_past_run(failing, "failed")
+    make_past_run(mended, "lost")
     make_past_run(mended, "failed")
     make_past_run(mended)
-    again = {f"/cron/runs/{each.pk}/again/" for each in (failed, lost)}
+    again = {f"/cron/runs/{failed.pk}/again/"}
     pauses = {f"/cron/schedules/{failing.pk}/pause/", f"/cron/schedules/{paused.pk}/resume/"}
     for name, permissions, expected in (
         ("siti", ["run_schedule", "pause_schedule"], again | pauses),
@@ -339,19 +342,23 @@ def test_needs_attention_offers_only_applicable_and_permitted_actions(client: Cl
 
 
 @pytest.mark.tier("ci")
-def test_overview_shows_upcoming_runs_and_start_delay(admin_client: Client) -> None:
+def test_overview_counts_the_runs_due_soon_if_it_cannot_list_them(admin_client: Client) -> None:
+    for minutes in (30, 30, 30, 120):
+        at = database_now().replace(second=0, microsecond=0) + timedelta(minutes=minutes)
+        Schedule.objects.filter(pk=make_schedule().pk).update(next_run_at=at)
+    assert "3 due within an hour" in admin_client.get("/cron/").text
+
+
+@pytest.mark.tier("ci")
+def test_latency_page_shows_the_start_delay(admin_client: Client) -> None:
     now = database_now()
-    soon, later = make_schedule("soon"), make_schedule("later")
-    Schedule.objects.filter(pk=soon.pk).update(next_run_at=now + timedelta(minutes=30))
-    Schedule.objects.filter(pk=later.pk).update(next_run_at=now + timedelta(hours=2))
-    assert "<b>–</b> start delay" in admin_client.get("/cron/").text
+    assert "<b>–</b> start delay" in admin_client.get("/cron/latency/").text
     cache.clear_caches()
     counted = totals.NodeTotals(Clock())
     counted.begin(make_node("web-1").pk)
     counted.started(timedelta(milliseconds=300), now, count=100)
     counted.write(force=True)
-    html = admin_client.get("/cron/").text
-    assert "<b>1</b> due within an hour" in html
+    html = admin_client.get("/cron/latency/").text
     late = re.search(r"<b>(\d+) ms</b> start delay", html)
     assert late and 256 <= int(late[1]) <= 512
 
@@ -369,7 +376,7 @@ def test_failures_in_a_row_are_one_line_with_their_count(admin_client: Client) -
     assert "5 consecutive failures" in attention
     assert "Boom 4" in attention
     assert "Boom 3" not in attention
-    assert attention.count("recovered") == 1
+    assert attention.count("Recovered") == 1
     assert attention.index("Alpha") < attention.index("Beta")
     assert "dc-health--bad" in html
 
@@ -401,7 +408,7 @@ def test_schedules_due_together_share_one_upcoming_line(admin_client: Client) ->
     for name in "abcd":
         make_schedule(name, cron="0 2 * * *")
     make_schedule("later", cron="0 3 * * *", timezone="UTC")
-    coming = admin_client.get("/cron/").text.split("All schedules")[1]
+    coming = admin_client.get("/cron/").text.split('id="upcoming"')[1]
     assert "and 3 more" in coming
     assert "Later" in coming
 
@@ -430,5 +437,6 @@ def test_overview_without_locks_says_so_and_shows_the_rest(
     make_node("web-1")
     make_schedule("alpha")
     html = admin_client.get("/cron/").text
-    assert "locks “standard” unavailable" in html
+    assert "Locks are unavailable" in html
+    assert "Lock level standard is unavailable" in html
     assert "Alpha" in html

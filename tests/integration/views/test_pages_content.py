@@ -361,12 +361,12 @@ def test_overview_lists_items_that_need_attention(admin_client: Client) -> None:
     assert "Boom of last week" not in attention
     assert "dc-state--lost" in attention
     assert "Late one" in attention
-    assert attention.index("Boom of today") < attention.index("vendor outage")
+    assert "Paused one" not in attention
 
 
 def test_overview_names_the_run_that_has_succeeded_since(admin_client: Client) -> None:
-    def attention() -> str:
-        html = admin_client.get("/cron/").text.split('id="attention"')[1].split("Running now")[0]
+    def recovered() -> str:
+        html = admin_client.get("/cron/").text.split('id="recovered"')[1].split("Running now")[0]
         return " ".join(re.sub("<[^>]+>", " ", html).split())
 
     make_node("web-1")
@@ -381,17 +381,11 @@ def test_overview_names_the_run_that_has_succeeded_since(admin_client: Client) -
         make_past_run(each, "skipped", reason="overlap")
         make_past_run(each, "succeeded")
     gone.delete()
-    shown = attention()
-    assert f"Sync #{lost.pk} a later run succeeded: #{again[0]}" in shown
-    assert f"succeeded: Mail #{failed.pk} → #{again[1]}" in shown
+    shown = recovered()
+    assert f"Sync #{lost.pk} → #{again[0]}" in shown
+    assert f"Mail #{failed.pk} → #{again[1]}" in shown
     # It is unknown whether it would.
-    assert f"failed Gone #{last.pk}" in shown
-
-
-def test_overview_says_when_nothing_needs_attention(admin_client: Client) -> None:
-    make_node("web-1")
-    make_schedule("close")
-    assert "No problems found." in admin_client.get("/cron/").text
+    assert f"#{last.pk} " not in shown
 
 
 def test_overview_shows_the_progress_of_a_running_job(admin_client: Client) -> None:

@@ -266,7 +266,7 @@ WINDOW = f"until={datetime.now(UTC) + timedelta(hours=1):%Y-%m-%dT%H:%M}Z&zoom=2
 POLLED = [
     *("/cron/", "/cron/schedules/", "/cron/runs/", "/cron/nodes/", "/cron/locks/"),
     *(f"/cron/timeline/?{WINDOW}", f"/cron/timeline/?{WINDOW}&by=schedule"),
-    *("/cron/calendar/", "/cron/forecast/"),
+    *("/cron/calendar/", "/cron/forecast/", "/cron/latency/"),
 ]
 # These count only failed, lost or queued runs, which are indexed.
 COUNTING = ["/cron/failures/", "/cron/queue/"]
@@ -293,6 +293,7 @@ BUDGETS = {
     ASKED + "{skipped.scheduled_at:%Y-%m-%dT%H:%M:%SZ}": 6,
     ASKED + "2026-01-01T02:07": 6,
     "/cron/health/": 3,
+    "/cron/latency/": 3,
     "/cron/notifications/": 5,
     "/cron/audit/": 4,
 }
@@ -302,7 +303,8 @@ FIRST = {
     "/cron/queue/": 7,
     "/cron/failures/": 9,
     "/cron/health/": 51,
-    "/cron/": 18,
+    "/cron/": 20,
+    "/cron/latency/": 5,
     "/cron/schedules/{schedule.pk}/": 16,
     "/cron/schedules/{schedule.pk}/?fragment=live": 11,
 }

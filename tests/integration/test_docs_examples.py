@@ -177,7 +177,7 @@ def test_signal_receiver_prints_the_error(capsys: pytest.CaptureFixture[str]) ->
     run = make_past_run(
         make_invoice_schedule("invoices"), state="failed", error="OSError: disk full"
     )
-    module = execute(example("docs/reference/signals.md", "billing/receivers.py"))
+    module = execute(example("docs/reference/python-api.md", "billing/receivers.py"))
     try:
         signals.emit(signals.run_finished, run_id=run.pk, state=run.state)
     finally:

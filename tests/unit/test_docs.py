@@ -59,7 +59,9 @@ def test_option_choices(page: str, choices: list[str]) -> None:
 
 def test_signals() -> None:
     names = {name for name, value in vars(signals).items() if isinstance(value, Signal)}
-    assert set(find(r"^\| `(\w+)`", "docs/reference/signals.md")) == names
+    page = (ROOT / "docs/reference/python-api.md").read_text()
+    section = page.partition("\n## Signals\n")[2].partition("\n## ")[0]
+    assert set(re.findall(r"^\| `(\w+)`", section, re.MULTILINE)) == names
 
 
 def test_state_transitions() -> None:

@@ -418,6 +418,12 @@ def _plain(options: Mapping[str, Any]) -> Mapping[str, Any]:
 def _timing(when: object, key: str) -> dict[str, Any]:
     if not isinstance(when, Definition):
         raise _error("when", _("Expected cron(), every() or once(), got %s.") % short_repr(when))
+    if when.after is not None:
+        message = _(
+            "after() works only in @job(schedule=...). Pass None, and add the schedule to the "
+            "starts option of its parent."
+        )
+        raise _error("when", message)
     fields = dict(when.columns)
     if fields.pop("key", key) != key:
         raise _error("key", _("The definition has another key. Remove it."))

@@ -249,7 +249,14 @@ class _ConfirmationPage:
             for schedule, reason in unchanged
         ]
         accepted = [pk for pk in self.batch.ids if pk not in self.refusals]
+        is_all_in_code = self.admin_action.changes_definition and set(accepted) <= {
+            each.pk for each in self.schedules if each.is_in_code
+        }
         description = "" if preview else self.admin_action.description(accepted or self.batch.ids)
+        if accepted and is_all_in_code:
+            description = _(
+                "Schedules that are defined in code can only be changed or removed there."
+            )
         context = {
             "lines": lines,
             "more": len(self.batch.ids) - len(lines),
@@ -257,7 +264,7 @@ class _ConfirmationPage:
             "preview": preview,
             "is_outdated": is_outdated,
             "description": description,
-            "is_refused": bool(self.refusals) and not accepted,
+            "is_refused": is_all_in_code or (bool(self.refusals) and not accepted),
         }
         return self._render(context | self.admin_action.context(accepted))
 

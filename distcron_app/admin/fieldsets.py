@@ -21,6 +21,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.forms import RESET_PREFIX, ScheduleForm
+from distcron_app.forms.chains import RUNS_AFTER
 from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.ends import END_FIELDS
 from distcron_app.forms.repeat.layout import Layout
@@ -34,7 +35,16 @@ _ADVANCED_CLASS = "distcron-advanced"
 _HIDDEN = ("seen_version", "idempotency_key")
 _JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
 _HOLIDAYS = ("calendar", "calendar_action")
-_TIMING = ("kind", *controls.ROWS, "starts_at", "ends", *END_FIELDS, "timezone", *_HOLIDAYS)
+_TIMING = (
+    "kind",
+    RUNS_AFTER,
+    *controls.ROWS,
+    "starts_at",
+    "ends",
+    *END_FIELDS,
+    "timezone",
+    *_HOLIDAYS,
+)
 _RETRIES = (
     "max_attempts",
     ("backoff", "backoff_delays"),

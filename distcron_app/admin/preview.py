@@ -15,8 +15,8 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, cast
 
 from django.core.cache import cache
-from django.core.exceptions import NON_FIELD_ERRORS
-from django.db.models import Count
+from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
+from django.db.models import Count, QuerySet
 from django.forms import modelform_factory
 from django.http import HttpRequest, QueryDict
 from django.template.loader import render_to_string
@@ -34,6 +34,7 @@ from distcron_app.forms import (
     TimingForm,
     build_panel,
     button_value,
+    chains,
     first_valid_zone,
     zone_clock_text,
 )
@@ -45,6 +46,7 @@ from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
 from distcron_app.models import Run, Schedule, replanning
 from distcron_app.models.predictions import Prediction, resumes_at
+from distcron_app.queries.parents import as_parents, hidden_parents
 from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
 from distcron_app.queries.schedules import calendar_warnings
 from distcron_app.queries.statistics import p95_duration
@@ -117,16 +119,23 @@ class Preview:
         """Return whether the table needs a notes column."""
         return any(row.notes or row.skipped for row in self.rows)
 
+    @property
+    def next_run(self) -> PreviewRow | None:
+        """Return the first row that the holiday calendar does not skip."""
+        return next((row for row in self.rows if not row.skipped), None)
+
 
 def build_preview(
     data: QueryDict,
     instance: Schedule | None,
     now: datetime | None = None,
     layout: Layout = TimingForm.page_layout,
+    visible: QuerySet[Schedule] | None = None,
 ) -> Preview:
     """Return the preview of the form data, applied to ``instance`` if one is given.
 
-    ``instance`` is modified and must not be saved afterwards.
+    ``instance`` is modified and must not be saved afterwards. Only ``visible`` schedules are
+    named, or all if it is None.
     """
     now = now or utc_now()
     planned = None if instance is None else _next_run(instance, now)
@@ -140,11 +149,32 @@ def build_preview(
     if not form.is_valid():
         return Preview(errors=_errors(form), fix=_suggest_fix(form.data, layout), notes=[], rows=[])
     edited = form.instance
+    try:
+        _apply_links(edited, _entered_links(data, layout), visible)
+    except ValidationError as error:
+        return Preview(
+            errors=[(_("Runs after"), text) for text in error.messages], notes=[], rows=[]
+        )
     if stored and resumes_at(stored, now) and replanning.changed_fields(stored, edited):
         # Saving may drop the times that were missed so far.
         history = replanning.History([stored])
         edited.planned_from = replanning.settle_due(stored, edited, now, history)
     return _describe(edited, form.data, now, layout, planned)
+
+
+def _entered_links(data: QueryDict, layout: Layout) -> chains.Entered:
+    if chains.RUNS_AFTER not in layout:
+        return chains.Entered()
+    return chains.RunsAfterInput().value_from_datadict(data, None, chains.RUNS_AFTER)
+
+
+def _apply_links(
+    schedule: Schedule, entered: chains.Entered, visible: QuerySet[Schedule] | None
+) -> None:
+    """Give the schedule the parents that it would have after saving."""
+    offered = Schedule.objects.all() if visible is None else visible
+    edit = chains.read_edit(entered, schedule.kind, schedule, offered)
+    schedule.parents = as_parents([*edit.kept, *edit.added], hidden_parents(edit.kept, visible))
 
 
 def _describe(
@@ -165,7 +195,7 @@ def _describe(
         errors=[],
         words=schedule.in_words(),
         rule=schedule.cron if _is_rewritten(data, schedule) else "",
-        zone=schedule.timezone,
+        zone=schedule.timezone if schedule.has_timetable else "",
         other_zone=str(second_zone),
         moved=_next_run_change(schedule, planned, times),
         clocks=_dst_note(schedule, now),
@@ -177,10 +207,12 @@ def _describe(
     )
 
 
-def render(request: HttpRequest, instance: Schedule | None, layout: Layout) -> SafeString:
+def render(
+    request: HttpRequest, instance: Schedule | None, layout: Layout, visible: QuerySet[Schedule]
+) -> SafeString:
     """Return the preview of the posted form as HTML, without the region around it."""
-    context: dict[str, Any] = {"preview": build_preview(request.POST, instance, layout=layout)}
-    return render_to_string(_TEMPLATE, context, request)
+    content = build_preview(request.POST, instance, layout=layout, visible=visible)
+    return render_to_string(_TEMPLATE, {"preview": content}, request)
 
 
 def render_stored(request: HttpRequest, schedule: Schedule, layout: Layout) -> SafeString:
@@ -190,11 +222,13 @@ def render_stored(request: HttpRequest, schedule: Schedule, layout: Layout) -> S
     return render_to_string(_TEMPLATE, {"preview": content}, request)
 
 
-def render_fragments(request: HttpRequest, instance: Schedule | None, layout: Layout) -> SafeString:
+def render_fragments(
+    request: HttpRequest, instance: Schedule | None, layout: Layout, visible: QuerySet[Schedule]
+) -> SafeString:
     """Render all parts of the form that depend on the input, for the script to swap in."""
     posted = request.POST
     data = ScheduleForm.normalize_data(ScheduleForm.complete_data(posted, instance, layout))
-    content = build_preview(data, instance, layout=layout)
+    content = build_preview(data, instance, layout=layout, visible=visible)
     derived = [name for name in _DERIVED_INPUTS if name in layout]
     if content.rule and data.get("kind") != Schedule.Kind.CRON:
         data["cron"] = content.rule  # in case the user switches to the cron expression
@@ -207,6 +241,9 @@ def render_fragments(request: HttpRequest, instance: Schedule | None, layout: La
             {name: data[name] for name in derived if data.get(name) != posted.get(name)}
         ),
     }
+    entered = _entered_links(data, layout)
+    if entered.rows or entered.shown or data.get("kind") == Schedule.Kind.MANUAL:
+        context["suggestions"] = chains.suggestions(entered, instance or Schedule(), visible)
     return render_to_string(_FRAGMENTS_TEMPLATE, context, request)
 
 

@@ -38,7 +38,7 @@ from distcron_app.queries.reasons import translate_reason
 if TYPE_CHECKING:
     from distcron_app import operations, transfer
     from distcron_app.admin import actions, schedule_actions
-    from distcron_app.queries import command_search, schedule_search, statistics
+    from distcron_app.queries import command_search, parents, schedule_search, statistics
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.views.charting import sparklines
@@ -49,6 +49,7 @@ else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.command_search")
     operations = deferred("distcron_app.operations")
+    parents = deferred("distcron_app.queries.parents")
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
     schedule_search = deferred("distcron_app.queries.schedule_search")
@@ -123,6 +124,7 @@ class ScheduleChangeList(StableSortChangeList):
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
         last = run_queries.runs_by_id(map(run_queries.last_outcome_id, runs.values()))
         last_of = {run.schedule_id: run for run in last.values()}
+        parents.load_parents(schedules, self.root_queryset)
         with_buttons = [] if self.is_popup else schedules
         offered = actions.offered_actions(self.model_admin, request, with_buttons)
         for schedule in schedules:
@@ -234,7 +236,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     @admin.display(description=gettext_lazy("name"), ordering="name")
     def name_listed(self, schedule: Schedule) -> SafeString:
         words, zone = schedule.in_words(), schedule.timezone
-        if zone == settings.TIME_ZONE or zone in words:
+        if zone == settings.TIME_ZONE or zone in words or not schedule.has_timetable:
             zone = ""
         return format_html(
             '<strong>{name}</strong> <span class="distcron-quiet distcron-timing">'

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, cast
 
@@ -19,7 +20,13 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_GET, require_POST
 
 from distcron_app.admin import display
-from distcron_app.admin.chains import LinkInline, incoming_links, started_by_text
+from distcron_app.admin.chains import (
+    LinkInline,
+    check_incoming,
+    incoming_links,
+    renamed_parent_warning,
+    started_by_text,
+)
 from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
@@ -38,12 +45,12 @@ if TYPE_CHECKING:
     from distcron_app.forms.repeat import layout as layouts
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
-    from distcron_app.operations import permissions, saving
-    from distcron_app.queries import run_explanations, versions
+    from distcron_app.operations import links, permissions, saving
+    from distcron_app.queries import parents, run_explanations, versions
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
-    from distcron_app.transfer import deploy_problems
+    from distcron_app.transfer import code_links, deploy_problems
     from distcron_app.views.actions import results
     from distcron_app.views.actions import schedules as selection
 else:
@@ -57,12 +64,15 @@ else:
     audit = deferred("distcron_app.lifecycle.audit")
     operations = deferred("distcron_app.operations")
     actors = deferred("distcron_app.operations.actor")
+    links = deferred("distcron_app.operations.links")
     permissions = deferred("distcron_app.operations.permissions")
     saving = deferred("distcron_app.operations.saving")
+    parents = deferred("distcron_app.queries.parents")
     run_explanations = deferred("distcron_app.queries.run_explanations")
     versions = deferred("distcron_app.queries.versions")
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
+    code_links = deferred("distcron_app.transfer.code_links")
     deploy_problems = deferred("distcron_app.transfer.deploy_problems")
     results = deferred("distcron_app.views.actions.results")
     selection = deferred("distcron_app.views.actions.schedules")
@@ -167,6 +177,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.source = source
         form.user = cast("AbstractUser", request.user)
         form.visible_schedules = self.get_queryset(request)
+        form.visible_parents = self._visible_parents(request)
+        form.check_links = staticmethod(functools.partial(check_incoming, self, request))
         form.is_preview = _is_preview(request)
         # The fields are those of the fieldsets, unless the caller asks for all.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
@@ -176,6 +188,11 @@ class ScheduleAdmin(ScheduleListAdmin):
             calendar: Any = form.base_fields["calendar"].widget
             calendar.can_delete_related = calendar.can_view_related = False
         return form
+
+    def _visible_parents(self, request: HttpRequest) -> models.QuerySet[Schedule]:
+        """Return the schedules that the form may name. A user who may only add sees none."""
+        schedules = self.get_queryset(request)
+        return schedules if self.has_view_or_change_permission(request) else schedules.none()
 
     def _copied(self, request: HttpRequest) -> Schedule | None:
         """Return the original of "Save as new", if the user may view it."""
@@ -247,7 +264,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if note := stored.environment_note():
             return note
         if not stored.has_timetable:
-            return stored.in_words()
+            return schedule.in_words()
         if not times:
             return _("None while the schedule is not active.")
         location = display.display_zone(stored)
@@ -382,13 +399,19 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
         schedule: Schedule = form.instance
+        edit, author = getattr(form, "link_edit", None), _author(request)
         before = operations.links_text(schedule)
         super().save_related(request, form, formsets, change)
         after = operations.links_text(schedule)
         if before != after:
-            _author(request).record(
-                "change", schedule, before={"links": before}, after={"links": after}
-            )
+            author.record("change", schedule, before={"links": before}, after={"links": after})
+        if edit is not None:
+            links.change_links(author, added=edit.added, removed=edit.removed)
+        is_renamed = change and form.before["key"] != schedule.key
+        if is_renamed and (warning := renamed_parent_warning(schedule)):
+            self.message_user(request, warning, messages.WARNING)
+        if is_renamed or not change:
+            code_links.link_new_parents([schedule.key], author)
 
     def response_add(
         self, request: HttpRequest, obj: Schedule, post_url_continue: str | None = None
@@ -455,7 +478,8 @@ class ScheduleAdmin(ScheduleListAdmin):
                 preview.render_rate_limited(request), status=HTTPStatus.TOO_MANY_REQUESTS
             )
         layout = _layout_of(self.get_form(request, schedule, change=schedule is not None))
-        return HttpResponse(preview.render_fragments(request, schedule, layout))
+        visible = self._visible_parents(request)
+        return HttpResponse(preview.render_fragments(request, schedule, layout, visible))
 
     def render_change_form(
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
@@ -465,6 +489,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         if schedule is not None:
             context["distcron_tools"] = actions.object_tools(self, request, schedule)
             schedule.visible_schedules = self.get_queryset(request)  # for started_by_shown()
+            parents.load_parents([schedule], schedule.visible_schedules)
+            if schedule.is_in_code:
+                context["show_delete"] = False
         if schedule is not None and request.method == "GET":
             context["distcron_problems"] = deploy_problems.problems_of(schedule)
         form = context["adminform"]
@@ -501,7 +528,8 @@ class ScheduleAdmin(ScheduleListAdmin):
                 "html": schedule and preview.render_stored(request, schedule, layout),
             }
         stored = None if schedule is None else Schedule.objects.filter(pk=schedule.pk).first()
-        return {"url": url, "html": preview.render(request, stored, layout)}
+        visible = self._visible_parents(request)
+        return {"url": url, "html": preview.render(request, stored, layout, visible)}
 
     def _may_edit(self, request: HttpRequest, obj: Schedule | None) -> bool:
         """Return whether the user gets the full form, which a schedule in code never has."""

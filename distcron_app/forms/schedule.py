@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
@@ -17,7 +18,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app import compat
 from distcron_app.conf import NOBODY, get_config
 from distcron_app.errors import UnknownJob
-from distcron_app.forms import commands
+from distcron_app.forms import chains, commands
 from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
 from distcron_app.forms.help_texts import CHOICE_HELP, MISSING_JOB_HELP, TIMEOUT_HELP
@@ -66,8 +67,13 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
 
     # The admin sets this on the class that it builds for each request. None means all.
     visible_schedules: models.QuerySet[Schedule] | None = None
+    # The admin also sets these, and saves ``link_edit``. Without them there is no "Runs after".
+    visible_parents: models.QuerySet[Schedule] | None = None
+    check_links: Callable[[Schedule, chains.LinkEdit], None] | None = None
+    link_edit = chains.LinkEdit()
 
     job = forms.ChoiceField(widget=JobSelect(uses=_uses))
+    runs_after = chains.RunsAfterField()
     lock_level = forms.ChoiceField(
         required=False,
         widget=ExplainedSelect(
@@ -131,6 +137,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             values = forms.model_to_dict(self.source, names, ["interval_anchor", "arguments"])
             options["initial"] = values | opened | (options.get("initial") or {})
         super().__init__(*args, **options)
+        self._prepare_links()
 
     @classmethod
     def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:
@@ -159,7 +166,28 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             cleaned |= one_off_skips.implied_limit(given, stored)
         if "key" not in self.fields and not self.instance.key:
             self.instance.key = self._generate_key("")
+        try:
+            self._clean_links(cleaned)
+        except forms.ValidationError as error:
+            self.add_error(chains.RUNS_AFTER, error)
         return cleaned
+
+    def _prepare_links(self) -> None:
+        visible, schedule = self.visible_parents, self.instance
+        if visible is None or chains.RUNS_AFTER not in self.page_layout:
+            self.fields.pop(chains.RUNS_AFTER, None)
+        elif field := self.fields.get(chains.RUNS_AFTER):
+            field.widget.suggest = lambda entered: chains.suggestions(entered, schedule, visible)
+            if schedule.pk:
+                self.initial[chains.RUNS_AFTER] = chains.opened_links(schedule, visible)
+
+    def _clean_links(self, cleaned: dict[str, Any]) -> None:
+        entered, visible = cleaned.get(chains.RUNS_AFTER), self.visible_parents
+        if not isinstance(entered, chains.Entered) or visible is None or self.check_links is None:
+            return
+        edit = chains.read_edit(entered, cleaned.get("kind", ""), self.instance, visible)
+        self.check_links(self.instance, edit)
+        self.link_edit = edit
 
     def clean_name(self) -> str:
         name: str = self.cleaned_data["name"]
@@ -213,7 +241,11 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         for name in ("job", "lock_level", "notify_on"):
             model_field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
             self.fields[name].label = capfirst(model_field.verbose_name)
-            self.fields[name].help_text = MISSING_JOB_HELP if name == "job" else ""
+            self.fields[name].help_text = ""
+        # With JavaScript, the picker shows this only if a search finds nothing.
+        self.fields["job"].help_text = format_html(
+            '<span class="dc-no-search">{}</span>', MISSING_JOB_HELP
+        )
         self._set_alert_help()
 
     def _set_job_choices(self) -> None:

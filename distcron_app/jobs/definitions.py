@@ -18,7 +18,7 @@ import dataclasses
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypedDict, Unpack, get_args
+from typing import Any, Literal, NamedTuple, TypedDict, Unpack, get_args
 
 from distcron_app.clock import EPOCH
 from distcron_app.conf.environments import environment_name
@@ -96,9 +96,16 @@ class ScheduleOptions(TypedDict, total=False):
 
 
 class Options(ScheduleOptions, total=False):
-    """Keyword arguments for ``cron``, ``every`` and ``once``."""
+    """Keyword arguments for ``cron``, ``every``, ``once`` and ``after``."""
 
     key: str
+
+
+class After(NamedTuple):
+    """The key of the schedule that starts another, and the outcome on which it does."""
+
+    parent: str
+    outcome: str
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +116,7 @@ class Definition:
     """
 
     columns: Mapping[str, Any]
+    after: After | None = None
 
 
 def cron(*rules: str, **options: Unpack[Options]) -> Definition:
@@ -167,6 +175,27 @@ def once(at: datetime, **options: Unpack[Options]) -> Definition:
     It never runs if that time has passed at the first sync. Raise TypeError for an unknown keyword.
     """
     return _definition("once", {"kind": "once", "run_at": at}, options)
+
+
+def after(
+    parent: str,
+    /,
+    *,
+    outcome: Literal["succeeded", "failed", "skipped"] = "succeeded",
+    **options: Unpack[Options],
+) -> Definition:
+    """Define a schedule that runs whenever a run of another one ends with ``outcome``.
+
+    ``parent`` is the key of that schedule, which may be defined in code or by a user.
+
+    Raise TypeError for an unknown keyword, or a key that is not text.
+    """
+    if not isinstance(parent, str):
+        raise TypeError(
+            f'after(): expected the key of a schedule, such as "invoices", got {parent!r:.60}.'
+        )
+    manual = _definition("after", {"kind": "manual"}, options)
+    return dataclasses.replace(manual, after=After(parent, outcome))
 
 
 def default_key(job_name: str) -> str:

@@ -217,8 +217,8 @@ def job(
         permission: An additional permission required to schedule or run the job.
         validate: Called with the converted arguments as keywords, on save and before each
             attempt. Raises ValueError, or InvalidArguments for per-parameter errors.
-        schedule: One or more of ``cron()``, ``every()`` and ``once()``. ``migrate`` and
-            ``schedulerctl sync`` write them to the database.
+        schedule: One or more of ``cron()``, ``every()``, ``once()`` and ``after()``. ``migrate``
+            and ``schedulerctl sync`` write them to the database.
         secret: Parameters that are always masked.
         not_secret: Parameters that are never masked.
         shared_loop: Run this async job on an event loop that it shares with other runs, instead
@@ -468,8 +468,8 @@ def _definitions(name: str, given: Definition | Sequence[Definition]) -> tuple[D
     ):
         return tuple(definitions)
     raise TypeError(
-        f"Job {name!r}: got the schedule {given!r}. Use cron(), every() or once(), or a list of "
-        "them."
+        f"Job {name!r}: got the schedule {given!r}. Use cron(), every(), once() or after(), or a "
+        "list of them."
     )
 
 

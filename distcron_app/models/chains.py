@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, TypeVar
 
 from django.core.exceptions import ValidationError
 from django.db import models
@@ -16,6 +16,9 @@ from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.fields import HistoryKey
 from distcron_app.models.runs import Run
 from distcron_app.models.schedules import Schedule
+
+# Identifies a schedule: its id or its key.
+T = TypeVar("T")
 
 
 class ChainGraph(PrimaryModel):
@@ -70,6 +73,8 @@ class ChainLink(PrimaryModel):
         related_name="followed",
         verbose_name=_("schedule to trigger"),
     )
+    # True if the follower's ``after()`` made it. A sync removes no other link.
+    made_by_code = models.BooleanField(default=False, db_default=False, editable=False)
 
     objects = ChainLinkQuerySet.as_manager()  # type: ignore[misc]
 
@@ -178,12 +183,12 @@ class ChainStart(PrimaryModel):
         return f"{self.parent_key} #{self.parent_id} → #{self.run_id}"
 
 
-def find_path(links: Iterable[tuple[int, int]], start: int, end: int) -> list[int]:
+def find_path(links: Iterable[tuple[T, T]], start: T, end: T) -> list[T]:
     """Return the shortest path from ``start`` to ``end``, inclusive, or [] if there is none.
 
     The path from a schedule to itself is that schedule alone.
     """
-    followers: dict[int, list[int]] = {}
+    followers: dict[T, list[T]] = {}
     for source, target in links:
         followers.setdefault(source, []).append(target)
     paths = {start: [start]}

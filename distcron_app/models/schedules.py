@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
@@ -50,10 +50,12 @@ if TYPE_CHECKING:
     from distcron_app.models import predictions
     from distcron_app.timetable import spread
     from distcron_app.timetable import text as timetable_text
+    from distcron_app.timetable.text import chains as chain_text
 else:
     predictions = deferred("distcron_app.models.predictions")
     spread = deferred("distcron_app.timetable.spread")
     timetable_text = deferred("distcron_app.timetable.text")
+    chain_text = deferred("distcron_app.timetable.text.chains")
     wakeup = deferred("distcron_app.locks.wakeup")
 
 
@@ -112,6 +114,8 @@ class Schedule(Policies):
     REPEATING_DELIVERIES = (Delivery.AT_LEAST_ONCE, Delivery.TRANSACTIONAL)
     # The stored row, if the caller of clean() has read it already.
     known_row: Schedule | None = None
+    # The schedules that start this one, if ``queries.parents`` has loaded them.
+    parents: Sequence[chain_text.Parent] | None = None
 
     id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
     key = models.SlugField(
@@ -531,7 +535,16 @@ class Schedule(Policies):
         return is_paused and self.left_code_at is not None and self.state_at == self.left_code_at
 
     def in_words(self) -> str:
-        """Describe the times and their end in words, or return the stored text if invalid."""
+        """Describe the times and their end, and the ``parents`` if they are loaded. No query.
+
+        Invalid times are returned as they are stored.
+        """
+        if self.parents is None:
+            return self._times_in_words()
+        times = self._times_in_words() if self.has_timetable else ""
+        return chain_text.with_parents(times, self.parents)
+
+    def _times_in_words(self) -> str:
         try:
             words = timetable_text.describe(self.timetable(), timezone=self.timezone)
             if self.kind in (self.Kind.ONCE, self.Kind.MANUAL):

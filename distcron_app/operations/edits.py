@@ -18,10 +18,11 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
+from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.related_rows import protections
-from distcron_app.queries.schedules import Chains, read_chains
+from distcron_app.queries.schedules import read_chains
 from distcron_app.timetable import check_timezone
 
 if TYPE_CHECKING:
@@ -157,7 +158,7 @@ def delete_schedules(
         chains = read_chains([row.pk for row in chosen])
         drafts = {}
         for row in chosen:
-            before = audit.snapshot(row) | {"links": _links_text(row, chains)}
+            before = audit.snapshot(row) | {"links": outgoing_text(row.pk, chains)}
             drafts[row.pk] = author.draft("delete", row, before=before, idempotency_key=rows[row])
         free = [row for row in chosen if row.pk not in refusals]
         referenced = [row for row in chosen if row.pk in refusals]
@@ -175,11 +176,7 @@ def delete_schedules(
 
 def links_text(schedule: Schedule) -> list[str]:
     """Describe the schedule's outgoing chain links for the audit log."""
-    return _links_text(schedule, read_chains([schedule.pk]))
-
-
-def _links_text(schedule: Schedule, chains: Chains) -> list[str]:
-    return [f"{link.event} → {link.follower.key}" for link in chains.starts.get(schedule.pk, ())]
+    return outgoing_text(schedule.pk, read_chains([schedule.pk]))
 
 
 def _delete(schedules: Sequence[Schedule]) -> None:

@@ -32,7 +32,8 @@ SHARED_FILTERS = ("tag", "owner", "key_prefix", "pause_reason")
 
 # Bounds the search for a day that the holiday calendar does not exclude.
 _MAX_SKIPPED_DAYS = 800
-_LINK_COLUMNS = [f"{end}__{name}" for end in ("schedule", "follower") for name in ("key", "name")]
+_END_COLUMNS = ("key", "name", "defined_in", "left_code_at")
+_LINK_COLUMNS = [f"{end}__{name}" for end in ("schedule", "follower") for name in _END_COLUMNS]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

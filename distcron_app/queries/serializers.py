@@ -35,6 +35,7 @@ from distcron_app.queries.failures import FailureGroup
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
 from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.parents import as_parents
 from distcron_app.queries.run_explanations import Explanation, UpcomingRun
 from distcron_app.queries.runs import BriefRun, blocking_schedule, newest_runs, read_run
 from distcron_app.queries.schedules import next_effective_run, read_chains
@@ -115,6 +116,8 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     active, recent = _active_runs(ids), _newest_runs(list(ids))
     chains = read_chains(list(ids))
     now = database_now()
+    for schedule in schedules:
+        schedule.parents = as_parents(chains.started_by.get(schedule.pk, ()))
     return [
         ScheduleStatus(
             schedule=schedule,

@@ -40,6 +40,11 @@ def compare(
     return ("changed" if changed or is_broken else "unchanged"), changed
 
 
+def is_applied(outcome: SyncOutcome) -> bool:
+    """Return whether the schedule follows its definition after a sync with this outcome."""
+    return outcome not in ("refused", "unusable")
+
+
 def sync_errors(
     definition: CodeSchedule, stored: Schedule | None, outcome: SyncOutcome
 ) -> tuple[str, ...]:

@@ -24,12 +24,12 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.definitions import default_key, default_name
-from distcron_app.models import DEFINED_FIELDS, Calendar, Schedule
+from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
 from distcron_app.operations.saving import validate_schedule
 from distcron_app.timetable import build
 
 if TYPE_CHECKING:
-    from distcron_app.jobs.definitions import Definition
+    from distcron_app.jobs.definitions import After, Definition
 
 
 E030 = "distcron.E030"
@@ -49,6 +49,7 @@ class CodeSchedule:
     job: registry.Job
     row: Schedule | None
     problems: tuple[tuple[str, str], ...] = ()
+    after: After | None = None
 
 
 def code_schedules(
@@ -73,6 +74,15 @@ def code_schedules(
 def defined_keys() -> set[str]:
     """Return the keys of all schedules defined in code, including invalid ones."""
     return {key for key, _job, _definition in _definitions()}
+
+
+def defined_parents() -> dict[str, After]:
+    """Return what each ``after()`` with a valid outcome names, by the key of its schedule."""
+    return {
+        key: definition.after
+        for key, _job, definition in _definitions()
+        if definition.after and definition.after.outcome in ChainLink.Event.values
+    }
 
 
 def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
@@ -115,12 +125,31 @@ def _build(
     row = None
     problems = dict(_value_problems(columns))
     problems |= _serialize_arguments(columns, job)
+    problems |= _after_problems(key, definition.after)
     problems |= {} if problems else _resolve_fields(columns, calendars)
     if not problems:
         row = Schedule(**columns, defined_in=job.source)
         problems = _row_problems(row)
     listed = tuple((field, str(problem)) for field, problem in problems.items())
-    return CodeSchedule(key=key, job=job, row=None if listed else row, problems=listed)
+    return CodeSchedule(
+        key=key, job=job, row=None if listed else row, problems=listed, after=definition.after
+    )
+
+
+def _after_problems(key: str, after: After | None) -> dict[str, object]:
+    """Return the errors for an unknown outcome, or for a cycle among the definitions."""
+    if after is None:
+        return {}
+    event = cast("models.Field[Any, Any]", ChainLink._meta.get_field("event"))
+    if problem := _value_problem(event, after.outcome):
+        return {"outcome": problem}
+    parents, path = defined_parents(), [key, after.parent]
+    while path[-1] in parents and path[-1] not in path[:-1]:
+        path.append(parents[path[-1]].parent)
+    if path[-1] != key:
+        return {}
+    message = _("these definitions form a cycle: %s. Give one of them another schedule.")
+    return {"after": message % " → ".join(reversed(path))}
 
 
 def _value_problems(columns: Mapping[str, Any]) -> Iterator[tuple[str, object]]:

@@ -7,7 +7,7 @@ written, and no alert is sent: during a rolling deploy, this code may be the old
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Literal
 
 from django.db.models import Count
@@ -16,7 +16,8 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
-from distcron_app.transfer.code_comparison import compare, sync_errors
+from distcron_app.transfer.code_comparison import compare, is_applied, sync_errors
+from distcron_app.transfer.code_links import plan_links
 from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules, defined_keys
 
 _MAX_KEYS = 3  # named for each unknown job
@@ -76,6 +77,7 @@ def code_problems(key: str | None = None) -> list[DeployProblem]:
     problems = [
         problem for each in definitions for problem in _differences(each, stored.get(each.key))
     ]
+    problems += _link_differences(definitions, stored)
     # A schedule whose job is unknown here may be that of a newer release or of another project.
     in_code = Schedule.objects.from_code().filter(left_code_at=None, job__in=registry.names())
     rows = in_code.order_by("key") if key is None else in_code.filter(key=key)
@@ -87,19 +89,42 @@ def code_problems(key: str | None = None) -> list[DeployProblem]:
 def _differences(definition: CodeSchedule, stored: Schedule | None) -> Iterator[DeployProblem]:
     outcome, changed = compare(definition, stored)
     for error in sync_errors(definition, stored, outcome):
-        yield DeployProblem(
-            cause="definition",
-            subject=definition.key,
-            text=_("The definition in %(place)s cannot be synced: %(problem)s")
-            % {"place": definition.job.source, "problem": error},
-            fix=_("Fix this, then run: python manage.py schedulerctl sync"),
-            is_fatal=stored is None,
-        )
+        yield _cannot_sync(definition, error, is_fatal=stored is None)
     if outcome in ("created", "returned"):
         yield _needs_sync(definition.key, _("The definition in code has not been synced."))
     elif outcome == "changed" and changed:
-        text = _("These fields differ from the definition in code: %s.") % ", ".join(changed)
-        yield _needs_sync(definition.key, text)
+        yield _differs(definition.key, changed)
+
+
+def _link_differences(
+    definitions: Sequence[CodeSchedule], stored: Mapping[str, Schedule]
+) -> Iterator[DeployProblem]:
+    """Yield the problems of ``after()`` for the schedules that have been synced."""
+    synced = [each for each in definitions if each.key in stored and stored[each.key].is_in_code]
+    valid = [each for each in synced if is_applied(compare(each, stored[each.key])[0])]
+    links = plan_links({each.key: each.after for each in valid}, defined_keys())
+    relinked = links.changed_keys
+    for each in valid:
+        if each.key in links.problems:
+            yield _cannot_sync(each, links.problems[each.key], is_fatal=False)
+        elif each.key in relinked:
+            yield _differs(each.key, ["after"])
+
+
+def _cannot_sync(definition: CodeSchedule, error: str, *, is_fatal: bool) -> DeployProblem:
+    return DeployProblem(
+        cause="definition",
+        subject=definition.key,
+        text=_("The definition in %(place)s cannot be synced: %(problem)s")
+        % {"place": definition.job.source, "problem": error},
+        fix=_("Fix this, then run: python manage.py schedulerctl sync"),
+        is_fatal=is_fatal,
+    )
+
+
+def _differs(key: str, fields: Sequence[str]) -> DeployProblem:
+    text = _("These fields differ from the definition in code: %s.") % ", ".join(fields)
+    return _needs_sync(key, text)
 
 
 def _needs_sync(key: str, text: str) -> DeployProblem:

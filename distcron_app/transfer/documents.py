@@ -59,6 +59,10 @@ def export_document(schedules: Sequence[Schedule], *, with_secrets: bool) -> dic
         row = _export_schedule(schedule, with_secrets=with_secrets)
         if links:
             row["starts"] = [{"event": link.event, "key": link.follower.key} for link in links]
+        # Exports leave out the schedules in code, so the links from those are listed here.
+        incoming = chains.started_by.get(schedule.pk, ())
+        if links := [link for link in incoming if link.schedule.is_in_code]:
+            row["after"] = [{"event": link.event, "key": link.schedule.key} for link in links]
         rows.append(row)
     return {
         "calendars": [_export_calendar(calendars[name]) for name in sorted(calendars)],
@@ -93,8 +97,8 @@ def editable_text(schedule: Schedule) -> str:
         in_code = audit.masked(schedule.overridden or {}, schedule.job)
         return _commented(audit.masked(values, schedule.job), in_code)
     (row,) = export_document([schedule], with_secrets=False)["schedules"]
-    # Neither can be changed here.
-    row = {name: value for name, value in row.items() if name not in ("key", "paused")}
+    # These cannot be changed here.
+    row = {name: value for name, value in row.items() if name not in ("key", "paused", "after")}
     defaults = {name: column.get_default() for name, column in COLUMNS.items() if name not in row}
     return _commented(row, defaults)
 
@@ -257,7 +261,8 @@ def _read_entry(
         return ImportEntry(key="", origin=origin, problem=problem)
     columns = dict(row)
     parts: dict[str, Any] = {"key": ""}
-    for name, read in (("key", _key), ("paused", pause_reason), ("starts", read_links)):
+    readers = {"key": _key, "paused": pause_reason, "starts": read_links, "after": read_links}
+    for name, read in readers.items():
         try:
             parts[name] = read(columns.pop(name, None))
         except ValueError as error:

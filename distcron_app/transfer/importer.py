@@ -42,6 +42,7 @@ from distcron_app.models import (
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.operations.actor import Actor
+from distcron_app.operations.links import change_links
 from distcron_app.operations.saving import (
     Write,
     keep_arguments,
@@ -51,7 +52,16 @@ from distcron_app.operations.saving import (
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.checked import Checked
-from distcron_app.transfer.links import Links, link_problems, replace_links, stored_links
+from distcron_app.transfer.code_links import link_new_parents, required_links
+from distcron_app.transfer.links import (
+    Link,
+    Links,
+    link_problems,
+    plan_additions,
+    replace_links,
+    stored_links,
+    unsaved_links,
+)
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
 
 Outcome = Literal["created", "changed", "unchanged", "refused"]
@@ -87,7 +97,8 @@ class ImportEntry:
     kept, or reset to their defaults if ``is_replacement``. ``origin`` locates the entry in the
     source, ``problem`` prevents its import, and ``notes`` describe differences from the source.
     ``paused`` is the pause reason for a new schedule. ``starts`` holds (event, key) chain links;
-    None keeps the stored ones. If ``version`` is set, the stored schedule must still have it.
+    None keeps the stored ones. ``after`` holds (event, key) links from other schedules, which are
+    added if they are missing. If ``version`` is set, the stored schedule must still have it.
 
     ``imported_from`` lets a later import find the schedule again. Entries of one ``group`` are
     imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
@@ -110,6 +121,7 @@ class ImportEntry:
     is_exported: bool = False
     checked: Checked | None = dataclasses.field(default=None, compare=False, repr=False)
     is_unneeded: bool = False
+    after: Links = ()
 
 
 @compat.old_members
@@ -358,7 +370,8 @@ def _accepted(entry: ImportEntry, write: Write, words: str) -> ImportResult:
 
 def _refuse_fields_in_code(entry: ImportEntry, stored: Schedule) -> ImportResult | None:
     fixed = [name for name in entry.columns if name not in OVERRIDABLE_FIELDS]
-    if not (fixed := fixed + (["starts"] if entry.starts else [])):
+    fixed += [name for name in ("starts", "after") if getattr(entry, name)]
+    if not fixed:
         return None
     problem = _(
         "This schedule is defined in code, in %(place)s. Only %(names)s can be changed here."
@@ -512,6 +525,44 @@ def update_links(
     results: list[ImportResult], author: Actor, *, dry_run: bool
 ) -> list[ImportResult]:
     """Update the chain links of all entries together, once their schedules exist."""
+    if not dry_run:
+        # First, so that a link that is both in code and in the input belongs to the code.
+        link_new_parents({each.wanted.key for each in results if each.outcome == "created"}, author)
+    incoming = [
+        Link(parent, event, each.wanted.key)
+        for each in results
+        if each.is_accepted
+        for event, parent in each.wanted.after
+    ]
+    results = _replace_outgoing(results, incoming, author, dry_run=dry_run)
+    return _add_incoming(results, incoming, author, dry_run=dry_run) if incoming else results
+
+
+def _add_incoming(
+    results: list[ImportResult], links: Sequence[Link], author: Actor, *, dry_run: bool
+) -> list[ImportResult]:
+    coming = [each.wanted.key for each in results if each.is_accepted]
+    with contextlib.nullcontext() if dry_run else atomic():
+        if not dry_run:
+            ChainGraph.lock()
+        plan = plan_additions(links, coming)
+        if not dry_run:
+            change_links(author, added=unsaved_links(plan.added))
+    problems: dict[str, list[str]] = {link.follower: [] for link in plan.added}
+    for link, problem in plan.refusals():
+        problems.setdefault(link.follower, []).append(problem)
+    return [
+        _with_new_links(each, "after", problems[each.wanted.key])
+        if each.is_accepted and each.wanted.key in problems
+        else each
+        for each in results
+    ]
+
+
+def _replace_outgoing(
+    results: list[ImportResult], kept: Sequence[Link], author: Actor, *, dry_run: bool
+) -> list[ImportResult]:
+    """Apply ``starts``. It removes neither the ``kept`` links nor those that code requires."""
     entries = [each.wanted for each in results if each.is_accepted]
     requested = {each.key: set(each.starts) for each in entries if each.starts is not None}
     if not requested:
@@ -520,6 +571,9 @@ def update_links(
         if not dry_run:
             ChainGraph.lock()
         stored = stored_links()
+        for parent, event, follower in (*kept, *required_links()):
+            if parent in requested and (event, follower) in stored[parent]:
+                requested[parent].add((event, follower))
         changed = {key: links for key, links in requested.items() if links != stored[key]}
         problems = link_problems(changed, stored, [each.key for each in entries]) if changed else {}
         for keys in () if dry_run else batches(sorted(changed.keys() - problems.keys())):
@@ -533,18 +587,18 @@ def update_links(
             ]
             audit.record_all(drafts)
     return [
-        _with_new_links(each, problems.get(each.wanted.key, ()))
+        _with_new_links(each, "starts", problems.get(each.wanted.key, ()))
         if each.is_accepted and each.wanted.key in changed
         else each
         for each in results
     ]
 
 
-def _with_new_links(entry: ImportResult, problems: Sequence[str]) -> ImportResult:
-    entry = dataclasses.replace(entry, problems=tuple(problems))
+def _with_new_links(entry: ImportResult, name: str, problems: Sequence[str]) -> ImportResult:
+    entry = dataclasses.replace(entry, problems=(*entry.problems, *problems))
     if entry.outcome == "created":
         return entry
-    return dataclasses.replace(entry, outcome="changed", changed=(*entry.changed, "starts"))
+    return dataclasses.replace(entry, outcome="changed", changed=(*entry.changed, name))
 
 
 def _audited(links: Links) -> dict[str, list[str]]:

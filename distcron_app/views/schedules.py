@@ -31,6 +31,7 @@ from distcron_app.queries.badges import signature
 from distcron_app.queries.changes import Changes, read_changes
 from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
+from distcron_app.queries.parents import load_parents
 from distcron_app.queries.run_explanations.retries import describe_waits
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
@@ -168,6 +169,7 @@ def _schedule_rows(schedules: Sequence[Schedule]) -> list[ScheduleRow]:
     runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
     last = {schedule_id: last_outcome_id(newest) for schedule_id, newest in runs.items()}
     listed = runs_by_id(last.values())
+    load_parents(schedules)
     return [
         ScheduleRow(
             schedule=schedule,
@@ -199,6 +201,7 @@ class SchedulePage(Page):
         stall = cached_blocked(self.membership).get(schedule.pk)
         last = read_last_outcomes(schedule.pk)
         problems = problems_of(schedule)
+        load_parents([schedule])
         is_active = schedule.state == Schedule.State.ACTIVE and schedule.runs_here
         is_blocked = stall or (is_active and any(problem.is_fatal for problem in problems))
         context = {

@@ -61,9 +61,10 @@ def assignments(options: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def describe_timing(schedule: Schedule) -> str:
-    """Describe when a schedule runs, naming its time zone once."""
+    """Describe when a schedule runs, naming its time zone once if it has times."""
     description, suffix = schedule.in_words(), f"({schedule.timezone})"
-    return description if suffix in description else f"{description} {suffix}"
+    is_complete = suffix in description or not schedule.has_timetable
+    return description if is_complete else f"{description} {suffix}"
 
 
 def warn_about_cron(console: Console, result: ImportResult) -> None:

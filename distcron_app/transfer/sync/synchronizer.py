@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 from django.utils.translation import gettext as _
@@ -26,9 +26,11 @@ from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.code_comparison import (
     SyncOutcome,
     compare,
+    is_applied,
     overridden_fields,
     sync_errors,
 )
+from distcron_app.transfer.code_links import LinkPlan, plan_links, write_links
 from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
@@ -125,12 +127,29 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
         decisions.update(write_in_parts(batch, synchronizer.write, _raise_with_key))
     entries = [_result(each, stored.get(each.key), *decisions[each.key]) for each in definitions]
     created = [entry.key for entry in entries if entry.outcome == "created"]
-    entries += [_left_result(row, created) for row in dropped]
+    # After all writes, because a parent may be defined later than its follower.
+    wanted = {each.key: each.after for each in definitions if is_applied(decisions[each.key][0])}
+    wanted |= {row.key: None for row in dropped}
+    linker = Actor(author.actor, author.user, "code", "")
+    links = plan_links(wanted, created) if dry_run else write_links(wanted, linker)
+    left = [_left_result(row, created) for row in dropped]
     if not dry_run:
         for rows in batches(dropped):
             synchronizer.drop(rows)
         _update_locations(entries, stored)
-    return SyncReport(entries=tuple(entries))
+    return SyncReport(entries=(*_with_links(entries, links), *left))
+
+
+def _with_links(entries: Sequence[SyncResult], links: LinkPlan) -> Iterator[SyncResult]:
+    """Yield the results with the changes and problems of their ``after()``."""
+    relinked = links.changed_keys
+    for entry in entries:
+        outcome, changed, problems = entry.outcome, entry.changed, entry.problems
+        if entry.key in relinked and outcome != "created":
+            outcome, changed = "changed" if outcome == "unchanged" else outcome, (*changed, "after")
+        if entry.key in links.problems:
+            problems += (links.problems[entry.key],)
+        yield dataclasses.replace(entry, outcome=outcome, changed=changed, problems=problems)
 
 
 def _result(

@@ -51,6 +51,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
+from distcron_app.queries.parents import load_parents
 from distcron_app.queries.serializers import iso
 from distcron_app.transfer import ImportEntry, import_schedules
 
@@ -118,6 +119,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     warn_without_runs(console, result, dry_run=dry_run)
     warn_of_standstill(console)
     schedule = result.after
+    load_parents([schedule])
     next_run = next_run_time(schedule, is_planned=not dry_run)
     if console.options.as_json:
         console.json(
@@ -127,7 +129,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             job=schedule.job,
             command_line=command_line(schedule.job, schedule.arguments) or None,
             timezone=schedule.timezone,
-            words=result.words,
+            words=schedule.in_words(),
             next_run_at=iso(next_run),
         )
         return

@@ -38,6 +38,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
+from distcron_app.queries.parents import load_parents
 from distcron_app.queries.run_explanations import UpcomingRun, describe_pause, upcoming_runs
 from distcron_app.queries.run_search import run_page, runs_matching
 from distcron_app.queries.schedules import schedule_warnings
@@ -153,6 +154,7 @@ def _preview(options: dict[str, Any], now: datetime) -> _Preview:
         message = _("schedule %r: has its own DST policy. Remove --gap and --fold.")
         raise Exit(USAGE, message % expressions[0])
     schedule = find_schedule(expressions[0])
+    load_parents([schedule])
     newest = run_page(runs_matching(schedule_id=schedule.pk))
     return _Preview(
         schedule=schedule,

@@ -48,8 +48,8 @@ def plan_links(wanted: Wanted, coming: Collection[str] = ()) -> LinkPlan:
             removed.append(link)
     additions = plan_additions(missing, coming, [Link(*link.natural_key()) for link in removed])
     problems = {link.follower: _missing_parent_message(link.parent) for link in additions.orphaned}
-    for link in additions.cyclic:
-        problems[link.follower] = _(
+    for cyclic in additions.cyclic:
+        problems[cyclic.follower] = _(
             "after: the link would create a cycle, because the parent already runs after this "
             "schedule. Remove that link in the admin."
         )

@@ -63,7 +63,7 @@ def test_job_example_registers_and_syncs(source: str) -> None:
     assert check_definitions(None) == []
     assert ctl("sync").code == 0
     synced = Schedule.objects.filter(key__in=defined_keys(), state="active")
-    assert synced.count() == len(re.findall(r"\b(?:cron|every)\(", source))
+    assert synced.count() == len(re.findall(r"\b(?:cron|every|after)\(", source))
 
 
 @pytest.mark.parametrize("source", examples("# settings.py"))
@@ -133,7 +133,7 @@ def test_parent_for_debugging_gives_the_chained_runs_key() -> None:
 def test_chained_schedule_is_created() -> None:
     execute(example("docs/how-to/chains.md", "billing/jobs.py"))
     run_commands("docs/how-to/chains.md")
-    assert Schedule.objects.get(key="report").kind == "manual"
+    assert "After Invoices succeeds" in ctl("show", "report").out
 
 
 def test_command_and_program_are_scheduled(settings: Any) -> None:

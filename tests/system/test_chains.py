@@ -8,10 +8,30 @@ import pytest
 
 from tests.services import wait_for
 from tests.system.app.failpoints import IN_CHAIN
-from tests.system.cluster import PATIENCE_SECONDS, Cluster
+from tests.system.cluster import PATIENCE_SECONDS, Cluster, manage
 
 PARENTS = 6
 PLACES = ("after_effect", "in_finish", IN_CHAIN, "after_finish")
+CHAIN_IN_CODE_AND_FORM = """
+from django.conf import settings
+from django.contrib.auth.models import User
+from django.core.management import call_command
+from django.test import Client
+from distcron_app import after, job
+from distcron_app.jobs import registry
+
+name = "tests.system.app.touch"
+touch = registry._jobs.pop(name).function
+job(name=name, schedule=after("parent", key="from-code"))(touch)
+call_command("schedulerctl", "sync")
+
+settings.ALLOWED_HOSTS = ["testserver"]
+client = Client()
+client.force_login(User.objects.create_superuser("admin"))
+form = {"name": "From form", "job": name, "kind": "manual", "timezone": "UTC"}
+answer = client.post("/admin/distcron/schedule/add/", form | {"runs_after": "From code"})
+assert answer.status_code == 302, answer.status_code
+"""
 
 
 def add_chain(cluster: Cluster, number: int, **values: Any) -> None:
@@ -26,6 +46,19 @@ def add_chain(cluster: Cluster, number: int, **values: Any) -> None:
             "VALUES (%s, %s, %s) RETURNING id",
             [parent, event, child],
         )
+
+
+def test_a_node_follows_links_from_code_and_from_the_form(cluster: Cluster) -> None:
+    cluster.add("parent", "touch", every=1)
+    manage(cluster.env, "shell", "--command", CHAIN_IN_CODE_AND_FORM)
+    cluster.start_node()
+    run = cluster.wait_for_run("from-form", state="succeeded", trigger="chain")
+    for key in ("from-code", "parent"):
+        parent_of = "SELECT parent_id FROM distcron_chainstart WHERE run_id = %s"
+        parent = cluster.run(cluster.database.value(parent_of, [run["id"]]))
+        assert (parent["schedule_id"], parent["state"]) == (cluster.schedule(key)["id"], "succeeded")
+        assert parent["finished_at"] <= run["started_at"]
+        run = parent
 
 
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])

@@ -43,7 +43,7 @@ def inputs(page: str) -> dict[str, list[str]]:
     for name, options in re.findall(r'<select name="([^"]*)"[^>]*>(.*?)</select>', form, re.DOTALL):
         chosen = re.search(r'<option value="([^"]*)"[^>]* selected', options)
         first = re.search(r'<option value="([^"]*)"', options)
-        found[name] = [unescape((chosen or first)[1])]  # type: ignore[index]
+        found.setdefault(name, []).append(unescape((chosen or first)[1]))  # type: ignore[index]
     for name, text in re.findall(
         r'<textarea name="([^"]*)"[^>]*>\n?(.*?)</textarea>', form, re.DOTALL
     ):

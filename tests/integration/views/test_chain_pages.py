@@ -300,7 +300,7 @@ class TestManualSchedule:
             form(schedule) | {"kind": "manual", "csrfmiddlewaretoken": ""},
             query_params={"schedule": str(schedule.pk)},
         )
-        assert "Manually or after another schedule" in answer.text
+        assert "Only manually" in answer.text
         assert "No scheduled times" not in answer.text
 
     @pytest.mark.tier("ci")

@@ -409,7 +409,9 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
             raise PermissionDenied
         document = {
             "version": transfer.VERSION,
-            **transfer.export_document(schedules, with_secrets=False),
+            **transfer.export_document(
+                schedules, with_secrets=False, visible=self.get_queryset(request)
+            ),
         }
         try:
             text, kind = transfer.to_yaml(document), "yaml"

@@ -9,10 +9,12 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import itertools
 import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
@@ -21,6 +23,7 @@ from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, Schedule
 from distcron_app.parsing import parse_boolean
+from distcron_app.queries.parents import hidden_parents
 from distcron_app.queries.schedules import read_chains
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 from distcron_app.timetable.text.warnings import cron_warnings
@@ -47,9 +50,19 @@ KIND_BY_FIELD = {
 }
 
 
-def export_document(schedules: Sequence[Schedule], *, with_secrets: bool) -> dict[str, Any]:
-    """Return the schedules and the calendars that they use, as JSON values."""
+def export_document(
+    schedules: Sequence[Schedule], *, with_secrets: bool, visible: QuerySet[Schedule] | None = None
+) -> dict[str, Any]:
+    """Return the schedules and the calendars that they use, as JSON values.
+
+    Exports leave out the schedules in code, so a link from one is listed under its follower's
+    ``after``, unless that parent is not ``visible``.
+    """
     chains = read_chains([schedule.pk for schedule in schedules])
+    incoming = itertools.chain.from_iterable(chains.started_by.values())
+    from_code = {link for link in incoming if link.schedule.is_in_code}
+    hidden = hidden_parents(from_code, visible)
+    listed = {link for link in from_code if link.schedule_id not in hidden}
     calendars = {
         schedule.calendar.name: schedule.calendar for schedule in schedules if schedule.calendar
     }
@@ -59,9 +72,7 @@ def export_document(schedules: Sequence[Schedule], *, with_secrets: bool) -> dic
         row = _export_schedule(schedule, with_secrets=with_secrets)
         if links:
             row["starts"] = [{"event": link.event, "key": link.follower.key} for link in links]
-        # Exports leave out the schedules in code, so the links from those are listed here.
-        incoming = chains.started_by.get(schedule.pk, ())
-        if links := [link for link in incoming if link.schedule.is_in_code]:
+        if links := [link for link in chains.started_by.get(schedule.pk, ()) if link in listed]:
             row["after"] = [{"event": link.event, "key": link.schedule.key} for link in links]
         rows.append(row)
     return {

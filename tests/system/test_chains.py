@@ -56,7 +56,10 @@ def test_a_node_follows_links_from_code_and_from_the_form(cluster: Cluster) -> N
     for key in ("from-code", "parent"):
         parent_of = "SELECT parent_id FROM distcron_chainstart WHERE run_id = %s"
         parent = cluster.run(cluster.database.value(parent_of, [run["id"]]))
-        assert (parent["schedule_id"], parent["state"]) == (cluster.schedule(key)["id"], "succeeded")
+        assert (parent["schedule_id"], parent["state"]) == (
+            cluster.schedule(key)["id"],
+            "succeeded",
+        )
         assert parent["finished_at"] <= run["started_at"]
         run = parent
 

@@ -240,6 +240,17 @@ def test_editing_a_schedule_removed_from_code_makes_it_user_managed(
     assert row().cron == "0 9 * * *"
 
 
+def test_deleting_is_offered_only_after_removal_from_code(code: Code, admin: Client) -> None:
+    def offers() -> tuple[bool, bool]:
+        confirmation = admin.get(url(row(), "delete"), follow=True).text
+        return "deletelink" in admin.get(url(row())).text, "distcron-delete" in confirmation
+
+    assert offers() == (False, False)
+    code.drop()
+    synced()
+    assert offers() == (True, True)
+
+
 def test_schedule_removed_from_code_can_be_deleted(code: Code, admin: Client) -> None:
     code.drop()
     synced()

@@ -126,6 +126,16 @@ def holidays(*days: date) -> Calendar:
     return calendar
 
 
+def test_screen_readers_hear_the_next_run_that_is_not_skipped() -> None:
+    calendar, client = holidays(date(2027, 1, 16)), Client()
+    with time_machine.travel(NOW, tick=False):
+        client.force_login(make_user(is_superuser=True))
+        page = client.post(reverse(PREVIEW), typed(calendar=calendar.pk)).text
+    skipped, following, *_later = shown(calendar=calendar.pk).rows
+    assert skipped.skipped
+    assert f"Next run: {following.local}</span>" in page
+
+
 def test_an_excluded_day_is_struck_and_says_why() -> None:
     calendar = holidays(date(2027, 1, 17))
     found = shown(calendar=calendar.pk)

@@ -165,7 +165,7 @@ class TestChanging:
     @ON_SHOP
     def test_hidden_parents_are_kept_and_never_named(self, admin_client):
         own, last = manual("own"), make_schedule("last")
-        hidden = make_schedule("rivals-a", owner="rivals")
+        hidden = make_schedule("rivals-a", owner="rivals", defined_in="shop.jobs:1")
         between = make_schedule("rivals-b", owner="rivals")
         for parent, follower in ((hidden, own), (own, between), (between, last)):
             link(parent, follower)
@@ -181,6 +181,11 @@ class TestChanging:
             assert "rivals" not in answer.text.lower()
         for text, message in (("rivals-a", "No schedule has"), ("last", "own → … → last → own")):
             assert message in error(admin_client.post(page, data | {"runs_after": text}))
+        exported = admin_client.post(
+            site, {"action": "export_selected", "_selected_action": own.pk}
+        )
+        assert '"own"' in exported.text or "key: own" in exported.text
+        assert "rivals-a" not in exported.text
         forged = {"runs_after_shown": f"{hidden.pk}:succeeded"}
         assert admin_client.post(page, data | forged).status_code == 302
         assert links() == before

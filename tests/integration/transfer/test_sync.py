@@ -95,7 +95,7 @@ def test_unchanged_schedules_cost_a_fixed_number_of_queries(code: Code) -> None:
     synced()
     with CaptureQueriesContext(connection) as queries:
         synced()
-    assert len(queries) == 3
+    assert len(queries) == 4
 
 
 def test_a_job_that_moved_within_its_file_is_not_an_edit(code: Code) -> None:

@@ -19,12 +19,16 @@ from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from distcron_app.lazy import deferred
 from distcron_app.models import ChainLink, Schedule
-from distcron_app.queries.parents import hidden_parents, links_to
 from distcron_app.timetable.text.phrases import join_or
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet
+
+    from distcron_app.queries import parents
+else:
+    parents = deferred("distcron_app.queries.parents")
 
 RUNS_AFTER = "runs_after"
 # Limits the suggestions only; any name or key can be entered.
@@ -104,8 +108,8 @@ class RunsAfterField(forms.Field):
 
 def opened_links(schedule: Schedule, visible: QuerySet[Schedule]) -> Entered:
     """Return the value with which the form of a stored schedule opens."""
-    links = links_to([schedule.pk])
-    hidden = hidden_parents(links, visible)
+    links = parents.links_to([schedule.pk])
+    hidden = parents.hidden_parents(links, visible)
     shown = [link for link in links if link.schedule_id not in hidden][:_MAX_SHOWN]
     rows = [Row(picker_label(link.schedule), link.event) for link in shown]
     return Entered(rows, [_token(link) for link in shown])
@@ -118,12 +122,12 @@ def read_edit(
 
     As in ``schedule.css``, the input applies to "Manual or chained", or if it opened with links.
     """
-    stored = links_to([schedule.pk]) if schedule.pk else []
+    stored = parents.links_to([schedule.pk]) if schedule.pk else []
     if not entered.shown and (kind != Schedule.Kind.MANUAL or not entered.rows):
         return LinkEdit(kept=stored)
     if len(entered.rows) > 2 * _MAX_SHOWN:
         raise ValidationError(_("Enter at most %d schedules at a time.") % (2 * _MAX_SHOWN))
-    hidden = hidden_parents(stored, visible)
+    hidden = parents.hidden_parents(stored, visible)
     editable = [link for link in stored if link.schedule_id not in hidden]
     known = {_squeeze(picker_label(link.schedule)): link.schedule for link in editable}
     wanted = {}

@@ -31,7 +31,7 @@ from distcron_app.queries.badges import signature
 from distcron_app.queries.changes import Changes, read_changes
 from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
-from distcron_app.queries.parents import load_parents
+from distcron_app.queries.parents import as_parents, load_parents
 from distcron_app.queries.run_explanations.retries import describe_waits
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
@@ -43,6 +43,7 @@ from distcron_app.queries.runs import (
 )
 from distcron_app.queries.schedule_health import LastOutcomes, read_last_outcomes
 from distcron_app.queries.schedules import (
+    Chains,
     next_effective_run,
     overdue_cutoff,
     read_chains,
@@ -201,7 +202,8 @@ class SchedulePage(Page):
         stall = cached_blocked(self.membership).get(schedule.pk)
         last = read_last_outcomes(schedule.pk)
         problems = problems_of(schedule)
-        load_parents([schedule])
+        chains = read_chains([schedule.pk])
+        schedule.parents = as_parents(chains.started_by.get(schedule.pk, ()))
         is_active = schedule.state == Schedule.State.ACTIVE and schedule.runs_here
         is_blocked = stall or (is_active and any(problem.is_fatal for problem in problems))
         context = {
@@ -225,13 +227,12 @@ class SchedulePage(Page):
             return context
         since = self.membership.now - timedelta(days=_DAYS)
         deployments = deployments_since(self.membership, since)
-        context |= self._sidebar_context(schedule, deployments)
+        context |= self._sidebar_context(schedule, deployments, chains)
         return context | (self._chart_context(schedule, deployments) if can_view_runs else {})
 
     def _sidebar_context(
-        self, schedule: Schedule, deployments: Sequence[Deployment]
+        self, schedule: Schedule, deployments: Sequence[Deployment], chains: Chains
     ) -> dict[str, Any]:
-        chains = read_chains([schedule.pk])
         config = get_config()
         events = resolve_events(schedule.notify_on, config)
         return {

@@ -15,10 +15,9 @@ from django.db import DatabaseError, models
 from django.utils.translation import gettext as _
 
 from distcron_app import compat
-from distcron_app.database.bulk import batches, update_rows
+from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import cause_of
-from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
@@ -36,7 +35,6 @@ from distcron_app.models import (
     DEFINED_FIELDS,
     OVERRIDABLE_FIELDS,
     Calendar,
-    ChainGraph,
     Schedule,
     one_off_skips,
 )
@@ -51,7 +49,10 @@ from distcron_app.operations.saving import (
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.checked import Checked
-from distcron_app.transfer.links import Links, link_problems, replace_links, stored_links
+from distcron_app.transfer.link_updates import update_links
+from distcron_app.transfer.links import (
+    Links,
+)
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
 
 Outcome = Literal["created", "changed", "unchanged", "refused"]
@@ -87,7 +88,8 @@ class ImportEntry:
     kept, or reset to their defaults if ``is_replacement``. ``origin`` locates the entry in the
     source, ``problem`` prevents its import, and ``notes`` describe differences from the source.
     ``paused`` is the pause reason for a new schedule. ``starts`` holds (event, key) chain links;
-    None keeps the stored ones. If ``version`` is set, the stored schedule must still have it.
+    None keeps the stored ones. ``after`` holds (event, key) links from other schedules, which are
+    added if they are missing. If ``version`` is set, the stored schedule must still have it.
 
     ``imported_from`` lets a later import find the schedule again. Entries of one ``group`` are
     imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
@@ -112,6 +114,7 @@ class ImportEntry:
     checked: Checked | None = dataclasses.field(default=None, compare=False, repr=False)
     is_unneeded: bool = False
     if_missing: bool = False
+    after: Links = ()
 
 
 @compat.old_members
@@ -283,7 +286,7 @@ def _record_sources(results: Sequence[ImportResult]) -> None:
 
 
 def _kept(entry: ImportEntry, stored: Schedule, words: str) -> ImportResult:
-    entry = dataclasses.replace(entry, imported_from=None, notes=())
+    entry = dataclasses.replace(entry, imported_from=None, notes=(), after=())
     return ImportResult(wanted=entry, outcome="unchanged", words=words, before=stored, after=stored)
 
 
@@ -367,7 +370,8 @@ def _accepted(entry: ImportEntry, write: Write, words: str) -> ImportResult:
 
 def _refuse_fields_in_code(entry: ImportEntry, stored: Schedule) -> ImportResult | None:
     fixed = [name for name in entry.columns if name not in OVERRIDABLE_FIELDS]
-    if not (fixed := fixed + (["starts"] if entry.starts else [])):
+    fixed += [name for name in ("starts", "after") if getattr(entry, name)]
+    if not fixed:
         return None
     problem = _(
         "This schedule is defined in code, in %(place)s. Only %(names)s can be changed here."
@@ -515,51 +519,3 @@ def _field_errors(error: ValidationError, *, keep_codes: bool = False) -> tuple[
 
 def _error_code(error: ValidationError) -> str:
     return "required" if error.code in ("blank", "null") else "invalid"
-
-
-def update_links(
-    results: list[ImportResult], author: Actor, *, dry_run: bool
-) -> list[ImportResult]:
-    """Update the chain links of all entries together, once their schedules exist."""
-    entries = [each.wanted for each in results if each.is_accepted]
-    requested = {each.key: set(each.starts) for each in entries if each.starts is not None}
-    if not requested:
-        return results
-    with contextlib.nullcontext() if dry_run else atomic():
-        if not dry_run:
-            ChainGraph.lock()
-        stored = stored_links()
-        created = {each.wanted.key for each in results if each.outcome == "created"}
-        for entry in entries:
-            if entry.if_missing and entry.key in requested.keys() - created:
-                to_new = {(event, key) for event, key in requested[entry.key] if key in created}
-                requested[entry.key] = {*stored[entry.key], *to_new}
-        changed = {key: links for key, links in requested.items() if links != stored[key]}
-        problems = link_problems(changed, stored, [each.key for each in entries]) if changed else {}
-        for keys in () if dry_run else batches(sorted(changed.keys() - problems.keys())):
-            rows = read_by_key(keys, lock=False)
-            replace_links({rows[key]: changed[key] for key in keys})
-            drafts = [
-                author.draft(
-                    "change", rows[key], before=_audited(stored[key]), after=_audited(changed[key])
-                )
-                for key in keys
-            ]
-            audit.record_all(drafts)
-    return [
-        _with_new_links(each, problems.get(each.wanted.key, ()))
-        if each.is_accepted and each.wanted.key in changed
-        else each
-        for each in results
-    ]
-
-
-def _with_new_links(entry: ImportResult, problems: Sequence[str]) -> ImportResult:
-    entry = dataclasses.replace(entry, problems=tuple(problems))
-    if entry.outcome == "created":
-        return entry
-    return dataclasses.replace(entry, outcome="changed", changed=(*entry.changed, "starts"))
-
-
-def _audited(links: Links) -> dict[str, list[str]]:
-    return {"links": [f"{event} → {key}" for event, key in sorted(links)]}

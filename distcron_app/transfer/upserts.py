@@ -29,8 +29,8 @@ from distcron_app.transfer.importer import (
     ImportResult,
     import_batch,
     rejected,
-    update_links,
 )
+from distcron_app.transfer.link_updates import update_links
 from distcron_app.transfer.values import as_text, field_value
 
 if TYPE_CHECKING:

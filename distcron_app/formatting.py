@@ -41,6 +41,7 @@ STATE_ICONS = {
     # Schedules and backfills
     "active": StateIcon("●", "green", _CHECK),
     "paused": _PAUSED,
+    "pause_ended": _WAITING,
     "exhausted": StateIcon("■", "grey", '<path d="M4 3v10M4 3.5h8l-2 2.5 2 2.5H4"/>'),
     "invalid": StateIcon("⚠", "red", _CROSS),
     "failing": _ERROR,

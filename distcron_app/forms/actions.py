@@ -144,6 +144,31 @@ class RunNowForm(ActionForm):
         field.help_text = _("They apply to this run only. Masked values stay unchanged.")
 
 
+class RetryForm(ActionForm):
+    """A retry can use the current job and arguments of ``changed``, the run's edited schedule.
+
+    That choice carries the version that the user saw, so that a later edit is not run unseen.
+    """
+
+    use_current = forms.IntegerField(required=False)
+
+    def __init__(self, *args: Any, changed: Schedule | None, **kwargs: Any) -> None:
+        self._changed = changed
+        super().__init__(*args, **kwargs)
+
+    def visible_fields(self) -> list[forms.BoundField]:
+        """Leave out the choice, which the page draws together with the arguments."""
+        return [self["reason"]]
+
+    def clean(self) -> None:
+        version = self.cleaned_data.get("use_current")
+        is_stale = self._changed is None or version != self._changed.version
+        if "use_current" in self.errors or (version is not None and is_stale):
+            raise ValidationError(
+                _("The schedule has changed since this page was loaded. Check the arguments again.")
+            )
+
+
 class PauseForm(ActionForm):
     until = UntilField()
 

@@ -636,6 +636,8 @@ class Run(PrimaryModel):
         return str(_STATES.get(self.state, self.state))
 
     def get_reason_display(self) -> str:  # type: ignore[no-redef]
+        if self.reason == self.Reason.OVERLAP and self.state == self.State.QUEUED:
+            return gettext("waiting for an earlier run")
         return str(_REASONS.get(self.reason, self.reason))
 
     @property

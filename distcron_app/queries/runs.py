@@ -10,6 +10,7 @@ from django.db.models.functions import Coalesce, Left, Right
 from django.db.models.lookups import Exact
 
 from distcron_app.database.instants import SecondsBetween
+from distcron_app.database.plans import IndexCondition, SortedExact
 from distcron_app.jobs.output import trace_ids
 from distcron_app.models import (
     Attempt,
@@ -153,6 +154,14 @@ def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
     if not states:
         return runs
     return runs.filter(state__in=states, id__gte=Coalesce(runs.newest(skip=_MAX_RECENT_RUNS), 0))
+
+
+def count_queued(schedule_id: int, limit: int) -> int:
+    """Count a schedule's queued runs, but no more than ``limit``."""
+    queued = Run.objects.filter(IndexCondition(F("state"), Run.OPEN_STATES), state=Run.State.QUEUED)
+    # In the order of the index of open runs, so that the history is not read.
+    own = queued.filter(SortedExact(F("schedule_id"), schedule_id)).order_by("schedule_id")
+    return len(own.values_list("pk")[:limit])
 
 
 class _InIdRanges(Lookup):

@@ -61,6 +61,8 @@ register.tag("blocktranslate", i18n.do_block_translate)
 _MINUTE = 60
 # A finer step for relative times would change the ETag on every poll.
 _STEP_SECONDS = 10
+# A page reads its rows after ``now``, so a time this far ahead may belong to a past event.
+_READ_SECONDS = 3
 _LINE_LENGTH = 88
 _PART_ENDS = re.compile(r"(?<=[._/])(?=\w)")
 
@@ -70,6 +72,7 @@ _STATE_LABELS = {
     "silent": pgettext_lazy("state", "unresponsive"),
     "overdue": pgettext_lazy("state", "overdue"),
     "blocked": pgettext_lazy("state", "blocked"),
+    "pause_ended": pgettext_lazy("state", "pause ended"),
     "elsewhere": pgettext_lazy("state", "other environment"),
     "late": pgettext_lazy("state", "reported late"),
     "over_limit": pgettext_lazy("state", "timeout exceeded"),
@@ -207,6 +210,8 @@ def labelled(rows: Sequence[Any], headers: Sequence[Mapping[str, Any]]) -> Seque
 def relative(at: datetime, now: datetime) -> str:
     """Format a time relative to ``now``, in steps of ten seconds."""
     seconds = (at - now).total_seconds()
+    if 0 < seconds < _READ_SECONDS:
+        return _("now")
     if abs(seconds) < _STEP_SECONDS:
         return _("just now") if seconds <= 0 else _("in a moment")
     rounded = timedelta(seconds=int(seconds / _STEP_SECONDS) * _STEP_SECONDS)

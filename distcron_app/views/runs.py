@@ -21,6 +21,9 @@ from distcron_app.operations import actions
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
 from distcron_app.queries.maintenance import maintenance_behind
+from distcron_app.queries.reruns import find_rerun
+from distcron_app.queries.run_explanations.output import without_last_error
+from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
 from distcron_app.queries.runs import (
     blocking_schedule,
@@ -114,7 +117,7 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
 
 
 class RunPage(Page):
-    """One run's result, error, output, attempts and timing."""
+    """One run's state and error, then its arguments, output, attempts and claim details."""
 
     permission = "view_run"
     section = "runs"
@@ -130,6 +133,15 @@ class RunPage(Page):
         now = self.membership.now
         may_audit = self.request.user.has_perm(audit.VIEW_PERMISSION)
         output = text.output if has_log and text else ""
+        explanation = run_explanations.explain_run(
+            run,
+            now,
+            attempts,
+            served=self._served_queues(),
+            blocking_schedule=blocking_schedule(run),
+            maintenance=maintenance_behind(run, self.membership.maintenance, with_audit=may_audit),
+        )
+        why, error = without_repeated_error(run, explanation.why)
         return (log_context(run, output, self.request.GET) if has_log else {}) | {
             "run": run,
             "attempts_chart": run_line(run, attempts, now),
@@ -138,18 +150,13 @@ class RunPage(Page):
             "recurrence": failures.failure_recurrence(run),
             "attempts": attempts,
             "text": text,
+            "frames": text and without_last_error(run_explanations.app_frames(text.traceback)),
             "checkpoint": masked_checkpoint(run),
             "concurrency_key": masked_key(run.concurrency_key, run.job, run.arguments),
-            "explanation": run_explanations.explain_run(
-                run,
-                now,
-                attempts,
-                served=self._served_queues(),
-                blocking_schedule=blocking_schedule(run),
-                maintenance=maintenance_behind(
-                    run, self.membership.maintenance, with_audit=may_audit
-                ),
-            ),
+            "explanation": explanation,
+            "why": why,
+            "error": error,
+            "rerun": find_rerun(run),
             "delayed_start": self.membership.delayed_start(run),
             "release": lock_release_entry(run, attempts) if may_audit else None,
             "chain_start": read_chain_start(run),

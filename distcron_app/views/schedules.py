@@ -35,6 +35,7 @@ from distcron_app.queries.run_explanations.retries import describe_waits
 from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.runs import (
     BriefRun,
+    count_queued,
     last_outcome_id,
     newest_runs,
     recent_runs,
@@ -77,9 +78,13 @@ _MAX_COUNT = 500
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleRow:
-    """A row of the schedule list. ``last`` is the run with the latest outcome."""
+    """A row of the schedule list. ``last`` is the run with the latest outcome.
+
+    ``hindrance`` is the state that keeps the schedule from running on time, or "".
+    """
 
     schedule: Schedule
+    hindrance: str
     runs: Sequence[BriefRun]
     last: Run | None
 
@@ -150,11 +155,9 @@ class SchedulesPage(Page):
                     self.request.user.has_perm, (operations.RUN_SCHEDULE, operations.PAUSE_SCHEDULE)
                 )
             ),
-            "rows": _schedule_rows([rows[pk] for pk in ids[first:last] if pk in rows]),
+            "rows": self._rows([rows[pk] for pk in ids[first:last] if pk in rows]),
             "count": len(ids),
             "most": _MAX_COUNT,
-            "blocked": cached_blocked(self.membership),
-            "overdue_before": overdue_cutoff(self.membership.now),
             "previous": number - 1,
             "next": number + 1 if len(ids) > last else None,
             "query": form.query(),
@@ -163,19 +166,20 @@ class SchedulesPage(Page):
             "by_next": form.query(sort="next"),
         }
 
-
-def _schedule_rows(schedules: Sequence[Schedule]) -> list[ScheduleRow]:
-    runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
-    last = {schedule_id: last_outcome_id(newest) for schedule_id, newest in runs.items()}
-    listed = runs_by_id(last.values())
-    return [
-        ScheduleRow(
-            schedule=schedule,
-            runs=runs.get(schedule.pk, ()),
-            last=listed.get(last.get(schedule.pk, 0)),
-        )
-        for schedule in schedules
-    ]
+    def _rows(self, schedules: Sequence[Schedule]) -> list[ScheduleRow]:
+        runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
+        last = {schedule_id: last_outcome_id(newest) for schedule_id, newest in runs.items()}
+        listed = runs_by_id(last.values())
+        blocked, now = cached_blocked(self.membership), self.membership.now
+        return [
+            ScheduleRow(
+                schedule=schedule,
+                hindrance="blocked" if schedule.pk in blocked else _hindrance(schedule, now),
+                runs=runs.get(schedule.pk, ()),
+                last=listed.get(last.get(schedule.pk, 0)),
+            )
+            for schedule in schedules
+        ]
 
 
 class SchedulePage(Page):
@@ -205,6 +209,8 @@ class SchedulePage(Page):
             "schedule": schedule,
             "health": "blocked" if is_blocked else _health(schedule, last, self.membership.now),
             "last": last,
+            "queued": count_queued(schedule.pk, _MAX_COUNT + 1) if can_view_runs else 0,
+            "most": _MAX_COUNT,
             "next_run_at": next_effective_run(schedule),
             "blocked_cause": stall.describe(schedule) if stall else "",
             "problems": problems,
@@ -297,14 +303,23 @@ class SchedulePage(Page):
             return None  # reported on the locks page
 
 
-def _health(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
-    """Return the state that leads the schedule page. Only a successful run makes it healthy."""
+def _hindrance(schedule: Schedule, now: datetime) -> str:
+    """Return the state that keeps a schedule from running on time, or ""."""
+    if schedule.pause_ended_at(now):
+        return "pause_ended"
     if schedule.state != Schedule.State.ACTIVE:
         return str(schedule.state)
     if not schedule.runs_here:
         return "elsewhere"
     if schedule.next_run_at and schedule.next_run_at < overdue_cutoff(now):
         return "overdue"
+    return ""
+
+
+def _health(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
+    """Return the state that leads the schedule page. Only a successful run makes it healthy."""
+    if hindrance := _hindrance(schedule, now):
+        return hindrance
     if last.is_failing:
         return "failed"
     # A failure is over only if a run has succeeded, even one that is no longer retained.

@@ -16,7 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, Schedule
 from distcron_app.operations import batches
-from tests.browser.conftest import SignIn
+from tests.browser.conftest import SignIn, tab_to
 from tests.factories import make_past_run, make_schedule
 from tests.integration.scheduler.members import Member
 from tests.messages import assert_mentions
@@ -124,6 +124,7 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
         make_schedule(f"mail-{number}", name=f"Mailing {number:02}")
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/schedules/?q=mailing")
+    expect(page.get_by_role("button", name="Pause…")).to_be_visible()
     for number in range(3):
         page.get_by_label(f"Select Mailing {number:02}").check()
     page.get_by_role("button", name="Pause…").click()
@@ -137,6 +138,61 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
     page.get_by_role("button", name="Pause").click()
     expect(page.get_by_text("87 schedules were paused.")).to_be_visible()
     assert Schedule.objects.filter(state="paused", state_reason="new mail server").count() == 87
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_bulk_buttons_appear_after_a_selection_without_moving_the_page(
+    page: Page, width: int
+) -> None:
+    layout = """() => [document.documentElement.scrollHeight,
+        document.querySelector("tbody").getBoundingClientRect().top + scrollY]"""
+    page.set_viewport_size({"width": width, "height": 600})
+    page.goto("/cron/schedules/")
+    pause = page.get_by_role("button", name="Pause…")
+    expect(pause).to_be_hidden()
+    before = page.evaluate(layout)
+
+    for key in "jx":
+        page.keyboard.press(key)
+    expect(pause).to_be_in_viewport(ratio=1)
+    assert page.evaluate(layout) == before
+    page.keyboard.press("x")
+    expect(pause).to_be_hidden()
+
+
+def test_all_matches_are_selected_by_keyboard_and_stay_selected_after_a_refresh(
+    sign_in: SignIn, rows: dict[str, Any]
+) -> None:
+    page = sign_in().new_page()
+    page.clock.install()
+    page.goto("/cron/schedules/")
+    page.locator(".dc-row-menu summary").last.focus()
+    page.keyboard.press("Tab")
+    page.keyboard.press("Space")
+    Schedule.objects.filter(key="mail-digest").update(name="Mail summary")
+    page.clock.run_for(20_000)
+    page.get_by_role("link", name="Mail summary", exact=True).wait_for()
+
+    tab_to(page, page.get_by_role("button", name="Pause…"))
+    page.keyboard.press("Enter")
+    expect(page.locator("h1")).to_have_text(f"Pause: {Schedule.objects.count()} schedules")
+
+
+@pytest.mark.parametrize("locale", ["en", "id"])
+def test_a_schedules_actions_take_one_row_on_a_phone_without_javascript(
+    sign_in: SignIn, locale: str
+) -> None:
+    phone = {"width": 360, "height": 800}
+    page = sign_in(java_script_enabled=False, locale=locale, viewport=phone).new_page()
+    page.goto(make_schedule().get_absolute_url())
+    buttons = page.locator(".dc-heading .dc-button").all()
+    assert len(buttons) == 4
+    assert len({button.bounding_box()["y"] for button in buttons}) == 1
+
+    delete = page.locator(".dc-heading a[href$='/delete/']")
+    expect(delete).to_be_hidden()
+    buttons[-1].click()
+    expect(delete).to_be_in_viewport(ratio=1)
 
 
 def test_bulk_action_continues_automatically_across_batches(

@@ -37,7 +37,7 @@ def test_role_determines_visible_buttons_and_accepted_forms(
     assert page.get_by_role("link", name="Edit").count() == 0
     token = page.locator("[name=csrfmiddlewaretoken]").first.input_value()
     for verb, button, permission in ACTIONS:
-        assert page.get_by_role("link", name=button).count() == may_act, button
+        assert page.get_by_role("link", name=button, include_hidden=True).count() == may_act, button
         # An empty form is redisplayed with the permission, and rejected without it.
         answer = context.request.post(
             reverse(f"distcron:{verb}", args=[schedule.pk]), form={"csrfmiddlewaretoken": token}

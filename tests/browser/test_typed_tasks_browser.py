@@ -76,6 +76,7 @@ def test_the_times_of_another_year_fit_on_a_narrow_run_page(page: Page) -> None:
     run = make_run(due_at=at, claimed_at=at, started_at=at, finished_at=at)
     page.set_viewport_size({"width": 360, "height": 780})
     page.goto(run.get_absolute_url())
+    page.get_by_text("Timing and claim details").click()
     steps = page.locator(".dc-steps dd")
     assert set(steps.evaluate_all("all => all.map(x => x.scrollWidth - x.clientWidth)")) == {0}
 
@@ -186,6 +187,7 @@ def test_the_picker_says_how_to_list_a_missing_command(page: Page) -> None:
 def test_editing_after_duplicate_changes_the_copy(page: Page) -> None:
     original = make_schedule("acme")
     page.goto(original.get_absolute_url())
+    page.get_by_label("More actions for Acme").click()
     page.get_by_role("link", name="Duplicate").click()
     page.get_by_role("button", name="Duplicate").click()
     page.fill("#id_name", "Globex")

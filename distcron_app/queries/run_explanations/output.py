@@ -27,6 +27,17 @@ def app_frames(text: str) -> str:
     return "\n".join(kept) if has_app_frame else text
 
 
+def without_last_error(text: str) -> str:
+    """Remove the message that follows a traceback's last frame. Without frames, return ""."""
+    lines = text.splitlines()
+    end = 0
+    for number, line in enumerate(lines):
+        is_source = end > 0 and end == number and line.startswith("    ")
+        if is_source or _FRAME.match(line):
+            end = number + 1
+    return "\n".join(lines[:end])
+
+
 def escape_control_characters(text: str) -> str:
     """Strip ANSI escape sequences from untrusted text, and make control characters visible."""
     plain = ANSI_SEQUENCE.sub("", text).replace("\r\n", "\n")

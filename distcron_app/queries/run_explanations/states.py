@@ -77,6 +77,16 @@ def explain_run(
     return dataclasses.replace(explanation, warning=warning)
 
 
+def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
+    """Return an explanation's ``why`` and the run's error, so that together they name it once."""
+    error = escape_control_characters(run.error)
+    if not error or run.reason == Run.Reason.CANCELLED:
+        return why, ""
+    if run.state == Run.State.FAILED and run.reason == Run.Reason.ERROR:
+        return why.removeprefix(_explain_failed(run).why).strip(), error
+    return why, "" if error in why else error
+
+
 def _explain_maintenance(run: Run, usual: Explanation, period: MaintenancePeriod) -> Explanation:
     if run.state == Run.State.QUEUED:
         held = _("It cannot start while maintenance mode is on.")

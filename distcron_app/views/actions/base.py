@@ -35,13 +35,13 @@ class ActionView(Page, Generic[Target]):
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         if missing := self.missing_permission():
             return self.permission_denied(missing)
-        return self.render_form(self._form(None))
+        return self.render_form(self.get_form(None))
 
     def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         """Perform the action, or show the form again with the error."""
         if missing := self.missing_permission():
             return self.permission_denied(missing)
-        form = self._form(request.POST)
+        form = self.get_form(request.POST)
         if not form.is_valid():
             return self.render_form(form, status=400)
         try:
@@ -66,6 +66,9 @@ class ActionView(Page, Generic[Target]):
     def missing_permission(self) -> str | None:
         """Return a permission that the user lacks for this target, or None."""
         return self.action.missing_permission(self.request.user, self.target)
+
+    def get_form(self, data: QueryDict | None) -> ActionForm:
+        return action_form(self.action, data, user=self.request.user, **self.form_kwargs())
 
     def form_kwargs(self) -> dict[str, Any]:
         return {}
@@ -101,9 +104,6 @@ class ActionView(Page, Generic[Target]):
         """Redirect back with a message."""
         add_message(self.request, message, level=level)
         return redirect(self.back_url())
-
-    def _form(self, data: QueryDict | None) -> ActionForm:
-        return action_form(self.action, data, user=self.request.user, **self.form_kwargs())
 
     def _render_error(self, form: ActionForm, error: Exception) -> HttpResponse:
         if isinstance(error, InvalidInput | InvalidBackfill) and error.field in form.fields:

@@ -6,17 +6,19 @@ import functools
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet
-from django.http import HttpResponse
+from django.http import HttpResponse, QueryDict
+from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.conf.routes import page_url
-from distcron_app.forms.actions import ActionForm
+from distcron_app.forms.actions import ActionForm, RetryForm
 from distcron_app.forms.filters import RunFilters
-from distcron_app.models import Run
+from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
+from distcron_app.queries.reruns import changed_arguments, find_rerun, is_same_call
 from distcron_app.queries.run_explanations.states import cancellation_reason
 from distcron_app.queries.run_explanations.stopping import forced_stop_refusal, kill_grace_seconds
 from distcron_app.queries.selections import count_runs
@@ -24,6 +26,7 @@ from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
 from distcron_app.views.actions.batches import BatchView
 from distcron_app.views.lookups import run_or_404
+from distcron_app.views.page import add_message
 
 
 class _RunActionView(ActionView[Run]):
@@ -74,12 +77,46 @@ class ForceStop(_RunActionView):
 
 
 class RetryRun(_RunActionView):
+    """Retry a run, or queue a new one for its scheduled time with the schedule's arguments."""
+
     action = actions.RETRY_RUN
     template = "distcron_app/actions/retry_run.html"
 
+    @functools.cached_property
+    def changed(self) -> Schedule | None:
+        """Return the schedule if its job or arguments are not the run's and the user may run it."""
+        run, schedule = self.target, self.target.schedule
+        if schedule is None or not self.action.applies_to(run) or is_same_call(run, schedule):
+            return None
+        return schedule if actions.RUN_NOW.allows(self.request.user, schedule) else None
+
+    def get_form(self, data: QueryDict | None) -> ActionForm:
+        return RetryForm(data, user=self.request.user, changed=self.changed)
+
+    def confirmation_context(self) -> dict[str, Any]:
+        return super().confirmation_context() | {
+            "rerun": find_rerun(self.target),
+            "changed": self.changed,
+            "changed_names": self.changed and changed_arguments(self.target, self.changed),
+        }
+
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
+        if options.pop("use_current") is not None and self.changed:
+            return self._run_current(self.changed, options)
         run = actions.RETRY_RUN.perform(self.target, **options)
         return self.finish(_("Run %s is queued for a retry.") % run.pk)
+
+    def _run_current(self, schedule: Schedule, options: dict[str, Any]) -> HttpResponse:
+        """Queue a new run, so that the earlier one keeps the arguments that it ran with."""
+        run = actions.RUN_NOW.perform(
+            schedule,
+            nominal_at=self.target.scheduled_time,
+            # Without a concurrency limit, other runs do not keep a retry from starting either.
+            behind=schedule.active_limit is None,
+            **options,
+        )
+        add_message(self.request, _("Run %s is queued.") % run.pk)
+        return redirect(run if self.request.user.has_perm("distcron.view_run") else schedule)
 
 
 class RunBatchView(BatchView):

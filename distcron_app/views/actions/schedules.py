@@ -24,7 +24,7 @@ from distcron_app.queries import run_explanations
 from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
-from distcron_app.queries.reruns import is_time_taken
+from distcron_app.queries.reruns import changed_arguments, find_rerun, is_same_call, is_time_taken
 from distcron_app.queries.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
@@ -149,14 +149,22 @@ class RunSchedules(BatchActionView):
         run, kwargs = self.earlier_run, super().form_kwargs()
         if run:
             kwargs["scheduled_time"] = None if self.is_new_work else _time_of(run)
-            # Another job's secrets would not be masked by the declarations of this one.
-            kwargs["arguments"] = run.arguments if run.job == self.listed[0].job else None
+            kwargs["arguments"] = None if self.uses_current else run.arguments
         return kwargs
 
     def confirmation_context(self) -> dict[str, Any]:
-        run = self.earlier_run
-        omitted_time = _time_of(run) if run and self.is_new_work else None
-        return super().confirmation_context() | {"earlier_run": run, "omitted_time": omitted_time}
+        run, context = self.earlier_run, super().confirmation_context()
+        if run is None:
+            return context
+        return context | {
+            "earlier_run": run,
+            "omitted_time": _time_of(run) if self.is_new_work else None,
+            "rerun": find_rerun(run),
+            "is_changed": not is_same_call(run, self.listed[0]),
+            "changed_names": changed_arguments(run, self.listed[0]),
+            "uses_current": self.uses_current,
+            "has_same_time": "same_time" in self.request.GET,
+        }
 
     def back_url(self) -> str:
         return self.earlier_run.get_absolute_url() if self.earlier_run else super().back_url()
@@ -180,6 +188,13 @@ class RunSchedules(BatchActionView):
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
             return Run.objects.filter(pk=run_id, schedule=self.schedule.pk).first()
         return None
+
+    @property
+    def uses_current(self) -> bool:
+        """Return whether the form starts with the schedule's arguments, not the earlier run's."""
+        run = self.earlier_run
+        # Another job's secrets would not be masked by the declarations of this one.
+        return run is None or run.job != self.listed[0].job or "current" in self.request.GET
 
     @functools.cached_property
     def is_new_work(self) -> bool:

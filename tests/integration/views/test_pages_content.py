@@ -231,9 +231,8 @@ def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client
 
 
 def test_the_name_of_a_job_is_broken_between_its_parts(admin_client: Client) -> None:
-    html = shown(
-        admin_client, make_past_run(make_schedule("close", job="shop.close_day"), "succeeded")
-    )
+    run = make_past_run(make_schedule("close", job="shop.close_day"), "failed")
+    html = admin_client.get(reverse("distcron:run_again", args=[run.pk])).text
     assert "shop.<wbr>close_<wbr>day</span></code>" in html
 
 

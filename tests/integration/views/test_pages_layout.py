@@ -14,7 +14,7 @@ from django.urls import reverse
 from django.utils import translation
 
 from distcron_app.database.instants import database_now
-from distcron_app.models import Calendar, Run, Schedule
+from distcron_app.models import Calendar, Run, RunOutput, Schedule
 from distcron_app.views.navigation import SECTIONS
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
@@ -108,6 +108,7 @@ def test_next_run_omits_a_holiday(admin_client):
 
 def test_run_page_leads_with_error_and_output(admin_client):
     run = make_past_run(make_schedule("close"), "failed", error="<!--dc-break-->")
+    RunOutput.objects.create(run=run, output="closing")
     html = admin_client.get(run.get_absolute_url()).text
     assert html.index("&lt;!--dc-break") < html.index('id="log"') < html.index("dc-steps")
 

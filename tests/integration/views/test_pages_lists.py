@@ -276,10 +276,10 @@ ASKED = "/cron/explain/?schedule={schedule.key}&at="
 BUDGETS = {
     "/cron/": 8,
     "/cron/schedules/": 11,
-    "/cron/schedules/{schedule.pk}/": 13,
-    "/cron/schedules/{schedule.pk}/?fragment=live": 9,
+    "/cron/schedules/{schedule.pk}/": 14,
+    "/cron/schedules/{schedule.pk}/?fragment=live": 10,
     "/cron/runs/": 5,
-    "/cron/runs/{failed.pk}/": 8,
+    "/cron/runs/{failed.pk}/": 9,
     f"/cron/timeline/?{WINDOW}": 7,
     f"/cron/timeline/?{WINDOW}&by=schedule": 7,
     "/cron/calendar/": 4,  # one of them for the days

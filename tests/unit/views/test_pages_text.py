@@ -12,6 +12,7 @@ from django.template import Context, Template
 
 import distcron_app
 from distcron_app.queries.run_explanations import app_frames, escape_control_characters
+from distcron_app.queries.run_explanations.output import without_last_error
 from distcron_app.templatetags.distcron import duration, offset, relative, runs_url
 from distcron_app.views.display import Display
 
@@ -27,6 +28,7 @@ def printed(expression: str, **given: object) -> str:
     [
         (0, "just now"),
         (-9.9, "just now"),
+        (0.2, "now"),  # a run that ended while the page was being read
         (9.9, "in a moment"),
         (-10, "10 s ago"),
         (-59, "50 s ago"),
@@ -218,3 +220,10 @@ def test_every_copyable_command_is_valid() -> None:
         assert (python, manage) == ("python", "manage.py")
         parser = load_command_class("distcron_app", command).create_parser(manage, command)
         parser.parse_args(words)
+
+
+def test_only_the_last_error_is_removed_from_a_traceback() -> None:
+    frame = '  File "/srv/jobs.py", line 4, in close\n    send()\n    ^^^^^^'
+    kept = f"{frame}\nOSError: refused\n\nThe above caused:\n\n{frame}"
+    assert without_last_error(f"{kept}\nMailError: busy\n    try again\n") == kept
+    assert without_last_error("    MailError: busy") == ""

@@ -638,6 +638,8 @@ class Run(PrimaryModel):
     def get_reason_display(self) -> str:  # type: ignore[no-redef]
         if self.reason == self.Reason.OVERLAP and self.state == self.State.QUEUED:
             return gettext("waiting for an earlier run")
+        if self.reason == self.Reason.OVERLAP and self.state in self.ACTIVE_STATES:
+            return gettext("waited for an earlier run")
         return str(_REASONS.get(self.reason, self.reason))
 
     @property

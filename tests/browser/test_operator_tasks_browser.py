@@ -52,6 +52,21 @@ def test_rerun_last_nights_failure_with_another_argument(
     assert (run.scheduled_time, run.arguments) == (night, {"api_key": "hunter2", "batch": 500})
 
 
+def test_retry_with_the_corrected_argument_without_typing_it_again(sign_in: SignIn) -> None:
+    failed = make_past_run(make_invoice_schedule("close"), "failed", arguments={"batch": 50})
+    page = sign_in(java_script_enabled=False).new_page()
+    page.goto(failed.get_absolute_url())
+    page.get_by_role("link", name="Retry…").click()
+    page.get_by_label("Use the schedule’s current arguments").check()
+    page.get_by_role("button", name="Retry").click()
+    expect(page.locator("#call")).to_contain_text("(batch=5)")
+    rerun = page.url
+
+    page.goto(failed.get_absolute_url())
+    page.locator("#rerun a").click()
+    expect(page).to_have_url(rerun)
+
+
 def test_stop_everything_for_maintenance(page: Page) -> None:
     make_schedule()
     make_node(lease_seconds=3600)

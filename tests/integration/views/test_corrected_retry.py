@@ -150,6 +150,7 @@ def test_added_removed_and_retyped_arguments_count_as_changed():
     assert changed_arguments(run, run.schedule) == ["retyped", "removed", "added"]
 
 
+@pytest.mark.every_database
 @pytest.mark.parametrize("state", ["failed", "lost", "cancelled"])
 @pytest.mark.parametrize(
     ("other", "words"), [("succeeded", "has succeeded"), ("queued", "is queued or running")]

@@ -74,7 +74,11 @@ def test_a_schedule_page_counts_its_queued_runs(admin_client, monkeypatch, count
 
 @pytest.mark.parametrize(
     ("state", "words"),
-    [("queued", "waiting for an earlier run"), ("skipped", "the previous run was still active")],
+    [
+        ("queued", "waiting for an earlier run"),
+        ("running", "waited for an earlier run"),
+        ("skipped", "the previous run was still active"),
+    ],
 )
 def test_a_waiting_run_does_not_read_like_a_skip(admin_client, state, words):
     make_past_run(make_schedule(), state, reason="overlap")

@@ -137,13 +137,13 @@ def test_refresh_is_suspended_while_details_are_open(page: Page, rows: dict[str,
     Run.objects.filter(pk=rows["failed"].pk).update(state="lost")
     RunOutput.objects.filter(pk=rows["failed"].pk).update(output="")  # its log would be polled
     page.goto(rows["failed"].get_absolute_url())
-    page.locator(".dc-details summary").click()
+    page.get_by_text("Full traceback").click()
     page.locator("h1").click()
     asked = polls(page)
     page.clock.run_for(MINUTE_MS)
     assert asked == []
     assert page.locator("#dc-live").inner_text() == "On hold"
-    page.locator(".dc-details summary").click()
+    page.get_by_text("Full traceback").click()
     page.evaluate("document.activeElement.blur()")
     with page.expect_request(lambda request: "fragment=live" in request.url):
         page.clock.run_for(16_000)

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime
 
+from django.db.models import Exists, OuterRef, Q
+from django.db.models.functions import Coalesce
+
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact_json import same_value
 from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.runs import unindexed
 
 _TAKEN_STATES = (Run.State.SUCCEEDED, *Run.OPEN_STATES)
 # Code can start any number of runs for one scheduled time. Only the newest are searched.
@@ -41,6 +47,18 @@ def find_rerun(run: Run) -> Run | None:
         if other.state in Run.OPEN_STATES:
             pending = other
     return pending
+
+
+def count_made_up(run_ids: Collection[int]) -> int:
+    """Count these runs for whose scheduled time a later manual run has succeeded. One query."""
+    later = Run.objects.filter(
+        unindexed(Q(state=Run.State.SUCCEEDED, due_at__gte=OuterRef("finished_at"))),
+        schedule=OuterRef("schedule"),
+        nominal_at=OuterRef("at"),
+    )
+    runs = Run.objects.filter(pk__in=inline_ids(run_ids))
+    at = Coalesce("effective_at", "scheduled_at", "nominal_at", "due_at")
+    return runs.alias(at=at).filter(Exists(later)).count()
 
 
 def is_same_call(run: Run, other: Run | Schedule) -> bool:

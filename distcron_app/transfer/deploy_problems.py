@@ -89,7 +89,8 @@ def code_problems(key: str | None = None) -> list[DeployProblem]:
 def _differences(definition: CodeSchedule, stored: Schedule | None) -> Iterator[DeployProblem]:
     outcome, changed = compare(definition, stored)
     for error in sync_errors(definition, stored, outcome):
-        yield _cannot_sync(definition, error, is_fatal=stored is None)
+        text = _("The definition in %(place)s cannot be synced: %(problem)s")
+        yield _cannot_sync(definition, text, error, is_fatal=stored is None)
     if outcome in ("created", "returned"):
         yield _needs_sync(definition.key, _("The definition in code has not been synced."))
     elif outcome == "changed" and changed:
@@ -106,17 +107,19 @@ def _link_differences(
     relinked = links.changed_keys
     for each in valid:
         if each.key in links.problems:
-            yield _cannot_sync(each, links.problems[each.key], is_fatal=False)
+            text = _("The chain in %(place)s is not linked: %(problem)s")
+            yield _cannot_sync(each, text, links.problems[each.key], is_fatal=False)
         elif each.key in relinked:
             yield _differs(each.key, ["after"])
 
 
-def _cannot_sync(definition: CodeSchedule, error: str, *, is_fatal: bool) -> DeployProblem:
+def _cannot_sync(
+    definition: CodeSchedule, text: str, error: str, *, is_fatal: bool
+) -> DeployProblem:
     return DeployProblem(
         cause="definition",
         subject=definition.key,
-        text=_("The definition in %(place)s cannot be synced: %(problem)s")
-        % {"place": definition.job.source, "problem": error},
+        text=text % {"place": definition.job.source, "problem": error},
         fix=_("Fix this, then run: python manage.py schedulerctl sync"),
         is_fatal=is_fatal,
     )

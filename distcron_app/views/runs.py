@@ -21,7 +21,7 @@ from distcron_app.operations import actions
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
 from distcron_app.queries.maintenance import maintenance_behind
-from distcron_app.queries.reruns import find_rerun
+from distcron_app.queries.reruns import find_rerun, is_same_call
 from distcron_app.queries.run_explanations.output import without_last_error
 from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
@@ -116,6 +116,22 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
     }
 
 
+def _rerun_context(run: Run) -> dict[str, Any]:
+    """Return the run that made up for this one, and how both compare with their schedule."""
+    rerun, schedule = find_rerun(run), run.schedule
+    if schedule is None:
+        return {"rerun": rerun}
+    is_current = is_same_call(run, schedule)
+    is_corrected_once = rerun is not None and not is_same_call(run, rerun)
+    return {
+        "rerun": rerun,
+        "is_uncorrected": run.state == Run.State.FAILED and is_current and is_corrected_once,
+        "is_overridden": run.trigger == Run.Trigger.MANUAL
+        and schedule.has_timetable
+        and not is_current,
+    }
+
+
 class RunPage(Page):
     """One run's state and error, then its arguments, output, attempts and claim details."""
 
@@ -156,7 +172,7 @@ class RunPage(Page):
             "explanation": explanation,
             "why": why,
             "error": error,
-            "rerun": find_rerun(run),
+            **_rerun_context(run),
             "delayed_start": self.membership.delayed_start(run),
             "release": lock_release_entry(run, attempts) if may_audit else None,
             "chain_start": read_chain_start(run),

@@ -18,7 +18,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
-from distcron_app.queries.reruns import changed_arguments, find_rerun, is_same_call
+from distcron_app.queries.reruns import changed_arguments, count_made_up, find_rerun, is_same_call
 from distcron_app.queries.run_explanations.states import cancellation_reason
 from distcron_app.queries.run_explanations.stopping import forced_stop_refusal, kill_grace_seconds
 from distcron_app.queries.selections import count_runs
@@ -140,6 +140,7 @@ class RunBatchView(BatchView):
             "has_more": total == selections.MAX_RUNS,
             "counts": [(job, Run.State(state), count) for job, state, count in counts],
             "lost": sum(count for _job, state, count in counts if state == Run.State.LOST),
+            "made_up": count_made_up(self.target.ids) if self.action is actions.RETRY_RUN else 0,
         }
 
     def perform_batch(self, options: dict[str, Any]) -> None:

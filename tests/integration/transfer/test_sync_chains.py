@@ -124,6 +124,8 @@ def test_a_missing_parent_is_a_warning_of_migrate(code, settings, capsys):
     assert "no schedule has the key 'invoice'" in warning
     assert "Did you mean 'invoices'?" in warning
     assert [(each.subject, each.is_fatal) for each in code_problems()] == [("close", False)]
+    answer = ctl("sync")
+    assert (answer.code, "⚠" in answer.error, "error:" in answer.error) == (0, True, False)
 
 
 @pytest.mark.parametrize("way", ["admin", "cli", "python", "apply"])

@@ -6,7 +6,7 @@ import pytest
 from django.urls import reverse
 
 from distcron_app.database.instants import database_now
-from distcron_app.models import AuditEntry, Run
+from distcron_app.models import AuditEntry, FailureKey, Run
 from distcron_app.queries.reruns import changed_arguments, find_rerun
 from tests.factories import VIEWS, make_past_run, make_run, make_schedule, make_user
 from tests.integration.views.test_rerun import values_of
@@ -180,3 +180,36 @@ def test_a_success_is_preferred_to_a_newer_queued_run():
     success = make_run(run.schedule, nominal_at=NIGHT)
     make_run(run.schedule, "queued", nominal_at=NIGHT)
     assert find_rerun(run) == success
+
+
+def make_up_for(run, arguments):
+    later = database_now()
+    values = {"trigger": "manual", "nominal_at": NIGHT, "effective_at": NIGHT, "due_at": later}
+    return make_run(run.schedule, "succeeded", arguments=arguments, **values)
+
+
+@pytest.mark.parametrize(("current", "is_warned"), [(OLD, True), (NEW, False)])
+def test_a_correction_of_one_run_says_that_the_schedule_is_unchanged(
+    admin_client, current, is_warned
+):
+    run = failed_run(current)
+    form = admin_client.get(like_url(run)).text
+    rerun = make_up_for(run, NEW)
+
+    failed, succeeded = (admin_client.get(each.get_absolute_url()).text for each in (run, rerun))
+
+    notes = {"this-run-only": form, "uncorrected": failed, "overridden": succeeded}
+    for name, html in notes.items():
+        assert (f'id="{name}"' in html, "Edit the schedule" in html) == (is_warned, is_warned)
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("path", ["runs/matching/retry/?state=failed", "failures/retry/?{query}"])
+def test_a_bulk_retry_counts_the_runs_that_were_made_up_for(admin_client, path):
+    repaired, _open = (failed_run(fingerprint="OSError") for _ in range(2))
+    url = "/cron/" + path.format(query=FailureKey("tests.call_api", "", "OSError").query)
+    assert 'id="made-up"' not in admin_client.get(url).text
+
+    make_up_for(repaired, NEW)
+
+    assert "succeeded in place of 1 of them" in admin_client.get(url).text

@@ -175,3 +175,8 @@ def test_latencies_are_under_system_and_not_on_the_overview(admin_client, node):
     for text in ("p99", "≤", "locks “standard”"):
         assert (text in overview, text in latency) == (False, True)
     assert "Runs per minute" in overview
+
+
+def test_a_cancelled_job_that_still_runs_says_so(admin_client, node):
+    make_past_run(make_schedule(), "running", node=node, cancel_requested_at=database_now())
+    assert "Waiting for the job to stop" in part(admin_client.get("/cron/").text, "running")

@@ -87,8 +87,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     else:
         _show(console, report, dry_run=options["dry_run"])
     _warn_about_old_nodes(console, report)
-    for problem in report.problems:
-        console.error(problem)
+    for entry in report.entries:
+        for problem in SyncReport(entries=(entry,)).problems:
+            if entry.outcome in ("refused", "unusable", "left"):
+                console.error(problem)
+            else:
+                console.info(f"⚠ {problem}", "yellow")
     if report.has("unusable"):
         raise Exit(FAILED, _skipped_message(report))
     if report.has("refused"):

@@ -118,7 +118,7 @@ def test_locks_are_unknown_without_redis_and_recover_without_a_reload(
         answer = other.goto(path)
         assert answer is not None and answer.status == 200, path
         if path == "/cron/":
-            other.get_by_text("locks “standard” unavailable").wait_for()
+            other.get_by_text("Locks are unavailable").wait_for()
     site.redis.start()
     page.get_by_text("Lock status is unavailable.").wait_for(state="detached")
     assert page.evaluate("window.isSamePage") is True

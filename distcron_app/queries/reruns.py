@@ -72,7 +72,7 @@ def changed_arguments(run: Run, schedule: Schedule) -> list[str]:
     if run.job != schedule.job or not (isinstance(own, dict) and isinstance(current, dict)):
         return []
     names = []
-    for name in own | current:
+    for name in sorted(own | current):
         # In lists, the values are compared as JSON.
         if name not in own or name not in current or not same_value([own[name]], [current[name]]):
             names.append(name)

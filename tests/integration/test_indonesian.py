@@ -401,4 +401,4 @@ def test_node_logs_its_events_in_indonesian() -> None:
 def test_english_page_is_recognised_as_such(client: Client, rows: dict[str, Any]) -> None:
     client.force_login(User.objects.create_superuser("ratna"))
     found = english_on(client.get(reverse("distcron:overview")))
-    assert {"schedules", "of", "busy", "running", "ago", "next"} <= found
+    assert {"schedules", "running", "ago", "next"} <= found

@@ -1,4 +1,4 @@
-"""The HTML of a run page."""
+"""The HTML of a run page, and the values of the form that repeats a run."""
 
 from __future__ import annotations
 
@@ -10,3 +10,10 @@ from distcron_app.models import Run
 def page(client: Client, of: Run) -> str:
     html = client.get(of.get_absolute_url()).text
     return " ".join(html.split())
+
+
+def values_of(response):
+    form = response.context["form"]
+    panel = form.fields["arguments"].widget.panel()
+    values = {field.name: field.value() or "" for field in form}
+    return values | panel.hidden | {each.name: each.text for each in panel.inputs}

@@ -9,7 +9,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, FailureKey, Run
 from distcron_app.queries.reruns import changed_arguments, find_rerun
 from tests.factories import VIEWS, make_past_run, make_run, make_schedule, make_user
-from tests.integration.views.test_rerun import values_of
+from tests.integration.views.run_page import values_of
 
 pytestmark = pytest.mark.django_db
 
@@ -147,7 +147,7 @@ def test_the_form_for_different_arguments_can_start_with_the_current_ones(admin_
 def test_added_removed_and_retyped_arguments_count_as_changed():
     run = failed_run({"same": 1, "retyped": True, "added": None})
     run.arguments = {"same": 1, "retyped": 1, "removed": None}
-    assert changed_arguments(run, run.schedule) == ["retyped", "removed", "added"]
+    assert changed_arguments(run, run.schedule) == ["added", "removed", "retyped"]
 
 
 @pytest.mark.every_database

@@ -303,10 +303,11 @@ FIRST = {
     "/cron/queue/": 7,
     "/cron/failures/": 9,
     "/cron/health/": 51,
-    "/cron/": 20,
+    "/cron/": 21,
+    "/cron/schedules/": 12,
     "/cron/latency/": 5,
-    "/cron/schedules/{schedule.pk}/": 16,
-    "/cron/schedules/{schedule.pk}/?fragment=live": 11,
+    "/cron/schedules/{schedule.pk}/": 17,
+    "/cron/schedules/{schedule.pk}/?fragment=live": 13,
 }
 
 

@@ -8,6 +8,7 @@ from django.urls import reverse
 
 from distcron_app.models import Run
 from tests.factories import make_past_run, make_schedule
+from tests.integration.views.run_page import values_of
 
 pytestmark = pytest.mark.django_db
 
@@ -26,13 +27,6 @@ def open_form(client, at=NIGHT):
     response = client.get(url)
     assert "hunter2" not in response.text
     return url, values_of(response)
-
-
-def values_of(response):
-    form = response.context["form"]
-    panel = form.fields["arguments"].widget.panel()
-    values = {field.name: field.value() or "" for field in form}
-    return values | panel.hidden | {each.name: each.text for each in panel.inputs}
 
 
 @pytest.mark.parametrize("at", [NIGHT, *REPEATED])

@@ -92,6 +92,28 @@ class YieldingMigration(migrations.Migration):
             return retrier.retry(attempt, _POSTGRESQL_SETTINGS)
 
 
+class AddMissingIndex(migrations.AddIndex):
+    """Adds an index unless it exists. ``--fake-initial`` recognizes only tables and columns."""
+
+    def database_forwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        model, connection = (
+            to_state.apps.get_model(app_label, self.model_name),
+            schema_editor.connection,
+        )
+        if not schema_editor.collect_sql and self.allow_migrate_model(connection.alias, model):
+            with connection.cursor() as cursor:
+                existing = connection.introspection.get_constraints(cursor, model._meta.db_table)
+            if self.index.name in existing:
+                return
+        super().database_forwards(app_label, schema_editor, from_state, to_state)
+
+
 class _Retrier:
     """Repeats the parts of one migration that did not get their lock."""
 

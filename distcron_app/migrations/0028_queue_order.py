@@ -1,8 +1,8 @@
 """Index the queued runs in the order in which they start. Old code may run beside this."""
 
-from django.db import migrations, models
+from django.db import models
 
-from distcron_app.database.migration import YieldingMigration
+from distcron_app.database.migration import AddMissingIndex, YieldingMigration
 from distcron_app.models.indexes import OneValueIndex
 
 
@@ -12,7 +12,7 @@ class Migration(YieldingMigration):
     ]
 
     operations = [
-        migrations.AddIndex(
+        AddMissingIndex(
             model_name="run",
             index=OneValueIndex(
                 condition=models.Q(("state__in", ["queued"])),

@@ -68,7 +68,7 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
         index += f" [](internals/{page.name})"
     listed = {root_doc}
     for caption, text in re.findall(r"(?ms)^## (.*?)$(.*?)(?=^## |\Z)", index):
-        links = re.findall(r"\]\(([\w./-]+)\.md[#)]", text)
+        links = re.findall(r"\]\(([\w./-]+)\.md\)", text)
         pages = dict.fromkeys(os.path.normpath(f"docs/{link}") for link in links)
         entries = "\n".join(page for page in pages if page not in listed)
         listed.update(pages)

@@ -16,6 +16,7 @@ TIMEOUT = 240
 SETTINGS = """
     import os, sys, time
     INSTALLED_APPS += ["distcron_app", "shop"]
+    DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE", "timeout": 10}
     DISTCRON = {
         "LOCK_DIRECTORY": str(BASE_DIR / "locks"),
         "MANAGEMENT_COMMANDS": ["check"],

@@ -38,7 +38,8 @@ class Outcome:
     def needs_backfill(self) -> bool:
         """No other alert stands for the times that run_all has dropped, nor does this for any."""
         run = self.run
-        return run.reason == "misfire" and run.schedule["misfire"] == "run_all"
+        is_dropped = run.reason == "misfire" and run.origin != "one-off"
+        return is_dropped and run.schedule["misfire"] == "run_all"
 
     def __str__(self) -> str:
         return f"'{self.event}' of {self.run} (at {show(self.at)})"

@@ -75,7 +75,7 @@ def test_each_minute_runs_once_with_its_scheduled_time_despite_delays(
     for cluster in clusters:
         add_rules(cluster)
     minute = a_minute_ahead(clusters)
-    planned = poll_until(minute - timedelta(seconds=0.3), clusters)
+    planned = poll_until(minute - timedelta(seconds=1), clusters)
     for node in nodes:
         node.send_group(signal.SIGSTOP)
     planned += poll_until(minute + timedelta(seconds=0.4), clusters)
@@ -99,7 +99,7 @@ def a_minute_ahead(clusters: list[Cluster]) -> datetime:
     def agreed() -> datetime | None:
         instants = {cluster.schedule("each")["next_run_at"] for cluster in clusters}
         (first, *more) = instants
-        is_ahead = first - datetime.now(UTC) > timedelta(seconds=1)
+        is_ahead = first - datetime.now(UTC) > timedelta(seconds=3)
         return first if is_ahead and not more else None
 
     found = wait_for(agreed, 90, "a minute ahead of all nodes")

@@ -140,7 +140,9 @@ def growth(backlog, actions, *, prepare):
 @pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("origin", ORIGINS)
 @pytest.mark.parametrize("policy", POLICIES)
-def test_the_cost_of_a_run_does_not_grow_with_the_backlog(policy, origin):
+def test_the_cost_of_a_run_does_not_grow_with_the_backlog(policy, origin, settings):
+    # On a slow machine, the runs would become overdue, and the page would then read them all.
+    settings.DISTCRON = {**getattr(settings, "DISTCRON", {}), "MISFIRE_GRACE_SECONDS": 3600}
     backlog = Backlog(POLICIES[policy], ORIGINS[origin])
     actions = (backlog.queue, backlog.refuse, backlog.cancel, backlog.execute, backlog.show)
     grown = growth(backlog, actions, prepare=analyze)

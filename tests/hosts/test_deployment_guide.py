@@ -224,7 +224,7 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
 
 def test_supervisor_runs_two_nodes_with_django_redis_locks(host, redis):
     settings = example(GUIDE, "settings.py, with django-redis")
-    host.add_settings(settings.replace("redis://127.0.0.1:6379/1", redis.url))
+    host.add_settings(settings.replace("redis://redis.internal:6379/1", redis.url))
     host.manage("migrate")
     install(host, "ini", "; /etc/supervisor/conf.d/mysite-scheduler")
     host.write("supervisord.conf", SUPERVISORD_CONF)

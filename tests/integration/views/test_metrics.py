@@ -351,13 +351,19 @@ def test_schedules_beyond_the_limit_share_a_series_with_the_worst(
 
 
 def test_more_rows_cost_no_more_queries(client: Client, django_assert_max_num_queries: Any) -> None:
-    for number in range(12):
-        own = make_schedule(f"schedule-{number}")
-        for _run in range(3):
-            make_past_run(own, "failed")
-        make_node(f"web-{number}")
-    with django_assert_max_num_queries(29):
-        read(client)
+    def queries_after_adding(numbers):
+        for number in numbers:
+            own = make_schedule(f"schedule-{number}")
+            for _run in range(3):
+                make_past_run(own, "failed")
+            make_node(f"web-{number}")
+        ScheduleCounts.objects.all().delete()
+        # On PostgreSQL, one of the statements turns off JIT compilation.
+        with django_assert_max_num_queries(30) as queries:
+            read(client)
+        return len(queries)
+
+    assert queries_after_adding(range(2)) == queries_after_adding(range(2, 12))
 
 
 def test_overdue_schedules_are_counted(client: Client) -> None:

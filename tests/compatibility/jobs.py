@@ -3,11 +3,14 @@
 import importlib
 import os
 
-from distcron_app import JobContext, job
+from distcron_app import JobContext, after, cron, job
 from distcron_app.errors import LockUnavailable
 
+# Only while recording, because every test that syncs would otherwise get these schedules.
+IN_CODE = [cron("0 3 1 1 *", key="code-parent"), after("code-parent", key="code-follower")]
 
-@job(name="compatibility.report")
+
+@job(name="compatibility.report", schedule=IN_CODE if "COMPATIBILITY_RECORD" in os.environ else [])
 def report(title: str = "", options: dict | None = None):
     print(f"Report {title}")
     return {"title": title}

@@ -40,6 +40,7 @@ def main():
             "PYTHONPATH": os.pathsep.join([directory, str(ROOT)]),
             "DJANGO_SETTINGS_MODULE": "tests.compatibility.settings",
             "COMPATIBILITY_DATABASE": json.dumps(database),
+            "COMPATIBILITY_RECORD": "1",
             "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
             "FAKETIME": f"{RECORDED_AT.timestamp() - time.time():+.0f}",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",

@@ -108,6 +108,8 @@ def create_schedules():
     link = models.ChainLink(schedule=nightly, follower=create("follower", delivery="transactional"))
     link.full_clean()
     link.save()
+    in_code = Schedule.objects.get(key="code-parent")
+    models.ChainLink.objects.create(schedule=in_code, follower=create("after-code"))
     create("interval", kind="interval", interval_seconds=3600, isolation="own")
     create("once", kind="once", run_at=timezone.now() + timedelta(days=1))
     create(

@@ -203,6 +203,7 @@ def test_released_idempotency_key_still_replays(release, client, other_body):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["export.json", "export.yaml"])
 def test_released_export_document_imports_whole(release, name):
+    Schedule.objects.create(key="code-parent", kind="manual", defined_in="shop.jobs:1")
     ctl("import", str(release.path(name)), "--yes")
 
     released = json.loads(release.read("export.json"))

@@ -84,7 +84,7 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
 def test_upgrade_from_the_last_release_under_load_doubles_and_overlaps_nothing(
     make_cluster, default_lease, tmp_path
 ):
-    archive = subprocess.run(["git", "archive", "72636c4f"], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", "a073c855"], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip("The release is not in this checkout's history.")
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)

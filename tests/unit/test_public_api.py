@@ -2,6 +2,7 @@
 
 import hashlib
 import pkgutil
+import re
 
 import pytest
 from django.contrib.staticfiles import finders
@@ -9,7 +10,7 @@ from django.template import engines, loader
 from django.template.loader_tags import BlockNode
 
 from tests.compatibility import RELEASES, ROOT
-from tests.compatibility.api import describe_api
+from tests.compatibility.api import describe_api, exports
 
 
 @pytest.mark.filterwarnings("ignore:distcron_app.* is deprecated:DeprecationWarning")
@@ -23,10 +24,22 @@ def test_released_names_and_signatures_still_exist():
         assert sorted(missing) == [], release
 
 
+@pytest.mark.filterwarnings("ignore:distcron_app.* is deprecated:DeprecationWarning")
+def test_new_exports_are_documented():
+    released = {line for release in RELEASES for line in release.read("api.txt").splitlines()}
+    reference = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
+    documented = set(re.findall(r"`(?:[\w.]+\.)?(\w+)[`(]", reference))
+    new = [line for line in set(exports()) - released if " distcron_app.markup." not in line]
+    assert sorted(line for line in new if line.rpartition(".")[2] not in documented) == [], (
+        "A release freezes every name in a top-level __all__. Import an internal name from its "
+        "own module, or document a public one in docs/reference/python-api.md."
+    )
+
+
 def test_records_of_the_releases_are_found():
     migrations = {release.commit: len(release.checksums) for release in RELEASES}
     expected = {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24, "ff2a4ae1": 28}
-    expected |= {"6404634a": 29, "72636c4f": 29}
+    expected |= {"6404634a": 29, "72636c4f": 29, "a073c855": 32}
     assert migrations.items() >= expected.items()
 
 

@@ -27,11 +27,15 @@ class Code:
         monkeypatch.setattr(registry, "_jobs", jobs)
 
     def define(
-        self, *definitions: Definition, name: str = "shop.close_books", at: str = "shop.jobs:42"
+        self,
+        *definitions: Definition,
+        name: str = "shop.close_books",
+        at: str = "shop.jobs:42",
+        permission: str | None = None,
     ) -> None:
         """Register a job with these schedules, replacing its previous ones."""
         self.drop(name)
-        job(name=name, schedule=definitions)(_close_books)
+        job(name=name, schedule=definitions, permission=permission)(_close_books)
         registry._jobs[name] = dataclasses.replace(registry.get(name), source=at)
 
     def drop(self, name: str = "shop.close_books") -> None:

@@ -266,7 +266,8 @@ class _ConfirmationPage:
             "description": description,
             "is_refused": is_all_in_code or (bool(self.refusals) and not accepted),
         }
-        return self._render(context | self.admin_action.context(accepted))
+        visible = self.model_admin.get_queryset(self.request)
+        return self._render(context | self.admin_action.context(accepted, visible))
 
     def _render(self, context: dict[str, Any]) -> HttpResponse:
         common = {

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Sequence
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
 from django.contrib import admin
 from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
+from django.forms.formsets import DELETION_FIELD_NAME
 from django.http import HttpRequest
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
@@ -19,28 +21,29 @@ from distcron_app.admin import base, display
 from distcron_app.admin.permissions import permission_test, visible_rows
 from distcron_app.errors import ChainCycle
 from distcron_app.lazy import deferred
-from distcron_app.models import ChainGraph, ChainLink, Schedule, find_path
+from distcron_app.models import ChainGraph, ChainLink, Schedule
 
 if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractUser
     from django.utils.safestring import SafeString
 
-    from distcron_app import operations
     from distcron_app.forms import chains as picker
-    from distcron_app.transfer import code_links
+    from distcron_app.operations import link_plans
+    from distcron_app.operations.link_plans import Link, LinkRequest
 
     _ScheduleField = forms.ModelChoiceField[Schedule]
     _LinkForm = forms.ModelForm[ChainLink]
     _LinkFormSet = forms.BaseInlineFormSet[ChainLink, Schedule, forms.ModelForm[ChainLink]]
     _Inline = admin.TabularInline[ChainLink, Schedule]
 else:
-    operations = deferred("distcron_app.operations")
     picker = deferred("distcron_app.forms.chains")
-    code_links = deferred("distcron_app.transfer.code_links")
+    link_plans = deferred("distcron_app.operations.link_plans")
     _ScheduleField = forms.ModelChoiceField
     _LinkForm = forms.ModelForm
     _LinkFormSet = forms.BaseInlineFormSet
     _Inline = base.TabularInline
+
+# Stands for the key of a new schedule until it is saved.
+_UNSAVED = ""
 
 
 class KeyInput(forms.TextInput):
@@ -69,7 +72,6 @@ class LinkForm(_LinkForm):
     """A chain link: the triggering outcome, and the schedule to trigger."""
 
     # Set by the inline on the class that it builds for each request.
-    user: AbstractUser | None = None
     may_run: Callable[[Schedule], bool] | None = None
     visible_schedules: QuerySet[Schedule] = Schedule.objects.all()
 
@@ -90,82 +92,81 @@ class LinkForm(_LinkForm):
         if isinstance(field := self.fields.get("follower"), forms.ModelChoiceField):
             offered: Any = field.queryset
             field.queryset = self.visible_schedules.filter(pk__in=offered.values("pk"))
-        # Why the link cannot be changed here, or "".
-        self.code_note = ""
         if self.instance.pk:
             self.initial["follower"] = self.instance.follower
-            self.code_note = _code_note(self.instance)
-        if field is not None and isinstance(field.widget, KeyInput):
-            field.widget.note = self.code_note
-
-    def clean_follower(self) -> Schedule:
-        """Require the permission to run the triggered schedule."""
-        schedule: Schedule = self.cleaned_data["follower"]
-        if self.has_changed():
-            self._require_run_permission(schedule)
-        self._refuse_cycle(schedule)
-        return schedule
-
-    def _require_run_permission(self, schedule: Schedule) -> None:
-        required = (operations.RUN_SCHEDULE, operations.job_permission(schedule.job))
-        for permission in filter(None, required):
-            if self.user and not self.user.has_perm(permission):
-                message = _("You need the permission %(permission)s to trigger “%(key)s”.")
-                raise ValidationError(message % {"key": schedule.key, "permission": permission})
-        if self.may_run and not self.may_run(schedule):
-            raise ValidationError(_("You do not have permission to run “%s”.") % schedule.key)
-
-    def _refuse_cycle(self, follower: Schedule) -> None:
-        """Check before the model does, because its message would name hidden schedules."""
-        link = copy.copy(self.instance)
-        link.follower = follower
-        try:
-            link.check_cycle()
-        except ChainCycle as error:
-            named = self.visible_schedules.filter(key__in=error.keys)
-            visible = set(named.values_list("key", flat=True))
-            keys = [key if key in visible else "…" for key in error.keys]
-            raise ValidationError(str(ChainCycle(keys))) from error
 
 
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
-    """Locks the chain graph, so that no link changes between validation and saving."""
+    """Checks the outgoing links. ``ScheduleAdmin`` saves them together with "Runs after"."""
 
     # Set by the inline on the class that it builds for each request.
     request: Any = None
+    # The links that "Runs after" removes in the same save, so that a chain can be reversed.
+    cleared: Sequence[ChainLink] = ()
 
     def __init__(self, *args: Any, **options: Any) -> None:
         """Leave out links to hidden schedules. Saving does not touch them."""
         super().__init__(*args, **options)
         links: Any = self.queryset
-        visible = getattr(self.form, "visible_schedules", Schedule.objects.all())
-        self.queryset = _with_visible(links, "follower", visible)
+        self._visible = getattr(self.form, "visible_schedules", Schedule.objects.all())
+        self.queryset = _with_visible(links, "follower", self._visible)
+        # Validation changes the instance.
+        self._key = _stored_key(self.instance)
         if self.request is not None:
             # For check_incoming(), because one save can change the links in both directions.
             self.request.distcron_links = self
 
-    def full_clean(self) -> None:
-        if self.is_bound and any(form.has_changed() for form in self.forms):
-            ChainGraph.lock()
-        super().full_clean()
+    def add_fields(self, form: Any, index: int | None) -> None:
+        super().add_fields(form, index)
+        form.stored = copy.copy(form.instance) if form.instance.pk else None
+        form.instance.is_planned = True
+        field = form.fields.get("follower")
+        if field is not None and isinstance(field.widget, KeyInput):
+            field.widget.note = self._code_note(form)
 
     def clean(self) -> None:
-        """Refuse to change or delete a link that code requires."""
         super().clean()
         for form in self.initial_forms:
-            if (note := getattr(form, "code_note", "")) and form.has_changed():
+            if form.has_changed() and (note := self._code_note(form)):
                 raise ValidationError(note, code="defined_in_code")
+        added, removed = self.changes(self._key)
+        edit = picker.LinkEdit(removed=self.cleared)
+        user = self.request and self.request.user
+        request = link_request(self._key, edit, self)
+        for link, error in _refusals(self._key, request, user, self._visible):
+            if link in added:
+                _add_error(added[link], error)
+            elif link in removed:
+                raise ValidationError(error)
+        may_run = getattr(self.form, "may_run", None)
+        for link, form in added.items():
+            if may_run and not form.errors and not may_run(form.instance.follower):
+                _add_error(form, _("You do not have permission to run “%s”.") % link.follower)
 
-    def replaced_ids(self) -> list[int]:
-        """Return the ids of the stored links that saving would change or delete."""
-        return [form.instance.pk for form in self.initial_forms if form.has_changed()]
+    def changes(self, key: str) -> tuple[dict[Link, Any], set[Link]]:
+        """Return the links to add, with their forms, and those to remove."""
+        added, removed = {}, set()
+        for form in filter(lambda each: each.has_changed(), self.forms):
+            is_deleted = self.can_delete and form.cleaned_data.get(DELETION_FIELD_NAME)
+            if stored := cast("Any", form).stored:
+                removed.add(_outgoing(key, stored))
+            if not (is_deleted or form.errors) and form.instance.follower_id:
+                added[_outgoing(key, form.instance)] = form
+        return added, removed
 
-    def new_follower_ids(self) -> list[int]:
-        """Return the schedules to which saving would add a link."""
-        if not self.is_valid():
-            return []
-        saved = [form for form in self.forms if form.has_changed()]
-        return [form.instance.follower_id for form in saved if form not in self.deleted_forms]
+    @functools.cached_property
+    def _fixed(self) -> set[Link]:
+        """Return the links that would remain if the user removed all that they can."""
+        return link_plans.plan_links(
+            link_plans.LinkRequest(removes=lambda link: link.parent == self._key)
+        ).final
+
+    def _code_note(self, form: Any) -> str:
+        link = form.stored
+        if not (link and link.follower.is_in_code and _outgoing(self._key, link) in self._fixed):
+            return ""
+        message = _("The link to “%(name)s” is defined in code, in %(place)s. Change it there.")
+        return message % {"name": link.follower, "place": link.follower.defined_in}
 
 
 class LinkInline(_Inline):
@@ -186,7 +187,6 @@ class LinkInline(_Inline):
         form = cast("type[LinkForm]", formset.form)
         # Django builds this class for each request.
         cast("type[LinkFormSet]", formset).request = request
-        form.user = cast("AbstractUser", request.user)
         form.visible_schedules = visible_rows(self.admin_site, request, self.parent_model)
         if self.admin_site.is_registered(self.parent_model):
             parent = self.admin_site.get_model_admin(self.parent_model)
@@ -213,6 +213,22 @@ class LinkInline(_Inline):
         return request.user.has_perm(f"distcron.{verb}_schedule")
 
 
+def inline_rights(
+    model_admin: admin.ModelAdmin[Schedule], request: HttpRequest, schedule: Schedule | None
+) -> tuple[bool, bool]:
+    """Return whether the inlines of a schedule's page let the user add and remove its links."""
+    may_add = may_remove = False
+    for inline in model_admin.get_inline_instances(request, schedule):
+        if issubclass(inline.model, ChainLink):
+            is_fixed = "follower" in inline.get_readonly_fields(request, schedule)
+            has_input = not is_fixed and inline.get_max_num(request, schedule) != 0
+            may_add |= bool(has_input and inline.has_add_permission(request, schedule))
+            may_remove |= bool(
+                inline.can_delete and inline.has_delete_permission(request, schedule)
+            )
+    return may_add, may_remove
+
+
 def check_incoming(
     model_admin: admin.ModelAdmin[Schedule],
     request: HttpRequest,
@@ -221,40 +237,86 @@ def check_incoming(
 ) -> None:
     """Raise ValidationError if the user may not make these changes to "Runs after".
 
-    The rules are those of the parents' inlines. The chain graph stays locked until the commit.
+    The rules are those of the parents' inlines. A parent in code has no editable inline, so the
+    follower's own stands in for it.
     """
-    parent_ids = {link.schedule_id for link in (*edit.added, *edit.removed)}
-    if not parent_ids:
+    added, removed = ({link.schedule_id for link in each} for each in (edit.added, edit.removed))
+    if not (added or removed):
         return
-    visible = model_admin.get_queryset(request)
-    for parent in visible.filter(pk__in=parent_ids):
-        if not model_admin.has_change_permission(request, parent):
+    visible, own = model_admin.get_queryset(request), schedule if schedule.pk else None
+    for parent in visible.filter(pk__in=added | removed):
+        page = own if parent.is_in_code else parent
+        may_add, may_remove = inline_rights(model_admin, request, page)
+        is_denied = (parent.pk in added and not may_add) or (
+            parent.pk in removed and not may_remove
+        )
+        if is_denied or not model_admin.has_change_permission(request, parent):
             raise ValidationError(_("You need permission to change “%s” and its links.") % parent)
-    if edit.added:
-        may_run = permission_test(model_admin, request, "run")
-        has_permission = request.user.has_perm(operations.RUN_SCHEDULE)
-        if not (has_permission and may_run(schedule if schedule.pk else None)):
-            raise ValidationError(_("You need permission to run this schedule to chain it."))
-    ChainGraph.lock()
-    _refuse_cycles(schedule, edit.added, getattr(request, "distcron_links", None), visible)
+    if added and not permission_test(model_admin, request, "run")(own):
+        raise ValidationError(_("You need permission to run this schedule to chain it."))
+    formset: LinkFormSet | None = getattr(request, "distcron_links", None)
+    if formset is not None:
+        formset.cleared = edit.removed
+        formset = formset if formset.is_valid() else None
+    key = _stored_key(schedule)
+    for link, error in _refusals(key, link_request(key, edit, formset), request.user, visible):
+        if link.follower == key:
+            raise ValidationError(error)
 
 
-def _refuse_cycles(
-    schedule: Schedule,
-    added: Sequence[ChainLink],
-    formset: LinkFormSet | None,
-    visible: QuerySet[Schedule],
-) -> None:
-    """Judge the graph as it will be after the inline is saved too, so a chain can be reversed."""
-    own_id = schedule.pk or 0
-    others = ChainLink.objects.exclude(pk__in=formset.replaced_ids() if formset else ())
-    edges = list(others.order_by().values_list("schedule_id", "follower_id"))
-    edges += [(own_id, pk) for pk in (formset.new_follower_ids() if formset else ())]
-    for link in added:
-        if path := find_path(edges, own_id, link.schedule_id):
-            keys = dict(visible.filter(pk__in=path).values_list("pk", "key"))
-            keys.setdefault(own_id, _("this schedule"))
-            raise ValidationError(str(ChainCycle([keys.get(pk, "…") for pk in (*path, own_id)])))
+def link_request(
+    key: str, edit: picker.LinkEdit | None, formset: LinkFormSet | None, *, is_new_key: bool = False
+) -> LinkRequest:
+    """Combine "Runs after" and the inline of the schedule with this key."""
+    added, removed = formset.changes(key) if formset else ({}, set())
+    edit = edit or picker.LinkEdit()
+    removed.update(_incoming(link, key) for link in edit.removed)
+    return link_plans.LinkRequest(
+        wanted={*added, *(_incoming(link, key) for link in edit.added)},
+        removes=removed.__contains__ if removed else None,
+        edits={link: _outgoing(key, form.stored) for link, form in added.items() if form.stored},
+        new_keys=[key] if is_new_key or key == _UNSAVED else (),
+    )
+
+
+def _refusals(
+    key: str, request: LinkRequest, user: Any, visible: QuerySet[Schedule]
+) -> Iterator[tuple[Link, str]]:
+    """Yield the errors of a request. The graph stays locked, so that saving finds no others."""
+    if request.wanted or request.removes:
+        ChainGraph.lock()
+    for link, refusal in link_plans.plan_links(request, user).refused.items():
+        if refusal.reason == "cycle":
+            yield link, _cycle_error(key, refusal.names, visible)
+        elif refusal.reason == "permission" and link in request.wanted and link.parent == key:
+            message = _("You need the permission %(permission)s to trigger “%(key)s”.")
+            yield link, message % {"permission": refusal.names[0], "key": link.follower}
+        else:
+            yield link, str(refusal)
+
+
+def _cycle_error(key: str, cycle: Sequence[str], visible: QuerySet[Schedule]) -> str:
+    """Describe a cycle from the edited schedule on, without the keys of hidden ones."""
+    keys = visible.filter(key__in=cycle).values_list("key", flat=True)
+    shown = {each: each for each in keys} | {_UNSAVED: _("this schedule")}
+    path = cycle if cycle[0] == key else [*cycle[1:], cycle[1]]
+    return str(ChainCycle([shown.get(each, "…") for each in path]))
+
+
+def _add_error(form: forms.BaseForm, error: str) -> None:
+    form.add_error("follower" if "follower" in form.fields else None, error)
+
+
+def _stored_key(schedule: Schedule) -> str:
+    return schedule.key if schedule.pk else _UNSAVED
+
+
+def _outgoing(key: str, link: ChainLink) -> Link:
+    return link_plans.Link(key, link.event, link.follower.key)
+
+
+def _incoming(link: ChainLink, key: str) -> Link:
+    return link_plans.Link(link.schedule.key, link.event, key)
 
 
 def renamed_parent_warning(schedule: Schedule) -> str:
@@ -264,13 +326,6 @@ def renamed_parent_warning(schedule: Schedule) -> str:
         return ""
     message = _("Change the key in after() too, in %s. Otherwise the next sync removes that link.")
     return message % link.follower.defined_in
-
-
-def _code_note(link: ChainLink) -> str:
-    if not code_links.is_required_by_code(link):
-        return ""
-    message = _("The link to “%(name)s” is defined in code, in %(place)s. Change it there.")
-    return message % {"name": link.follower, "place": link.follower.defined_in}
 
 
 def incoming_links(schedule: Schedule, visible: QuerySet[Schedule]) -> QuerySet[ChainLink]:

@@ -11,6 +11,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import routes
@@ -27,7 +28,7 @@ else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     run_explanations = deferred("distcron_app.queries.run_explanations")
 
-_BAD = frozenset({"invalid", "failed", "lost", "suspect", "dead"})
+_BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead"})
 
 
 def display_zone(schedule: Schedule | None) -> tzinfo:
@@ -92,6 +93,11 @@ def relative_text(value: datetime) -> str:
 def state(obj: models.Model) -> SafeString:
     """Render the state of a schedule or run as an icon and a label."""
     return named_state(getattr(obj, "state", ""), getattr(obj, "get_state_display")())  # noqa: B009
+
+
+def lost_parent() -> SafeString:
+    """Render the state of a follower that nothing starts. Its parent may be a hidden schedule."""
+    return named_state("blocked", pgettext("state", "lost its parent"))
 
 
 def named_state(value: str, label: str) -> SafeString:

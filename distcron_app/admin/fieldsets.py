@@ -170,10 +170,11 @@ def summary(schedule: Schedule | None, names: Collection[str] | None = None) -> 
 
 
 def displayable(
-    fieldsets: Sequence[Any], excluded: Collection[str], read_only: Collection[str]
+    fieldsets: Sequence[Any], excluded: Collection[str], read_only: Collection[str], admin: object
 ) -> list[Any]:
     """Keep those ``excluded`` fields that have a value to read, and mask the arguments."""
-    inputs_only = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
+    declared = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
+    inputs_only = {name for name in declared if not hasattr(admin, name)}
 
     def row(_title: object, names: Sequence[str]) -> list[str]:
         return [

@@ -174,7 +174,9 @@ def _apply_links(
     """Give the schedule the parents that it would have after saving."""
     offered = Schedule.objects.all() if visible is None else visible
     edit = chains.read_edit(entered, schedule.kind, schedule, offered)
-    schedule.parents = as_parents([*edit.kept, *edit.added], hidden_parents(edit.kept, visible))
+    schedule.distcron_parents = as_parents(
+        [*edit.kept, *edit.added], hidden_parents(edit.kept, visible)
+    )
 
 
 def _describe(

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any, ClassVar
 
 from django.contrib import admin, messages
+from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.utils.html import format_html
@@ -27,6 +28,7 @@ from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
+from distcron_app.queries.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.related_rows import (
     deleted_with,
     deleted_with_each,
@@ -111,7 +113,7 @@ class AdminAction:
     def description(self, schedule_ids: Sequence[int]) -> str:
         return str(self.action.description)
 
-    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
         """Return further context for the confirmation page."""
         return {}
 
@@ -141,7 +143,7 @@ class RunNow(AdminAction):
     name = verb = "run"
     icon = "M9 1.5L3.5 9H7.5L7 14.5 12.5 7H8.5z"
 
-    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
         return {"tested_id": schedule_ids[0] if len(schedule_ids) == 1 else None}
 
     def perform(self, submission: Submission) -> None:
@@ -170,7 +172,7 @@ class Resume(AdminAction):
         held = describe_held(count_held(schedule_ids))
         return " ".join(filter(None, (super().description(schedule_ids), held, warning)))
 
-    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
         return {"pause_reasons": count_pause_reasons(schedule_ids)}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
@@ -291,8 +293,11 @@ class Delete(AdminAction):
             text = ngettext("%s run is recorded.", "%s runs are recorded.", count)
         return f"{text % group_digits(min(count, _MAX_COUNTED_RUNS))} {self.action.description}"
 
-    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
-        return {"related": describe_rows(deleted_with(schedule_ids))}
+    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
+        return {
+            "related": describe_rows(deleted_with(schedule_ids)),
+            "followers_warning": followers_warning(follower_keys(schedule_ids, visible)),
+        }
 
     def refusals(
         self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]

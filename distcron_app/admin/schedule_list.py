@@ -38,7 +38,13 @@ from distcron_app.queries.reasons import translate_reason
 if TYPE_CHECKING:
     from distcron_app import operations, transfer
     from distcron_app.admin import actions, schedule_actions
-    from distcron_app.queries import command_search, parents, schedule_search, statistics
+    from distcron_app.queries import (
+        command_search,
+        lost_parents,
+        parents,
+        schedule_search,
+        statistics,
+    )
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.views.charting import sparklines
@@ -49,6 +55,7 @@ else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.command_search")
     operations = deferred("distcron_app.operations")
+    lost_parents = deferred("distcron_app.queries.lost_parents")
     parents = deferred("distcron_app.queries.parents")
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
@@ -74,6 +81,7 @@ class _ScheduleListRow:
     last: Run | None
     failures: int
     is_failing: bool
+    has_lost_parent: bool
     actions: Sequence[schedule_actions.AdminAction]
     may_view_runs: bool
     dashboard_url: str
@@ -125,6 +133,7 @@ class ScheduleChangeList(StableSortChangeList):
         last = run_queries.runs_by_id(map(run_queries.last_outcome_id, runs.values()))
         last_of = {run.schedule_id: run for run in last.values()}
         parents.load_parents(schedules, self.root_queryset)
+        lost = lost_parents.lost_parents_of(schedules)
         with_buttons = [] if self.is_popup else schedules
         offered = actions.offered_actions(self.model_admin, request, with_buttons)
         for schedule in schedules:
@@ -133,6 +142,7 @@ class ScheduleChangeList(StableSortChangeList):
                 last=last_of.get(schedule.pk),
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
+                has_lost_parent=schedule.pk in lost,
                 actions=offered.get(schedule.pk, ()),
                 dashboard_url=""
                 if self.is_popup
@@ -273,6 +283,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         """Render the next run, or the state that prevents one."""
         if not schedule.runs_here:
             return _with_note(_elsewhere(), schedule.environment_note())
+        if (row := getattr(schedule, "row", None)) and row.has_lost_parent:
+            return display.lost_parent()
         at = schedule_queries.next_effective_run(schedule)
         time = display.instant(at, display.display_zone(schedule), has_zone=False)
         if schedule.state == Schedule.State.ACTIVE:

@@ -21,9 +21,12 @@ from django.views.decorators.http import require_GET, require_POST
 
 from distcron_app.admin import display
 from distcron_app.admin.chains import (
+    LinkFormSet,
     LinkInline,
     check_incoming,
     incoming_links,
+    inline_rights,
+    link_request,
     renamed_parent_warning,
     started_by_text,
 )
@@ -42,15 +45,16 @@ if TYPE_CHECKING:
 
     from distcron_app import forms, operations
     from distcron_app.admin import actions, fieldsets, preview, retry_preview
+    from distcron_app.forms import chains as picker
     from distcron_app.forms.repeat import layout as layouts
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
     from distcron_app.operations import links, permissions, saving
-    from distcron_app.queries import parents, run_explanations, versions
+    from distcron_app.queries import lost_parents, parents, run_explanations, versions
     from distcron_app.queries import runs as run_queries
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
-    from distcron_app.transfer import code_links, deploy_problems
+    from distcron_app.transfer import deploy_problems
     from distcron_app.views.actions import results
     from distcron_app.views.actions import schedules as selection
 else:
@@ -72,7 +76,8 @@ else:
     versions = deferred("distcron_app.queries.versions")
     run_queries = deferred("distcron_app.queries.runs")
     schedule_queries = deferred("distcron_app.queries.schedules")
-    code_links = deferred("distcron_app.transfer.code_links")
+    picker = deferred("distcron_app.forms.chains")
+    lost_parents = deferred("distcron_app.queries.lost_parents")
     deploy_problems = deferred("distcron_app.transfer.deploy_problems")
     results = deferred("distcron_app.views.actions.results")
     selection = deferred("distcron_app.views.actions.schedules")
@@ -149,12 +154,17 @@ class ScheduleAdmin(ScheduleListAdmin):
         return {name: sources for name, sources in found.items() if {name, *sources} <= inputs}
 
     def get_inline_instances(self, request: HttpRequest, obj: Schedule | None = None) -> list[Any]:
-        # If the formset is omitted, the stored links are kept, as for fields.
-        if request.method == "POST" and "links-TOTAL_FORMS" not in request.POST:
-            return []
         if obj is not None and not self._may_edit(request, obj) and not obj.links.exists():
             return []
         return list(super().get_inline_instances(request, obj))
+
+    def get_formsets_with_inlines(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
+        # If the formsets are omitted, the stored rows are kept, as for fields.
+        posted = [name for name in request.POST if name.endswith("-TOTAL_FORMS")]
+        for formset, inline in super().get_formsets_with_inlines(request, obj):
+            prefix = formset.get_default_prefix()
+            if request.method != "POST" or any(name.startswith(prefix) for name in posted):
+                yield formset, inline
 
     def get_form(
         self,
@@ -182,6 +192,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.is_preview = _is_preview(request)
         # The fields are those of the fieldsets, unless the caller asks for all.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
+        if picker.RUNS_AFTER in names and not any(inline_rights(self, request, obj)):
+            form._meta.exclude = [*(form._meta.exclude or ()), picker.RUNS_AFTER]
         form.page_layout = layouts.Layout(frozenset(names).difference(form._meta.exclude or ()))
         if "calendar" in form.base_fields:
             # Only two of the four related-object buttons fit.
@@ -207,7 +219,8 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, schedule: Schedule) -> SafeString:
-        return display.state(schedule)
+        is_lost = lost_parents.lost_parents_of([schedule] if schedule.pk else [])
+        return display.lost_parent() if is_lost else display.state(schedule)
 
     @admin.display(description=gettext_lazy("schedule"))
     def rule_shown(self, schedule: Schedule) -> SafeString:
@@ -370,6 +383,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             obj.state_by, obj.state_at = author.name, database_now()
         jobs = [obj.job, form.before["job"]] if change else [obj.job]
         permissions.require(author.user, permissions.job_permissions(jobs))
+        if not change or form.before["key"] != obj.key:
+            permissions.require(author.user, permissions.key_permissions().get(obj.key, ()))
         write = saving.prepare_write(
             obj,
             form.before if change else None,
@@ -397,21 +412,36 @@ class ScheduleAdmin(ScheduleListAdmin):
         for warning in filter(None, [*warnings, versions.old_node_warning(obj)]):
             self.message_user(request, warning, messages.WARNING)
 
+    def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:
+        if isinstance(formset, LinkFormSet):
+            formset.save(commit=False)  # Lists the objects for Django's change message.
+            form.link_formset = formset
+        else:
+            super().save_formset(request, form, formset, change)
+
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        schedule: Schedule = form.instance
-        edit, author = getattr(form, "link_edit", None), _author(request)
+        schedule, author = form.instance, _author(request)
+        # A subclass may save links with its own inline or save_formset().
         before = operations.links_text(schedule)
         super().save_related(request, form, formsets, change)
         after = operations.links_text(schedule)
         if before != after:
             author.record("change", schedule, before={"links": before}, after={"links": after})
-        if edit is not None:
-            links.change_links(author, added=edit.added, removed=edit.removed)
         is_renamed = change and form.before["key"] != schedule.key
         if is_renamed and (warning := renamed_parent_warning(schedule)):
             self.message_user(request, warning, messages.WARNING)
-        if is_renamed or not change:
-            code_links.link_new_parents([schedule.key], author)
+        edit, formset = getattr(form, "link_edit", None), getattr(form, "link_formset", None)
+        wanted = link_request(schedule.key, edit, formset, is_new_key=is_renamed or not change)
+        plan = links.change_links(wanted, author)
+        # The form has checked the links, but not with those that after() adds for a new key.
+        if plan.refused:
+            text = _("The links were not saved, because they conflict with others. Check them.")
+            self.message_user(request, text, messages.ERROR)
+            return
+        for each in links.describe_changes(plan):
+            if each.is_last and not plan.schedules[each.link.follower].has_timetable:
+                text = _("“%s” has no parent left, and now runs only manually.")
+                self.message_user(request, text % each.link.follower, messages.WARNING)
 
     def response_add(
         self, request: HttpRequest, obj: Schedule, post_url_continue: str | None = None
@@ -496,8 +526,9 @@ class ScheduleAdmin(ScheduleListAdmin):
             context["distcron_problems"] = deploy_problems.problems_of(schedule)
         form = context["adminform"]
         layout, excluded = _layout_of(form.form), form.form._meta.exclude or ()
-        shown = fieldsets.displayable(form.fieldsets, excluded, form.readonly_fields)
-        shown = fieldsets.without_repeats(shown, {*form.form.fields, *DEFINED_FIELDS})
+        shown = fieldsets.displayable(form.fieldsets, excluded, form.readonly_fields, self)
+        once = {*form.form.fields, *DEFINED_FIELDS, picker.RUNS_AFTER}
+        shown = fieldsets.without_repeats(shown, once)
         form.fieldsets = fieldsets.expand_invalid(shown, form.form.errors)
         form.readonly_fields = [*form.readonly_fields, "arguments_shown"]
         context["distcron_has_advanced"] = fieldsets.has_advanced(form.fieldsets)

@@ -38,6 +38,7 @@ from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
+from distcron_app.operations.permissions import key_permissions
 
 if TYPE_CHECKING:
     from django.db import models
@@ -198,9 +199,13 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
     def clean_key(self) -> str:
         """Return the key, or generate one if it is blank or was copied by "Save as new"."""
         key: str = self.cleaned_data["key"]
-        if key and (self.source is None or key != self.source.key):
-            return key
-        return self._generate_key(key)
+        if not key or (self.source is not None and key == self.source.key):
+            key = self._generate_key(key)
+        message = _("You need the permission %s to use this key, because a job runs after it.")
+        for permission in key_permissions().get(key, ()) if key != self.instance.key else ():
+            if self.user is not None and not self.user.has_perm(permission):
+                raise forms.ValidationError(message % permission)
+        return key
 
     def _generate_key(self, key: str) -> str:
         choice = self.data.get("job", "")

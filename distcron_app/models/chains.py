@@ -57,6 +57,9 @@ class ChainLink(PrimaryModel):
         FAILED = "failed", _("fails or is lost")
         SKIPPED = "skipped", _("is skipped")
 
+    # True if ``operations.link_plans`` looks for cycles, together with the other changes.
+    is_planned = False
+
     schedule = models.ForeignKey(
         Schedule,
         on_delete=models.CASCADE,
@@ -114,7 +117,7 @@ class ChainLink(PrimaryModel):
 
     def check_cycle(self) -> None:
         """Raise ChainCycle if saving this link would form a cycle."""
-        if self.schedule_id is None or self.follower_id is None:
+        if self.is_planned or self.schedule_id is None or self.follower_id is None:
             return
         others = ChainLink.objects.exclude(pk=self.pk).order_by()
         path = find_path(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Collection
 from datetime import datetime
 from typing import Any
 
@@ -32,13 +33,14 @@ class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
         return self.filter(runs_here(environment))
 
     def record(self, schedules: models.QuerySet[Any]) -> None:
-        """Remember schedules that this transaction is about to delete."""
+        """Remember schedules that this transaction is about to delete, also in their followers."""
         if self.db == db_alias():
             reserve_write(DeletedSchedule)
         now = database_now(self.db)
         stored = models.QuerySet[Any](schedules.model, using=self.db).order_by()
         for ids in batches(sorted(set(schedules.order_by().values_list("pk", flat=True)))):
             rows = stored.filter(pk__in=inline_ids(ids))
+            _mark_followers(stored, ids)
             silences = defaultdict[int, dict[str, str]](dict)
             for pk, fingerprint, until in rows.filter(silences__isnull=False).values_list(
                 "pk", "silences__fingerprint", "silences__until"
@@ -90,3 +92,11 @@ class DeletedSchedule(PrimaryModel):
         """Return whether a silence of the schedule covers a failure."""
         until = self.silences.get(fingerprint)
         return until is not None and at < datetime.fromisoformat(until)
+
+
+def _mark_followers(stored: models.QuerySet[Any], parent_ids: Collection[int]) -> None:
+    """Also mark those with another parent, which a concurrent transaction may be deleting."""
+    followers = stored.filter(kind="manual", followed__schedule__in=inline_ids(parent_ids))
+    keys = dict(followers.order_by("pk").values_list("pk", "followed__schedule__key"))
+    marked = [stored.model(pk=pk, lost_parent=key) for pk, key in keys.items()]
+    stored.bulk_update(marked, ["lost_parent"], batch_size=500)

@@ -114,8 +114,9 @@ class Schedule(Policies):
     REPEATING_DELIVERIES = (Delivery.AT_LEAST_ONCE, Delivery.TRANSACTIONAL)
     # The stored row, if the caller of clean() has read it already.
     known_row: Schedule | None = None
-    # The schedules that start this one, if ``queries.parents`` has loaded them.
-    parents: Sequence[chain_text.Parent] | None = None
+    # The schedules that start this one, if ``queries.parents`` has loaded them. The prefix keeps
+    # it apart from a project's annotations.
+    distcron_parents: Sequence[chain_text.Parent] | None = None
 
     id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
     key = models.SlugField(
@@ -273,6 +274,10 @@ class Schedule(Policies):
     overridden = models.JSONField(_("values in code"), null=True, blank=True, editable=False)
     # The crontab line or foreign row that this was imported from, so that it is found again.
     imported_from = models.JSONField(_("imported from"), null=True, blank=True, editable=False)
+    # The key of a parent whose link is missing, although no user has asked to remove it.
+    lost_parent = models.CharField(
+        max_length=100, blank=True, default="", db_default="", editable=False
+    )
 
     state = models.CharField(_("state"), max_length=10, choices=State.pairs, default=State.ACTIVE)
     state_reason = models.CharField(_("reason"), max_length=500, blank=True)
@@ -535,14 +540,14 @@ class Schedule(Policies):
         return is_paused and self.left_code_at is not None and self.state_at == self.left_code_at
 
     def in_words(self) -> str:
-        """Describe the times and their end, and the ``parents`` if they are loaded. No query.
+        """Describe the times and their end, and the parents if they are loaded. No query.
 
         Invalid times are returned as they are stored.
         """
-        if self.parents is None:
+        if self.distcron_parents is None:
             return self._times_in_words()
         times = self._times_in_words() if self.has_timetable else ""
-        return chain_text.with_parents(times, self.parents)
+        return chain_text.with_parents(times, self.distcron_parents)
 
     def _times_in_words(self) -> str:
         try:

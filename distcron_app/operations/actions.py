@@ -208,11 +208,13 @@ def _delete_permissions(schedules: Iterable[Schedule], _options: Options) -> lis
 
 
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
-    """Require access to the audit log, and to the schedule's job before and after."""
+    """Require access to the audit log, to the job before and after, and to a restored key."""
     entry = options.get("entry")
     restored_job = entry and (entry.before or {}).get("job")
     jobs = [job for schedule in schedules for job in (schedule.job, restored_job) if job]
-    return [audit.VIEW_PERMISSION, *permissions.job_permissions(jobs)]
+    restored_key = (entry.before or {}).get("key", "") if entry else ""
+    of_key = permissions.key_permissions().get(restored_key, ()) if restored_key else ()
+    return [audit.VIEW_PERMISSION, *permissions.job_permissions(jobs), *of_key]
 
 
 # Schedules

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ from distcron_app.models.relations import ignoring_receivers, protected_ids, rel
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
+from distcron_app.operations.permissions import key_permissions
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.related_rows import protections
 from distcron_app.queries.schedules import read_chains
@@ -28,6 +30,8 @@ from distcron_app.timetable import check_timezone
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
+
+logger = logging.getLogger("distcron.operations")
 
 _KEY_LENGTH, _NAME_LENGTH = 100, 200
 
@@ -148,6 +152,7 @@ def delete_schedules(
     require_reason(reason)
     author = Actor(actor, user, via, reason)
     refusals: dict[int, str] = {}
+    followers: dict[str, list[str]] = {}
 
     def delete(rows: Locked) -> list[Schedule]:
         deletable = [row for row in rows if not row.is_in_code]
@@ -159,6 +164,7 @@ def delete_schedules(
         drafts = {}
         for row in chosen:
             before = audit.snapshot(row) | {"links": outgoing_text(row.pk, chains)}
+            followers[row.key] = [link.follower.key for link in chains.starts.get(row.pk, ())]
             drafts[row.pk] = author.draft("delete", row, before=before, idempotency_key=rows[row])
         free = [row for row in chosen if row.pk not in refusals]
         referenced = [row for row in chosen if row.pk in refusals]
@@ -167,8 +173,13 @@ def delete_schedules(
         return [*free, *(row for row in referenced if _try_deleting(row, drafts[row.pk]))]
 
     result = change_in_batches(schedules, "delete", delete, idempotency_key)
+    deleted = {row.key for row in result.changed}
+    left = sorted({key for parent in deleted for key in followers.get(parent, ())} - deleted)
+    if left and via != "cli":  # which prints them
+        logger.warning("parent_deleted followers=%s", ",".join(left))
     return StateChange(
         changed=result.changed,
+        followers=tuple(left),
         unchanged=tuple(row for row in result.unchanged if row.pk not in refusals),
         protected=tuple((row, refusals[row.pk]) for row in result.unchanged if row.pk in refusals),
     )
@@ -215,6 +226,7 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
     taken = set(
         Schedule.objects.filter(key__startswith=f"{stem}-copy").values_list("key", flat=True)
     )
+    taken.update(key_permissions())  # A copy must not become the parent of a restricted job.
     key, number = f"{stem}-copy", 1
     while key in taken:
         number += 1

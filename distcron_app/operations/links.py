@@ -1,41 +1,81 @@
-"""Add and remove single chain links."""
+"""Change chain links. The admin, the importers, both APIs and the sync all call this."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Literal, NamedTuple
 
-from distcron_app.database.bulk import batches
+from django.utils.translation import gettext as _
+
+from distcron_app.database import instances
+from distcron_app.database.bulk import batches, update_rows
+from distcron_app.database.rowlocks import reserve_write
+from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
-from distcron_app.models import ChainLink
+from distcron_app.models import ChainGraph, ChainLink, Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.queries.schedules import Chains, read_chains
+from distcron_app.operations.link_plans import Link, LinkPlan, LinkRequest, plan_links
+from distcron_app.queries.schedules import Chains
+
+
+class LinkChange(NamedTuple):
+    """One line of a report. ``is_last`` marks a removal that leaves the follower no parent."""
+
+    link: Link
+    outcome: Literal["added", "removed", "kept", "skipped"]
+    is_last: bool = False
+
+    def __str__(self) -> str:
+        messages = {
+            "added": _("Adds the link %s."),
+            "removed": _("Removes the link %s."),
+            "kept": _("Keeps the link %s, although it is not listed."),
+            "skipped": _("Skips the link %s, because its parent does not exist."),
+        }
+        text = messages[self.outcome] % str(self.link)
+        last = _("That leaves %s without a parent.") % self.link.follower
+        return f"{text} {last}" if self.is_last else text
+
+    def as_json(self) -> dict[str, str]:
+        return {**self.link._asdict(), "outcome": self.outcome}
 
 
 def change_links(
-    author: Actor, *, added: Sequence[ChainLink] = (), removed: Sequence[ChainLink] = ()
-) -> None:
-    """Write the links, and audit the change on the schedules at both of their ends.
+    request: LinkRequest, author: Actor, *, trusted: bool = False, dry_run: bool = False
+) -> LinkPlan:
+    """Plan the final graph, and write and audit exactly that, unless a link is refused.
 
-    The caller holds ``ChainGraph.lock()``, and has checked the permissions and ruled out cycles.
+    Unless ``trusted``, a change needs the permissions of the jobs at both ends of the link.
+    The graph is locked only if there is something to write.
     """
-    parents = {link.schedule_id: link.schedule for link in (*added, *removed)}
-    followers = {link.follower.pk: link.follower for link in (*added, *removed)}
-    if not parents:
-        return
-    before = read_chains(list(parents))
-    for ids in batches(link.pk for link in removed):
-        ChainLink.objects.filter(pk__in=ids).delete()
-    for links in batches(added):
-        ChainLink.objects.bulk_create(links)
-    after = read_chains(list(parents))
-    drafts = []
-    for pk, parent in parents.items():
-        old, new = {"links": outgoing_text(pk, before)}, {"links": outgoing_text(pk, after)}
-        drafts.append(author.draft("change", parent, before=old, after=new))
-    for pk, follower in followers.items():
-        old, new = _incoming_text(pk, removed), _incoming_text(pk, added)
-        drafts.append(author.draft("change", follower, before=old, after=new))
-    audit.record_all(drafts)
+    user = None if trusted else author.user
+    plan = plan_links(request, user)
+    if dry_run or not plan.needs_write:
+        return plan
+    with atomic():
+        reserve_write(ChainGraph)
+        ChainGraph.lock()
+        plan = plan_links(request, user)
+        if plan.needs_write:
+            _write(plan, request.edits)
+            for drafts in batches(_drafts(plan, author)):
+                audit.record_all(drafts)
+    return plan
+
+
+def link_new_parents(keys: Iterable[str], author: Actor) -> None:
+    """Link each ``after()`` that waits for one of these keys; see ``key_permissions()``."""
+    change_links(LinkRequest(new_keys=set(keys)), author, trusted=True)
+
+
+def describe_changes(plan: LinkPlan) -> list[LinkChange]:
+    """Return the removed links, and then the added ones."""
+    linked = {link.follower for link in plan.final}
+    return [
+        *(LinkChange(link, "removed", link.follower not in linked) for link in plan.removed),
+        *(LinkChange(link, "added") for link in plan.added),
+    ]
 
 
 def outgoing_text(schedule_id: int, chains: Chains) -> list[str]:
@@ -43,6 +83,47 @@ def outgoing_text(schedule_id: int, chains: Chains) -> list[str]:
     return [f"{link.event} → {link.follower.key}" for link in chains.starts.get(schedule_id, ())]
 
 
-def _incoming_text(schedule_id: int, links: Sequence[ChainLink]) -> dict[str, list[str]]:
-    own = [link for link in links if link.follower_id == schedule_id]
-    return {"after": [f"{link.schedule.key} {link.event}" for link in own]}
+def _write(plan: LinkPlan, edits: Mapping[Link, Link]) -> None:
+    rows = plan.schedules
+    # The schedules before their links, which is the order in which a claim locks them.
+    lost = {rows[key].pk: [parent] for key, parent in plan.lost_parents.items()}
+    update_rows(Schedule, ["lost_parent"], lost)
+    removed, added = {link: plan.stored[link] for link in plan.removed}, []
+    for link in plan.added:
+        row = ChainLink(schedule=rows[link.parent], event=link.event, follower=rows[link.follower])
+        row.made_by_code, row.is_planned = link in plan.from_code, True
+        if edits.get(link) in removed:
+            row.pk = removed.pop(edits[link])
+            row.save()
+        else:
+            added.append(row)
+    for ids in batches(removed.values()):
+        ChainLink.objects.filter(pk__in=ids).delete()
+    for batch in batches(added):
+        instances.append(batch)
+
+
+def _drafts(plan: LinkPlan, author: Actor) -> Iterator[audit.Draft]:
+    """Audit a parent with all of its links, and a follower with those that change."""
+    old, new = _outgoing(plan.stored), _outgoing(plan.final)
+    for key in sorted({link.parent for link in plan.changed}):
+        before, after = {"links": old[key]}, {"links": new[key]}
+        yield author.draft("change", plan.schedules[key], before=before, after=after)
+    old, new = _incoming(plan.removed), _incoming(plan.added)
+    for key in sorted({link.follower for link in plan.changed}):
+        before, after = {"after": old[key]}, {"after": new[key]}
+        yield author.draft("change", plan.schedules[key], before=before, after=after)
+
+
+def _outgoing(links: Iterable[Link]) -> dict[str, list[str]]:
+    texts = defaultdict(list)
+    for link in sorted(links):
+        texts[link.parent].append(f"{link.event} → {link.follower}")
+    return texts
+
+
+def _incoming(links: Iterable[Link]) -> dict[str, list[str]]:
+    texts = defaultdict(list)
+    for link in links:
+        texts[link.follower].append(f"{link.parent} {link.event}")
+    return texts

@@ -42,6 +42,8 @@ class StateChange:
     unchanged: tuple[Schedule, ...] = ()
     # For a deletion: those that the project's rows protect, each with a message.
     protected: tuple[tuple[Schedule, str], ...] = ()
+    # For a deletion: the keys of the schedules that have lost a parent.
+    followers: tuple[str, ...] = ()
 
 
 def pause(

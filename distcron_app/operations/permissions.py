@@ -12,6 +12,7 @@ from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.conversion import to_json
+from distcron_app.jobs.defined import all_definitions
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
 
@@ -68,6 +69,18 @@ def job_permission(job: str) -> str | None:
 def job_permissions(jobs: Iterable[str]) -> list[str]:
     """Return the permissions that these jobs require."""
     return sorted(set(filter(None, map(job_permission, set(jobs)))))
+
+
+def key_permissions() -> dict[str, list[str]]:
+    """Return the permissions needed to give a schedule a key that an ``after()`` names, by key.
+
+    That schedule would decide when the follower's job runs.
+    """
+    required: dict[str, list[str]] = {}
+    for _key, job, definition in all_definitions():
+        if definition.after and job.permission:
+            required.setdefault(definition.after.parent, []).append(job.permission)
+    return required
 
 
 def run_permissions(schedules: Iterable[Schedule], arguments: Any) -> list[str]:

@@ -16,6 +16,7 @@ from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
 from distcron_app.operations.actor import Actor, audit_key, idempotent
+from distcron_app.operations.links import link_new_parents
 from distcron_app.operations.saving import keep_arguments, prepare_write, save_with_audit
 
 if TYPE_CHECKING:
@@ -89,6 +90,7 @@ def revert_change(
         # Trusted, because its action checks the permissions.
         write = prepare_write(schedule, before, author, trusted=True, idempotency_key=key)
         save_with_audit([write])
+        link_new_parents({schedule.key} - {before["key"]}, author)
         return schedule
 
     return idempotent(key, lambda _after: schedule, edit, StaleVersion)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ValidationError
 
+from distcron_app.database.bulk import update_rows
 from distcron_app.database.exact_json import same_value
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
@@ -122,6 +123,10 @@ def save_with_audit(writes: Iterable[Write]) -> None:
     ]
     with atomic(savepoint=False):
         schedule_batches.store_rows(saves)
+        # A schedule that has been given times no longer needs the parent that it lost.
+        rows = [each.schedule for each in needed]
+        timed = {row.pk: [""] for row in rows if row.lost_parent and row.has_timetable}
+        update_rows(Schedule, ["lost_parent"], timed)
         audit.record_all([_draft(each) for each in needed])
 
 

@@ -68,6 +68,12 @@ RUN = record(
     duration_seconds=nullable(NUMBER),
     result=ANY,
 )
+LINK_CHANGE = record(
+    parent=STRING,
+    event=STRING,
+    follower=STRING,
+    outcome=enum("added", "removed", "kept", "skipped"),
+)
 _LINK = record(event=STRING, key=STRING)
 SCHEDULE_STATE = enum(*Schedule.State.values)
 SCHEDULE = record(
@@ -97,6 +103,7 @@ SCHEDULE = record(
     over_limit_at=nullable(DATETIME),
     starts=array(_LINK),
     started_by=array(_LINK),
+    lost_parent=nullable(STRING),
     median_seconds=nullable(NUMBER),
     failures_in_a_row=COUNT,
     last_outcome=nullable(

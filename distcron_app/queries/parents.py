@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 def load_parents(
     schedules: Collection[Schedule], visible: QuerySet[Schedule] | None = None
 ) -> None:
-    """Set ``parents`` on each schedule, in one query, or two if only some are ``visible``."""
+    """Load the parents of each schedule, in one query, or two if only some are ``visible``."""
     links = links_to([each.pk for each in schedules if each.pk is not None])
     hidden = hidden_parents(links, visible)
     by_follower = defaultdict(list)
     for link in links:
         by_follower[link.follower_id].append(link)
     for schedule in schedules:
-        schedule.parents = as_parents(by_follower[schedule.pk], hidden)
+        schedule.distcron_parents = as_parents(by_follower[schedule.pk], hidden)
 
 
 def links_to(schedule_ids: Collection[int]) -> list[ChainLink]:

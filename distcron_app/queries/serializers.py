@@ -33,6 +33,7 @@ from distcron_app.models import (
 from distcron_app.queries import run_explanations
 from distcron_app.queries.failures import FailureGroup
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
+from distcron_app.queries.lost_parents import LostParent, lost_parents_of
 from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.parents import as_parents
@@ -75,6 +76,7 @@ class ScheduleStatus:
     now: datetime
     starts: Sequence[ChainLink]
     started_by: Sequence[ChainLink]
+    lost_parent: LostParent | None
 
     @property
     def next_effective_run_at(self) -> datetime | None:
@@ -106,7 +108,7 @@ class ScheduleStatus:
 
 
 def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
-    """Return the status of each schedule, in the queryset's order. Seven queries."""
+    """Return the status of each schedule, in the queryset's order. Up to eight queries."""
     newest = Run.objects.of_schedule(OuterRef("pk")).filter(state__in=_OUTCOMES).newest()
     annotated: Any = schedules.with_failing().annotate(outcome_id=newest)
     rows = list(annotated.values_list("pk", "outcome_id", "is_failing"))
@@ -114,10 +116,10 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     failing = {pk for pk, _outcome_id, is_failing in rows if is_failing}
     outcomes = Run.objects.in_bulk([pk for pk in ids.values() if pk is not None])
     active, recent = _active_runs(ids), _newest_runs(list(ids))
-    chains = read_chains(list(ids))
+    chains, lost = read_chains(list(ids)), lost_parents_of(schedules)
     now = database_now()
     for schedule in schedules:
-        schedule.parents = as_parents(chains.started_by.get(schedule.pk, ()))
+        schedule.distcron_parents = as_parents(chains.started_by.get(schedule.pk, ()))
     return [
         ScheduleStatus(
             schedule=schedule,
@@ -128,6 +130,7 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
             now=now,
             starts=chains.starts.get(schedule.pk, ()),
             started_by=chains.started_by.get(schedule.pk, ()),
+            lost_parent=lost.get(schedule.pk),
         )
         for schedule in schedules
     ]
@@ -164,6 +167,7 @@ def serialize_schedule(status: ScheduleStatus) -> dict[str, Any]:
         "started_by": [
             {"event": link.event, "key": link.schedule.key} for link in status.started_by
         ],
+        "lost_parent": status.lost_parent and status.lost_parent.key,
         "median_seconds": status.median_seconds,
         "failures_in_a_row": status.failures_in_a_row,
         "last_outcome": run

@@ -22,6 +22,7 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.nodes import merge_queues
+from distcron_app.queries.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.queue_lines import leading_run_ids
@@ -47,6 +48,7 @@ class Cause(enum.IntEnum):
     """Why a schedule is stalled. If several causes apply, the first one is reported."""
 
     INVALID = enum.auto()
+    LOST_PARENT = enum.auto()
     UNSERVED_QUEUE = enum.auto()
     FOREIGN_LOCK = enum.auto()
     UNCLAIMED = enum.auto()
@@ -98,6 +100,7 @@ class Stall(NamedTuple):
     celery_queue: str = ""
     # The schedule's oldest run that a node is executing, if later runs cannot start.
     running_run_id: int | None = None
+    lost_parent: LostParent | None = None
 
     @property
     def problem(self) -> Incident.Problem:
@@ -108,6 +111,8 @@ class Stall(NamedTuple):
         """Return the cause as a sentence in the active language."""
         if self.cause == Cause.INVALID:
             return translate_reason(schedule.state_reason) or _("invalid")
+        if self.cause == Cause.LOST_PARENT:
+            return str(self.lost_parent)
         values = {"queue": schedule.queue, "job": schedule.job, "run": self.run_id}
         text = str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
         if self.waiting_run_id is not None:
@@ -162,11 +167,13 @@ def find_stalls(
     suspects[Cause.SKIPPED] = _skipping(
         list(suspects[Cause.SKIPPED]), config.blocked_after_skips, now - grace
     )
+    lost = lost_parents(suspects[Cause.LOST_PARENT])
+    suspects[Cause.LOST_PARENT] = dict.fromkeys(lost, 0)
     stalls: dict[int, Stall] = {}
     for cause in Cause:
         if not (members.maintenance and cause in _EXPECTED_IN_MAINTENANCE):
             for pk, run_id in suspects[cause].items():
-                stalls.setdefault(pk, Stall(pk, cause, run_id or None))
+                stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
     _add_node_alerts(stalls, members)
     _add_running_runs(stalls)
     _add_celery_queues(stalls)
@@ -296,6 +303,7 @@ def _candidates(
         )
     )
     parts = [
+        _rows(Cause.LOST_PARENT, without_parent(here)),
         _rows(Cause.FOREIGN_LOCK, strict),
         _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
         _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),

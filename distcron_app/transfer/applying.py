@@ -28,15 +28,15 @@ from distcron_app.models.replanning import may_have_expired
 
 if TYPE_CHECKING:
     from distcron_app.models.schedule_batches import in_transaction
-    from distcron_app.operations import actions
+    from distcron_app.operations import actions, links
     from distcron_app.operations.actor import Actor
     from distcron_app.queries import related_rows
-    from distcron_app.transfer import code_links, importer, upserts, values
+    from distcron_app.transfer import importer, upserts, values
     from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
 else:
     actions = deferred("distcron_app.operations.actions")
     related_rows = deferred("distcron_app.queries.related_rows")
-    code_links = deferred("distcron_app.transfer.code_links")
+    links = deferred("distcron_app.operations.links")
     importer = deferred("distcron_app.transfer.importer")
     in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")
     upserts = deferred("distcron_app.transfer.upserts")
@@ -173,7 +173,7 @@ class _Call:
             plan, others = self.plan(_edited(unchanged), {}), []
             unchanged |= plan.unchanged
         created = {key for key, outcome in outcomes.items() if outcome == "created"}
-        code_links.link_new_parents(created, self.author)
+        links.link_new_parents(created, self.author)
         return outcomes, self._remove(has_written=bool({*outcomes.values()} - {"unchanged"}))
 
     def _results(

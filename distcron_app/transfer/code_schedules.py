@@ -23,7 +23,8 @@ from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
-from distcron_app.jobs.definitions import default_key, default_name
+from distcron_app.jobs.defined import all_definitions, defined_parents
+from distcron_app.jobs.definitions import default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
 from distcron_app.operations.saving import validate_schedule
 from distcron_app.timetable import build
@@ -59,7 +60,7 @@ def code_schedules(
 
     ``calendars`` maps names to calendars; None skips their validation. ``only`` selects a key.
     """
-    found = [each for each in _definitions() if only in (None, each[0])]
+    found = [each for each in all_definitions() if only in (None, each[0])]
     uses = Counter(key for key, _job, _definition in found)
     schedules = [
         _build(key, job, definition, calendars) for key, job, definition in found if uses[key] == 1
@@ -69,20 +70,6 @@ def code_schedules(
         problem = (_KEY, _duplicate_key_message(key, [job.source for job in jobs]))
         schedules.append(CodeSchedule(key=key, job=jobs[-1], row=None, problems=(problem,)))
     return sorted(schedules, key=lambda each: each.key)
-
-
-def defined_keys() -> set[str]:
-    """Return the keys of all schedules defined in code, including invalid ones."""
-    return {key for key, _job, _definition in _definitions()}
-
-
-def defined_parents() -> dict[str, After]:
-    """Return what each ``after()`` with a valid outcome names, by the key of its schedule."""
-    return {
-        key: definition.after
-        for key, _job, definition in _definitions()
-        if definition.after and definition.after.outcome in ChainLink.Event.values
-    }
 
 
 def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
@@ -99,14 +86,6 @@ def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) ->
         )
         for schedule in code_schedules(calendars=None)
         for field, problem in schedule.problems
-    ]
-
-
-def _definitions() -> list[tuple[str, registry.Job, Definition]]:
-    return [
-        (str(definition.columns.get("key") or default_key(job.name)), job, definition)
-        for job in registry.all_jobs()
-        for definition in job.schedules
     ]
 
 

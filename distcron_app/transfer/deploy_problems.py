@@ -15,10 +15,12 @@ from django.utils.translation import gettext as _
 
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
+from distcron_app.jobs.defined import defined_keys
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
+from distcron_app.operations.link_plans import LinkRequest, plan_links
 from distcron_app.transfer.code_comparison import compare, is_applied, sync_errors
-from distcron_app.transfer.code_links import plan_links
-from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules, defined_keys
+from distcron_app.transfer.code_links import after_problems
+from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
 
 _MAX_KEYS = 3  # named for each unknown job
 
@@ -103,12 +105,13 @@ def _link_differences(
     """Yield the problems of ``after()`` for the schedules that have been synced."""
     synced = [each for each in definitions if each.key in stored and stored[each.key].is_in_code]
     valid = [each for each in synced if is_applied(compare(each, stored[each.key])[0])]
-    links = plan_links({each.key: each.after for each in valid}, defined_keys())
-    relinked = links.changed_keys
+    wanted = {each.key: each.after for each in valid}
+    plan = plan_links(LinkRequest(in_code=wanted, new_keys=defined_keys()))
+    relinked, problems = {link.follower for link in plan.changed}, after_problems(plan)
     for each in valid:
-        if each.key in links.problems:
+        if each.key in problems:
             text = _("The chain in %(place)s is not linked: %(problem)s")
-            yield _cannot_sync(each, text, links.problems[each.key], is_fatal=False)
+            yield _cannot_sync(each, text, problems[each.key], is_fatal=False)
         elif each.key in relinked:
             yield _differs(each.key, ["after"])
 

@@ -40,6 +40,7 @@ from distcron_app.models import (
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.operations.actor import Actor
+from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import (
     Write,
     keep_arguments,
@@ -50,12 +51,11 @@ from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.checked import Checked
 from distcron_app.transfer.link_updates import update_links
-from distcron_app.transfer.links import (
-    Links,
-)
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
 
 Outcome = Literal["created", "changed", "unchanged", "refused"]
+# Pairs of an event and the key of another schedule.
+Links = Collection[tuple[str, str]]
 # The importable fields, other than the key.
 COLUMNS = {
     name: cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
@@ -95,7 +95,8 @@ class ImportEntry:
     imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
     ``is_exported`` marks an entry of an export, whose key need not be a slug. ``checked``
     holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip. With
-    ``if_missing``, a stored schedule stays as it is, and gains only the links to new schedules.
+    ``if_missing``, a stored schedule stays as it is, and gains only its links with new schedules.
+    ``omits_starts`` marks a ``starts`` that is empty only because the source does not have it.
     """
 
     key: str
@@ -115,6 +116,7 @@ class ImportEntry:
     is_unneeded: bool = False
     if_missing: bool = False
     after: Links = ()
+    omits_starts: bool = dataclasses.field(default=False, compare=False)
 
 
 @compat.old_members
@@ -123,7 +125,8 @@ class ImportResult:
     """The outcome for one entry, with the schedule ``before`` and ``after`` the import.
 
     ``changed`` lists the changed fields. ``words`` describes the timing in the active language.
-    ``errors`` holds those ``problems`` that concern one field.
+    ``errors`` holds those ``problems`` that concern one field. ``links`` reports on the chain
+    links that the entry changes, or does not get as it lists them.
     """
 
     wanted: ImportEntry
@@ -134,6 +137,7 @@ class ImportResult:
     words: str = ""
     before: Schedule | None = None
     after: Schedule | None = None
+    links: tuple[LinkChange, ...] = ()
 
     @property
     def is_accepted(self) -> bool:
@@ -198,6 +202,19 @@ def import_schedules(
     OVERRIDABLE_FIELDS may change. A dry run assumes that ``coming_calendars`` exist. Permissions
     are not checked. Raise StaleVersion if a schedule was edited concurrently.
     """
+    results = import_rows(wanted, author, coming_calendars, should_continue, dry_run=dry_run)
+    return update_links(results, author, dry_run=dry_run)
+
+
+def import_rows(
+    wanted: Sequence[ImportEntry],
+    author: Actor,
+    coming_calendars: Collection[str] = (),
+    should_continue: Callable[[int], bool] = lambda count: True,
+    *,
+    dry_run: bool,
+) -> list[ImportResult]:
+    """Do as ``import_schedules()``, but leave the links alone."""
     results: list[ImportResult] = []
     seen: set[str] = set()
     batch: list[ImportEntry] = []
@@ -219,7 +236,7 @@ def import_schedules(
         if not should_continue(count):
             break
     flush()
-    return update_links(results, author, dry_run=dry_run)
+    return results
 
 
 def _check_version(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
@@ -286,7 +303,7 @@ def _record_sources(results: Sequence[ImportResult]) -> None:
 
 
 def _kept(entry: ImportEntry, stored: Schedule, words: str) -> ImportResult:
-    entry = dataclasses.replace(entry, imported_from=None, notes=(), after=())
+    entry = dataclasses.replace(entry, imported_from=None, notes=())
     return ImportResult(wanted=entry, outcome="unchanged", words=words, before=stored, after=stored)
 
 

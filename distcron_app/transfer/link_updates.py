@@ -1,120 +1,139 @@
-"""Apply the chain links of imported entries, once their schedules exist."""
+"""Turn the ``starts`` and ``after`` of all imported entries into one change of the links."""
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from distcron_app.database.bulk import batches
-from distcron_app.db import atomic
-from distcron_app.lifecycle import audit
-from distcron_app.models import (
-    ChainGraph,
-)
 from distcron_app.operations.actor import Actor
-from distcron_app.operations.links import change_links
-from distcron_app.transfer.by_key import read_by_key
-from distcron_app.transfer.code_links import link_new_parents, required_links
-from distcron_app.transfer.links import (
-    Link,
-    Links,
-    link_problems,
-    plan_additions,
-    replace_links,
-    stored_links,
-    unsaved_links,
-)
+from distcron_app.operations.link_plans import Link, LinkPlan, LinkRequest
+from distcron_app.operations.links import LinkChange, change_links, describe_changes
+from distcron_app.operations.permissions import require
 
 if TYPE_CHECKING:
     from distcron_app.transfer.importer import ImportResult
 
+_MAX_PROBLEMS = 50  # for each entry
+# The index of an entry, and its field: "starts", "after", or "" if no field of it changes.
+_Place = tuple[int, str]
+
 
 def update_links(
-    results: list[ImportResult], author: Actor, *, dry_run: bool
+    results: Sequence[ImportResult], author: Actor, *, dry_run: bool, trusted: bool = True
 ) -> list[ImportResult]:
-    """Update the chain links of all entries together, once their schedules exist."""
-    if not dry_run:
-        # First, so that a link that is both in code and in the input belongs to the code.
-        link_new_parents({each.wanted.key for each in results if each.outcome == "created"}, author)
-    incoming = [
-        Link(parent, event, each.wanted.key)
-        for each in results
-        if each.is_accepted
-        for event, parent in each.wanted.after
-    ]
-    results = _replace_outgoing(results, incoming, author, dry_run=dry_run)
-    return _add_incoming(results, incoming, author, dry_run=dry_run) if incoming else results
+    """Change the links, and add the changes to the results. Pass the unchanged entries too.
+
+    An entry with a refused link gets a problem, and changes no link. Unless ``trusted``, raise
+    MissingPermission.
+    """
+    problems: dict[int, list[str]] = {}
+    while True:
+        listing = _Listing(results, refused=problems)
+        plan = change_links(listing.request(), author, trusted=trusted, dry_run=dry_run)
+        if not plan.refused:
+            break
+        for link, refusal in plan.refused.items():
+            require(author.user, refusal.names if refusal.reason == "permission" else ())
+            for index, field in listing.wanted[link]:
+                problems.setdefault(index, []).append(f"{field}: {refusal}")
+    changes = defaultdict(list)
+    for (index, field), change in listing.report(plan):
+        changes[index].append((field, change))
+    updated = list(results)
+    for index in {*changes, *problems}:
+        updated[index] = _with_links(results[index], changes[index], problems.get(index, ()))
+    return updated
 
 
-def _add_incoming(
-    results: list[ImportResult], links: Sequence[Link], author: Actor, *, dry_run: bool
-) -> list[ImportResult]:
-    coming = [each.wanted.key for each in results if each.is_accepted]
-    with contextlib.nullcontext() if dry_run else atomic():
-        if not dry_run:
-            ChainGraph.lock()
-        plan = plan_additions(links, coming)
-        if not dry_run:
-            change_links(author, added=unsaved_links(plan.added))
-    problems: dict[str, list[str]] = {link.follower: [] for link in plan.added}
-    for link, problem in plan.refusals():
-        problems.setdefault(link.follower, []).append(problem)
-    return [
-        _with_new_links(each, "after", problems[each.wanted.key])
-        if each.is_accepted and each.wanted.key in problems
-        else each
-        for each in results
-    ]
+class _Listing:
+    """The links that the entries list, and those that they remove by not listing them."""
+
+    def __init__(self, results: Sequence[ImportResult], refused: Collection[int]) -> None:
+        self._entries = [each.wanted for each in results]
+        # The stored key of each entry, which on MySQL may differ in case.
+        self._keys = {each.wanted.key: (each.before or each.wanted).key for each in results}
+        self._listed = set(self._keys.values())
+        self._created = {e.wanted.key: i for i, e in enumerate(results) if e.outcome == "created"}
+        self.wanted: dict[Link, list[_Place]] = defaultdict(list)
+        self._optional: set[Link] = set()
+        # By key, the entries that give all of a schedule's followers, or all of its fields.
+        self._replacing: dict[str, int] = {}
+        self._complete: dict[str, int] = {}
+        # The ``after`` of each skipped entry, by key.
+        self._skipped: dict[str, Collection[tuple[str, str]]] = {}
+        for index, each in enumerate(results):
+            if each.is_accepted and index not in refused:
+                self._read(index)
+            else:
+                self._skipped[self._keys[each.wanted.key]] = each.wanted.after
+
+    def request(self) -> LinkRequest:
+        return LinkRequest(
+            wanted=self.wanted,
+            optional=self._optional,
+            removes=self._removes if self._replacing else None,
+            is_implicit=lambda link: self._omits_starts(link) and link.follower not in self._listed,
+            new_keys=self._created,
+        )
+
+    def report(self, plan: LinkPlan) -> Iterator[tuple[_Place, LinkChange]]:
+        """Yield each change, and each link that stays against the input, with its entry."""
+        for change in describe_changes(plan):
+            link = change.link
+            if change.outcome == "removed":
+                yield (self._replacing[link.parent], "starts"), change
+            elif link in self.wanted:
+                yield self.wanted[link][0], change
+            else:
+                yield (self._created[link.parent], ""), change
+        for link in sorted(self._optional.intersection(plan.left_out)):
+            yield (self.wanted[link][0][0], ""), LinkChange(link, "skipped")
+        for link in sorted(plan.final.intersection(plan.stored).difference(self.wanted)):
+            index = self._replacing.get(link.parent, self._complete.get(link.follower))
+            if index is not None:
+                yield (index, ""), LinkChange(link, "kept")
+
+    def _read(self, index: int) -> None:
+        entry = self._entries[index]
+        key = self._keys[entry.key]
+        is_kept = entry.if_missing and key not in self._created
+        for event, name in entry.starts or ():
+            if not is_kept or name in self._created:
+                self.wanted[Link(key, event, self._keys.get(name, name))].append((index, "starts"))
+        for event, name in entry.after:
+            if not is_kept or name in self._created:
+                link = Link(self._keys.get(name, name), event, key)
+                self.wanted[link].append((index, "after"))
+                # An export leaves out the parents in code, which another project may not have.
+                if entry.is_exported and name not in self._keys:
+                    self._optional.add(link)
+        if entry.starts is not None and not is_kept:
+            self._replacing[key] = index
+        if entry.is_replacement and entry.starts is not None and not is_kept:
+            self._complete[key] = index
+
+    def _removes(self, link: Link) -> bool:
+        if link.parent not in self._replacing:
+            return False
+        # A skipped entry may list the link, even if its ``after`` could not be read.
+        after = self._skipped.get(link.follower)
+        return after is None or not (self._omits_starts(link) or (link.event, link.parent) in after)
+
+    def _omits_starts(self, link: Link) -> bool:
+        return self._entries[self._replacing[link.parent]].omits_starts
 
 
-def _replace_outgoing(
-    results: list[ImportResult], kept: Sequence[Link], author: Actor, *, dry_run: bool
-) -> list[ImportResult]:
-    """Apply ``starts``. It removes neither the ``kept`` links nor those that code requires."""
-    entries = [each.wanted for each in results if each.is_accepted]
-    requested = {each.key: set(each.starts) for each in entries if each.starts is not None}
-    if not requested:
-        return results
-    with contextlib.nullcontext() if dry_run else atomic():
-        if not dry_run:
-            ChainGraph.lock()
-        stored = stored_links()
-        created = {each.wanted.key for each in results if each.outcome == "created"}
-        for entry in entries:
-            if entry.if_missing and entry.key in requested.keys() - created:
-                to_new = {(event, key) for event, key in requested[entry.key] if key in created}
-                requested[entry.key] = {*stored[entry.key], *to_new}
-        for parent, event, follower in (*kept, *required_links()):
-            if parent in requested and (event, follower) in stored[parent]:
-                requested[parent].add((event, follower))
-        changed = {key: links for key, links in requested.items() if links != stored[key]}
-        problems = link_problems(changed, stored, [each.key for each in entries]) if changed else {}
-        for keys in () if dry_run else batches(sorted(changed.keys() - problems.keys())):
-            rows = read_by_key(keys, lock=False)
-            replace_links({rows[key]: changed[key] for key in keys})
-            drafts = [
-                author.draft(
-                    "change", rows[key], before=_audited(stored[key]), after=_audited(changed[key])
-                )
-                for key in keys
-            ]
-            audit.record_all(drafts)
-    return [
-        _with_new_links(each, "starts", problems.get(each.wanted.key, ()))
-        if each.is_accepted and each.wanted.key in changed
-        else each
-        for each in results
-    ]
-
-
-def _with_new_links(entry: ImportResult, name: str, problems: Sequence[str]) -> ImportResult:
-    entry = dataclasses.replace(entry, problems=(*entry.problems, *problems))
-    if entry.outcome == "created":
-        return entry
-    return dataclasses.replace(entry, outcome="changed", changed=(*entry.changed, name))
-
-
-def _audited(links: Links) -> dict[str, list[str]]:
-    return {"links": [f"{event} → {key}" for event, key in sorted(links)]}
+def _with_links(
+    result: ImportResult, changes: Sequence[tuple[str, LinkChange]], problems: Sequence[str]
+) -> ImportResult:
+    result = dataclasses.replace(
+        result,
+        problems=(*result.problems, *list(dict.fromkeys(problems))[:_MAX_PROBLEMS]),
+        links=tuple(change for _field, change in changes),
+    )
+    fields = [name for name in ("starts", "after") if name in dict(changes)]
+    if not fields or result.outcome == "created":
+        return result
+    return dataclasses.replace(result, outcome="changed", changed=(*result.changed, *fields))

@@ -8,8 +8,10 @@ from collections.abc import Callable, Collection, Sequence
 
 from django.utils.translation import gettext as _
 
+from distcron_app.models import Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.transfer.importer import ImportEntry, ImportResult, import_schedules
+from distcron_app.transfer.importer import ImportEntry, ImportResult, import_rows
+from distcron_app.transfer.link_updates import update_links
 
 
 def plan_import(
@@ -21,28 +23,21 @@ def plan_import(
 ) -> list[ImportResult]:
     """Return the outcome of each entry.
 
-    An entry with a problem takes its group with it, and every entry that would start it.
+    An entry with a problem takes its group with it and, if it is new, every entry that links to it.
     """
     if if_missing:
         entries = [dataclasses.replace(each, if_missing=True) for each in entries]
-    plan = import_schedules(entries, author, dry_run=True, coming_calendars=new_calendars)
-    groups: dict[str, list[int]] = defaultdict(list)
-    starters: dict[str, list[int]] = defaultdict(list)
-    for index, each in enumerate(entries):
-        groups[each.group] += [index] if each.group else []
-        for _event, key in each.starts or ():
-            starters[key].append(index)
-    refused = [index for index, each in enumerate(plan) if each.problems]
-    for index in refused:
-        entry = plan[index] = dataclasses.replace(plan[index], outcome="refused", changed=())
-        dependents = groups.pop(entry.wanted.group, [])
-        dependents += starters.pop(entry.wanted.key, []) if entry.before is None else []
-        problem = _("Not imported because of the error in %s.") % entry.wanted.origin
-        for other in dependents:
-            if plan[other].outcome != "unchanged" and not plan[other].problems:
-                plan[other] = dataclasses.replace(plan[other], problems=(problem,))
-                refused.append(other)
-    return plan
+    rows = import_rows(entries, author, new_calendars, dry_run=True)
+    while True:
+        _refuse_dependents(rows)
+        plan = update_links(rows, author, dry_run=True)
+        _refuse_groups(plan)
+        # Without these entries, the others may lead to another graph.
+        refused = [i for i, each in enumerate(plan) if each.problems and rows[i].is_accepted]
+        if not refused:
+            return plan
+        for index in refused:
+            rows[index] = _refused(rows[index], plan[index].problems)
 
 
 def apply_plan(
@@ -51,12 +46,53 @@ def apply_plan(
     """Write the planned entries. If ``should_continue`` stops that, return the earlier ones."""
     pending = [index for index, each in enumerate(plan) if _needs_write(each)]
     entries = [dataclasses.replace(plan[i].wanted, checked=plan[i].checked) for i in pending]
-    written = import_schedules(
-        entries, author, should_continue=lambda count: should_continue(pending[count - 1] + 1)
+    written = import_rows(
+        entries, author, (), lambda count: should_continue(pending[count - 1] + 1), dry_run=False
     )
     results = dict(zip(pending, written, strict=False))
     end = pending[len(written)] if len(written) < len(pending) else len(plan)
-    return [results.get(index, each) for index, each in enumerate(plan[:end])]
+    rows = [results.get(index, each) for index, each in enumerate(plan[:end])]
+    return update_links(rows, author, dry_run=False)
+
+
+def _refuse_dependents(rows: list[ImportResult]) -> None:
+    """Refuse the entries that link to a schedule that will not be created, and so on."""
+    linking: dict[str, list[int]] = defaultdict(list)
+    for index, each in enumerate(rows):
+        if not (each.wanted.if_missing and each.before):
+            for _event, key in (*(each.wanted.starts or ()), *each.wanted.after):
+                linking[key].append(index)
+    refused = [each.wanted for each in rows if not each.is_accepted]
+    if not (refused and linking):
+        return
+    present = {each.wanted.key for each in rows if each.is_accepted}
+    stored = set(Schedule.objects.order_by().values_list("key", flat=True))
+    for entry in refused:
+        is_missing = entry.key not in present and entry.key not in stored
+        for index in linking.pop(entry.key, ()) if is_missing else ():
+            if rows[index].is_accepted:
+                rows[index] = _refused(rows[index], _because_of(entry))
+                present.discard(rows[index].wanted.key)
+                refused.append(rows[index].wanted)
+
+
+def _refuse_groups(plan: list[ImportResult]) -> None:
+    """Refuse the changes in each group that has a problem."""
+    # The first entry with an error in its own fields, or else the first with any problem.
+    faulty = sorted((each for each in plan if each.problems), key=lambda each: bool(each.after))
+    causes = {each.wanted.group: each.wanted for each in reversed(faulty)}
+    for index, each in enumerate(plan):
+        cause = each.wanted.group and causes.get(each.wanted.group)
+        if cause and each.outcome != "unchanged" and not each.problems:
+            plan[index] = _refused(each, _because_of(cause))
+
+
+def _refused(result: ImportResult, problems: tuple[str, ...]) -> ImportResult:
+    return dataclasses.replace(result, outcome="refused", changed=(), problems=problems)
+
+
+def _because_of(entry: ImportEntry) -> tuple[str, ...]:
+    return (_("Not imported because of the error in %s.") % entry.origin,)
 
 
 def _needs_write(entry: ImportResult) -> bool:

@@ -19,6 +19,7 @@ from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor, InvalidInput
+from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import save_permissions
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
@@ -49,6 +50,7 @@ class SaveResult:
     created: bool
     changed: tuple[str, ...]
     warning: str = ""
+    links: tuple[LinkChange, ...] = ()
 
 
 def upsert_schedule(
@@ -123,7 +125,7 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
     schedule = result.after
     if schedule is None:
         raise validation_error(result.errors)
-    (result,) = update_links([result], author, dry_run=False)
+    (result,) = update_links([result], author, dry_run=False, trusted=False)
     if result.problems:
         raise validation_error(
             FieldError("starts", "invalid", problem.removeprefix("starts: "))
@@ -134,7 +136,7 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
         schedule.save(update_fields=["version"])
     log_job_warning(result)
     is_new = result.before is None
-    return SaveResult(schedule, created=is_new, changed=result.changed, warning=result.job_warning)
+    return SaveResult(schedule, is_new, result.changed, result.job_warning, result.links)
 
 
 def log_job_warning(result: ImportResult) -> None:
@@ -152,11 +154,13 @@ def _refuse(entry: ImportEntry, error: DatabaseError | ValidationError) -> Impor
 def admission(author: Actor, mode: Mode = "upsert", version: int | None = None) -> Admit:
     """Return the checks that precede validation, whose errors other users must not see."""
     granted: set[str] = set()
+    by_key = {} if author.user is None else permissions.key_permissions()
 
     def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
         if author.user is not None:
             is_new = mode == "create" or (mode == "upsert" and stored is None)
             required = _required_permissions(entry, stored, is_new=is_new)
+            required += by_key.get(entry.key, ()) if is_new else ()
             permissions.require(author.user, [name for name in required if name not in granted])
             granted.update(required)
         _check_key(entry, stored, mode)
@@ -181,17 +185,9 @@ def _check_key(entry: ImportEntry, stored: Schedule | None, mode: Mode) -> None:
 def _required_permissions(
     entry: ImportEntry, stored: Schedule | None, *, is_new: bool
 ) -> list[str]:
-    """Return the permissions to save a schedule, and those of the jobs that it runs or starts."""
+    """Return the permissions to save a schedule, and those of its job before and after."""
     jobs = [stored.job] if stored and not is_new else []
     if "job" in entry.columns:
         with contextlib.suppress(ValueError):  # Reported with the field.
             jobs.append(stored_job(field_value(COLUMNS["job"], entry.columns["job"])))
-    required = save_permissions(jobs, is_new=is_new)
-    links = set(entry.starts or ())
-    if links and stored:
-        links -= set(stored.links.values_list("event", "follower__key"))
-    if links:
-        followers = Schedule.objects.filter(key__in={key for _event, key in links})
-        required.append(permissions.RUN_SCHEDULE)
-        required += permissions.job_permissions(followers.values_list("job", flat=True))
-    return required
+    return save_permissions(jobs, is_new=is_new)

@@ -207,7 +207,7 @@ class SchedulePage(Page):
         last = read_last_outcomes(schedule.pk)
         problems = problems_of(schedule)
         chains = read_chains([schedule.pk])
-        schedule.parents = as_parents(chains.started_by.get(schedule.pk, ()))
+        schedule.distcron_parents = as_parents(chains.started_by.get(schedule.pk, ()))
         is_active = schedule.state == Schedule.State.ACTIVE and schedule.runs_here
         is_blocked = stall or (is_active and any(problem.is_fatal for problem in problems))
         context = {

@@ -15,6 +15,7 @@ from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import (
     BOOLEAN,
+    LINK_CHANGE,
     OBJECT,
     STRING,
     array,
@@ -42,6 +43,7 @@ IMPORT_REPORT = record(
             changed=array(STRING),
             problems=array(STRING),
             notes=array(STRING),
+            links=array(LINK_CHANGE),
         )
     ),
 )
@@ -172,7 +174,7 @@ def _row(result: ImportResult, *, dry_run: bool) -> list[Cell | str]:
 
 
 def _notes(result: ImportResult) -> str:
-    notes = [*result.problems, *_remarks(result)]
+    notes = [*result.problems, *map(str, result.links), *_remarks(result)]
     if result.outcome == "created" and result.wanted.paused:
         notes.insert(0, _("Created paused."))
     if result.changed:
@@ -189,6 +191,7 @@ def _serialize(result: ImportResult) -> dict[str, Any]:
         "changed": list(result.changed),
         "problems": list(result.problems),
         "notes": _remarks(result),
+        "links": [change.as_json() for change in result.links],
     }
 
 

@@ -10,8 +10,9 @@ Code owns the definition. Users own the paused state, and any arguments or notes
 Nodes never sync at start-up: a node with older code would undo a newer release's changes.
 """
 
+from distcron_app.jobs.defined import defined_keys
 from distcron_app.transfer.code_comparison import SyncOutcome
-from distcron_app.transfer.code_schedules import check_definitions, defined_keys
+from distcron_app.transfer.code_schedules import check_definitions
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from distcron_app.transfer.sync.synchronizer import (
     SyncActor,

@@ -59,7 +59,9 @@ def sync_after_migrate(
             report = sync(SyncActor(actor=actor))
         if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
             message = _("Schedules in code: %s.") % report.in_words()
-            (stdout or sys.stdout).write(f"  {message}\n")
+            for line in (message, *map(str, report.links)):
+                # Plain ASCII, because ``migrate`` must not fail on a stream with another encoding.
+                (stdout or sys.stdout).write(f"  {line.replace('→', '->')}\n")
         warnings += report.problems
     if is_migrate:
         # The test runner migrates an empty database, with verbosity 0.

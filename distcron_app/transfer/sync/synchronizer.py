@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NoReturn
 
@@ -20,8 +21,11 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
 from distcron_app.models.schedule_batches import lock_schedules
 from distcron_app.operations.actor import Actor
+from distcron_app.operations.link_plans import LinkPlan, LinkRequest
+from distcron_app.operations.links import LinkChange, change_links, describe_changes
 from distcron_app.operations.pauses import prepare_pause, prepare_resume
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit
+from distcron_app.queries.lost_parents import followers_warning
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.code_comparison import (
     SyncOutcome,
@@ -30,7 +34,7 @@ from distcron_app.transfer.code_comparison import (
     overridden_fields,
     sync_errors,
 )
-from distcron_app.transfer.code_links import LinkPlan, plan_links, write_links
+from distcron_app.transfer.code_links import after_problems
 from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
@@ -56,7 +60,7 @@ class SyncResult:
     """The outcome for one definition, or for one schedule that was removed from code.
 
     ``changed`` lists the fields that changed in code, and ``overridden`` those that keep a user's
-    value.
+    value. ``links`` has the changes to the link of its ``after()``.
     """
 
     key: str
@@ -66,6 +70,7 @@ class SyncResult:
     changed: tuple[str, ...] = ()
     overridden: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
+    links: tuple[LinkChange, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +88,10 @@ class SyncReport:
             for entry in self.entries
             for problem in entry.problems
         ]
+
+    @property
+    def links(self) -> list[LinkChange]:
+        return [change for entry in self.entries for change in entry.links]
 
     def has(self, *outcomes: SyncOutcome) -> bool:
         return any(entry.outcome in outcomes for entry in self.entries)
@@ -131,25 +140,36 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     wanted = {each.key: each.after for each in definitions if is_applied(decisions[each.key][0])}
     wanted |= {row.key: None for row in dropped}
     linker = Actor(author.actor, author.user, "code", "")
-    links = plan_links(wanted, created) if dry_run else write_links(wanted, linker)
+    request = LinkRequest(in_code=wanted, new_keys=created)
+    links = change_links(request, linker, trusted=True, dry_run=dry_run)
     left = [_left_result(row, created) for row in dropped]
     if not dry_run:
         for rows in batches(dropped):
             synchronizer.drop(rows)
         _update_locations(entries, stored)
-    return SyncReport(entries=(*_with_links(entries, links), *left))
+    return SyncReport(entries=tuple(_with_links([*entries, *left], links)))
 
 
-def _with_links(entries: Sequence[SyncResult], links: LinkPlan) -> Iterator[SyncResult]:
-    """Yield the results with the changes and problems of their ``after()``."""
-    relinked = links.changed_keys
+def _with_links(entries: Sequence[SyncResult], plan: LinkPlan) -> Iterator[SyncResult]:
+    """Add the changes and problems of each ``after()``, and the followers of removed schedules."""
+    changes, followers = defaultdict(list), defaultdict(set)
+    for change in describe_changes(plan):
+        changes[change.link.follower].append(change)
+    left = {entry.key for entry in entries if entry.outcome == "left"}
+    for link in plan.final:
+        if link.parent in left and link.follower not in left:
+            followers[link.parent].add(link.follower)
+    warnings = after_problems(plan) | {key: followers_warning(followers[key]) for key in followers}
     for entry in entries:
         outcome, changed, problems = entry.outcome, entry.changed, entry.problems
-        if entry.key in relinked and outcome != "created":
+        links = tuple(changes[entry.key])
+        if links and outcome not in ("created", "left"):
             outcome, changed = "changed" if outcome == "unchanged" else outcome, (*changed, "after")
-        if entry.key in links.problems:
-            problems += (links.problems[entry.key],)
-        yield dataclasses.replace(entry, outcome=outcome, changed=changed, problems=problems)
+        if entry.key in warnings:
+            problems += (warnings[entry.key],)
+        yield dataclasses.replace(
+            entry, outcome=outcome, changed=changed, problems=problems, links=links
+        )
 
 
 def _result(

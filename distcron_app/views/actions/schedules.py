@@ -23,6 +23,7 @@ from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
 from distcron_app.queries.backlog import count_held, describe_held
 from distcron_app.queries.dropped_work import describe_dropped_one_offs
+from distcron_app.queries.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
 from distcron_app.queries.reruns import changed_arguments, find_rerun, is_same_call, is_time_taken
 from distcron_app.queries.schedules import schedules_matching
@@ -247,6 +248,7 @@ class DeleteSchedule(BatchActionView):
             "refusal": refusal,
             "is_possible": context["is_possible"] and not refusal,
             "related": describe_rows(deleted_with(self.target.ids)),
+            "followers_warning": followers_warning(follower_keys(self.target.ids)),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:

@@ -141,7 +141,7 @@ def _schedule_paths() -> _Paths:
             _Operation(
                 "DELETE",
                 "delete_schedule",
-                record(deleted=array(STRING)),
+                optional(record(deleted=array(STRING)), followers=array(STRING)),
                 form_schema(ActionForm, "reason"),
             ),
         ],

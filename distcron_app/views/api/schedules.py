@@ -106,15 +106,18 @@ class ScheduleDetail(Endpoint):
         return self._update(key, replace=False)
 
     def delete(self, request: HttpRequest, key: str) -> HttpResponse:
+        payload: dict[str, Any] = {}
         if not self.is_replay:
             schedule = self._lock(key)
             result = self.perform(actions.DELETE, [schedule])
+            if result.followers and self.has_perm("distcron.view_schedule"):
+                payload["followers"] = result.followers
             if result.protected:
                 raise ApiError("protected", result.protected[0][1])
             if not result.changed:
                 message = _("This schedule is defined in code, in %s. Remove it there first.")
                 raise ApiError("defined_in_code", message % schedule.defined_in)
-        return json_response("delete", deleted=[key])
+        return json_response("delete", deleted=[key], **payload)
 
     def _update(self, key: str, *, replace: bool) -> HttpResponse:
         payload: dict[str, Any] = {"changed": ()}
@@ -205,7 +208,10 @@ def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> S
 
 
 def _warnings(saved: SaveResult) -> dict[str, Any]:
-    return {"warnings": [saved.warning]} if saved.warning else {}
+    warnings = [saved.warning] if saved.warning else []
+    own = [each for each in saved.links if each.link.parent == saved.schedule.key]
+    warnings += [str(each) for each in own if each.is_last or each.outcome == "kept"]
+    return {"warnings": warnings} if warnings else {}
 
 
 def _schedule_response(

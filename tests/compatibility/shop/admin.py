@@ -6,6 +6,7 @@ from django import forms
 from django.contrib import admin
 from django.contrib.admin.sites import all_sites
 from django.contrib.admin.utils import flatten
+from django.db.models import Count
 
 from distcron_app import models
 from distcron_app.admin import ScheduleAdmin, register
@@ -147,6 +148,51 @@ class OneTeam(ScheduleAdmin):
         return super().get_queryset(request).extra(where=["distcron_schedule.owner <> 'rivals'"])
 
 
+class NoChains(ScheduleAdmin):
+    inlines = ()
+
+
+class NoInlineInstances(ScheduleAdmin):
+    def get_inline_instances(self, request, obj=None):
+        return []
+
+
+class ReadOnlyLinks(ScheduleAdmin.inlines[0]):
+    readonly_fields = ("event", "follower")
+    can_delete = False
+
+
+class ReadOnlyChains(ScheduleAdmin):
+    inlines = (ReadOnlyLinks,)
+
+
+class BillingLinks(ScheduleAdmin.inlines[0]):
+    def has_add_permission(self, request, obj=None):
+        return obj is None or obj.owner != "billing"
+
+    has_change_permission = has_delete_permission = has_add_permission
+
+
+class FixedBillingChains(ScheduleAdmin):
+    inlines = (BillingLinks,)
+
+
+class OwnParents(ScheduleAdmin):
+    """Uses two names that distcron did not use before 0.6.0."""
+
+    list_display = ("name", "runs_after")
+    readonly_fields = (*ScheduleAdmin.readonly_fields, "runs_after")
+
+    def get_queryset(self, request):
+        return super().get_queryset(request).annotate(parents=Count("followed"))
+
+    def get_fieldsets(self, request, obj=None):
+        return [*super().get_fieldsets(request, obj), ("Ours", {"fields": ["runs_after"]})]
+
+    def runs_after(self, schedule):
+        return f"Parents: {getattr(schedule, 'parents', 0)}."
+
+
 SITES = {
     str(release): make_site(
         str(release),
@@ -161,5 +207,6 @@ SITES = {
     for each in (
         *(Trimmed, OwnSection, CronOnly, Locked, FixedOnceAdded),
         *(Disabled, Guarded, Ruled, OneTeam),
+        *(NoChains, NoInlineInstances, ReadOnlyChains, FixedBillingChains, OwnParents),
     )
 }

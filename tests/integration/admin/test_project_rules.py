@@ -40,7 +40,8 @@ def refuse(value):
 
 
 def test_a_rule_can_refuse_each_released_field():
-    for name in sorted(RELEASED_FIELDS):
+    # Only the admin's form has "Runs after".
+    for name in sorted(RELEASED_FIELDS - {"runs_after"}):
         choice = next((each for each in CHOICES if name in controls.controls_of(each)), {})
         data = QueryDict(urlencode(new(ends="never", **choice), doseq=True))
         assert ruled(rules={name: refuse})(data).errors.get(name) == ["Against our rules."], name

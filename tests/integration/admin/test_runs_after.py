@@ -199,6 +199,38 @@ class TestChanging:
         assert submit(admin_client, page, **posted).status_code == 302
         assert len(links()) == 1
 
+    @ON_SHOP
+    @pytest.mark.parametrize(
+        "site", ["NoChains", "NoInlineInstances", "ReadOnlyChains", "FixedBillingChains"]
+    )
+    def test_a_subclass_that_restricts_the_inline_restricts_the_field(self, admin_client, site):
+        follower = manual("export")
+        parent, _other = (make_schedule(key, owner="billing") for key in "ab")
+        link(parent, follower)
+        page = f"/{site}/distcron/schedule/{follower.pk}/change/"
+        data, has_field = inputs(admin_client.get(page).text), site == "FixedBillingChains"
+        assert ("runs_after" in data) is has_field
+        for rows in ([""], ["a", "b"]):
+            posted = {"runs_after": rows, "runs_after_shown": f"{parent.pk}:succeeded"}
+            assert admin_client.post(page, data | posted).status_code == (200 if has_field else 302)
+            assert links() == {("a", "succeeded", "export")}
+
+    @ON_SHOP
+    def test_a_subclass_keeps_its_own_parents_and_runs_after(self, admin_client):
+        follower = manual("export")
+        link(make_schedule("a"), follower)
+        for page in ("", f"{follower.pk}/change/"):
+            text = admin_client.get(f"/OwnParents/distcron/schedule/{page}").text
+            assert text.count("Parents: 1.") == 1
+
+    def test_a_chain_is_reversed_from_its_follower_during_a_rename(self, admin_client):
+        follower = manual("export")
+        link(make_schedule("import"), follower)
+        values = {"key": "first", "runs_after": "", "links-0-follower": "import"}
+        answer = submit(admin_client, url(follower), **values)
+        assert links() == {("first", "succeeded", "import")}
+        assert "“first” has no parent left" in admin_client.get(answer.url).text
+
 
 class TestDescriptions:
     @pytest.mark.parametrize(

@@ -141,6 +141,7 @@ class TestList:
                     "over_limit_at": None,
                     "starts": [],
                     "started_by": [],
+                    "lost_parent": None,
                     "median_seconds": None,
                     "failures_in_a_row": 1,
                     "last_outcome": {

@@ -10,12 +10,12 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app import job, operations
 from distcron_app.forms.arguments import format_json
 from distcron_app.jobs.commands import command_names
-from distcron_app.models import Schedule
+from distcron_app.operations.actor import Actor
 from distcron_app.operations.batches import parse_ids
 from distcron_app.parsing.calendars import read_file
 from distcron_app.timetable.ical_source import split_source
 from distcron_app.timetable.ical_zones import Zones
-from distcron_app.transfer.links import link_problems, replace_links
+from distcron_app.transfer import ImportEntry, import_schedules
 from tests.factories import make_schedule
 
 pytestmark = pytest.mark.django_db
@@ -147,24 +147,28 @@ def test_preview_renders_no_concurrency_key_from_oversized_input(admin_client, v
     assert "Concurrency key:" not in admin_client.post(PREVIEW, FORM | values).text
 
 
+def import_links(schedule, links):
+    entry = ImportEntry(key=schedule.key, origin="test", starts=links)
+    return import_schedules([entry], Actor("test", None, "cli", ""))[0]
+
+
 def test_links_are_replaced_without_a_query_for_each():
-    schedule, keys = make_schedule(), [make_schedule().key for _ in range(12)]
-    before, after = ([(event, key) for key in keys] for event in ("failed", "skipped"))
-    replace_links({schedule: before})
+    def count(size):
+        schedule, keys = make_schedule(), [make_schedule().key for _ in range(size)]
+        before, after = ([(event, key) for key in keys] for event in ("failed", "skipped"))
+        import_links(schedule, before)
+        with CaptureQueriesContext(connection) as queries:
+            import_links(schedule, after)
+        assert set(schedule.links.values_list("event", "follower__key")) == {*after}
+        return len(queries)
 
-    with CaptureQueriesContext(connection) as queries:
-        replace_links({schedule: after})
-
-    assert len(queries) < 8
-    assert set(
-        Schedule.objects.get(pk=schedule.pk).links.values_list("event", "follower__key")
-    ) == {*after}
+    assert count(2) == count(12)
 
 
 def test_only_the_first_invalid_links_are_reported():
     links = [("failed", f"missing-{number}") for number in range(500)]
 
-    assert len(link_problems({"a": links}, {}, ["a"])["a"]) == 50
+    assert len(import_links(make_schedule(), links).problems) == 50
 
 
 def test_lines_of_a_calendar_file_are_counted_before_it_is_decoded():

@@ -89,7 +89,7 @@ class TestTheForm:
         assert links() == [("a", "failed", "c")]
         assert post(client, a, stored | {"DELETE": "on"}).status_code == 302
         assert links() == []
-        entries = AuditEntry.objects.order_by("pk")
+        entries = AuditEntry.objects.filter(object_id=a.pk).order_by("pk")
         assert [(each.actor, each.verb, each.before, each.after) for each in entries] == [
             ("siti", "change", {"links": []}, {"links": ["succeeded → b"]}),
             ("siti", "change", {"links": ["succeeded → b"]}, {"links": ["failed → c"]}),

@@ -117,6 +117,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if result.problems or result.after is None:
         raise Exit(USAGE, " ".join(result.problems))
     created = result.before is None
+    for change in result.links:
+        console.info(str(change))
     if created:
         warn_about_job(console, result)
         warn_about_cron(console, result)

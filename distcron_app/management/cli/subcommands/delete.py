@@ -29,6 +29,7 @@ from distcron_app.queries.json_schema import (
     array,
     record,
 )
+from distcron_app.queries.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
 
 HELP = gettext_lazy("Delete schedules. Their run history is kept.")
@@ -38,9 +39,8 @@ EXAMPLES = (
 )
 
 _RESULT = {"dry_run": BOOLEAN, "deleted": array(STRING)}
-SCHEMAS: Schemas = {
-    "delete": [record(_RESULT), record(_RESULT, protected=array(STRING), related=array(STRING))]
-}
+_DETAILS = {"protected": array(STRING), "related": array(STRING), "followers": array(STRING)}
+SCHEMAS: Schemas = {"delete": [record(_RESULT), record(_RESULT, **_DETAILS)]}
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -65,6 +65,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     keys = [schedule.key for schedule in schedules]
     related = describe_rows(deleted_with(schedule.pk for schedule in schedules))
     also = _("These related objects are also deleted: %s.") % "; ".join(related) if related else ""
+    followers = follower_keys([schedule.pk for schedule in schedules])
+    also = f"{also} {followers_warning(followers)}".strip()
     if keys and not dry_run:
         question = _("Delete %s? This cannot be undone.") % ", ".join(keys)
         hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
@@ -73,7 +75,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         keys = [schedule.key for schedule in result.changed]
         protected |= {schedule.key: message for schedule, message in result.protected}
     if console.options.as_json:
-        extra = {"protected": list(protected), "related": related} if protected or related else {}
+        details = {"protected": list(protected), "related": related, "followers": followers}
+        extra = details if any(details.values()) else {}
         console.json("delete", dry_run=dry_run, deleted=keys, **extra)
     else:
         for key in keys:

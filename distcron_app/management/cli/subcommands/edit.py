@@ -108,6 +108,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     else:
         result = _edit_interactively(console, schedule, actor, dry_run=options["dry_run"])
     _show(console, result, dry_run=options["dry_run"])
+    for change in result.links:
+        # The editor's text has no incoming links.
+        if change.outcome != "kept" or change.link.parent == schedule.key:
+            console.info(str(change))
     warn_about_job(console, result)
     warn_about_cron(console, result)
     warn_about_zones(console, result)

@@ -96,7 +96,9 @@ def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:
         schedule.queue,
         str(schedule.priority),
         schedule.timezone,
-        translate_reason(schedule.state_reason) or schedule.environment_note(),
+        str(status.lost_parent or "")
+        or translate_reason(schedule.state_reason)
+        or schedule.environment_note(),
         schedule.defined_in if schedule.is_in_code else "",
         ", ".join(f"{item.event} → {item.follower.key}" for item in status.starts),
     ]
@@ -106,6 +108,8 @@ def _state(status: ScheduleStatus) -> Cell:
     state = status.schedule.state
     if state in (Schedule.State.INVALID, Schedule.State.PAUSED):
         return states.cell(state, states.schedule_label(state))
+    if status.lost_parent:
+        return states.cell("blocked", pgettext("state", "lost its parent"))
     if status.over_limit_at is not None:
         return states.cell("over_limit", _("timeout exceeded"))
     if status.active_run_id is not None:

@@ -125,7 +125,8 @@ def _show_schedule(console: Console, schedule: Schedule) -> None:
 
 def _schedule_details(status: ScheduleStatus, zone_name: str) -> Iterator[tuple[str, str]]:
     schedule = status.schedule
-    yield _("warning"), "\n".join(map(str, problems_of(schedule)))
+    warnings = filter(None, [status.lost_parent, *problems_of(schedule)])
+    yield _("warning"), "\n".join(map(str, warnings))
     yield _("when"), describe_timing(schedule)
     yield "cron", schedule.cron
     yield _("next"), schedule.environment_note() or _upcoming(status, zone_name)

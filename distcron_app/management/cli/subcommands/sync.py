@@ -16,7 +16,7 @@ from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.models import Schedule
-from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
+from distcron_app.queries.json_schema import BOOLEAN, LINK_CHANGE, STRING, Schemas, array, record
 from distcron_app.queries.versions import old_node_warning
 from distcron_app.transfer.sync import SyncActor, SyncReport, SyncResult, defined_keys, sync
 
@@ -36,6 +36,7 @@ SCHEMAS: Schemas = {
                     changed=array(STRING),
                     overridden=array(STRING),
                     problems=array(STRING),
+                    links=array(LINK_CHANGE),
                 )
             ),
         )
@@ -125,6 +126,8 @@ def _show(console: Console, report: SyncReport, *, dry_run: bool) -> None:
     ]
     if shown:
         console.table(_COLUMNS, [_row(entry) for entry in shown])
+    for change in report.links:
+        console.info(str(change))
     console.info(_("Schedules in code: %s.") % report.in_words())
     if not report.entries:
         console.info(_('Define one: @job(schedule=cron("0 2 * * *", timezone="Asia/Jakarta"))'))
@@ -153,6 +156,7 @@ def _serialize(entry: SyncResult) -> dict[str, Any]:
         "changed": list(entry.changed),
         "overridden": list(entry.overridden),
         "problems": list(entry.problems),
+        "links": [change.as_json() for change in entry.links],
     }
 
 

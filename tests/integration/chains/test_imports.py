@@ -1,0 +1,106 @@
+"""An import computes one final graph from all of its entries, and reports it."""
+
+import pytest
+
+from distcron_app import after, cron, schedules
+from distcron_app.models import Schedule
+from tests.integration.chains.graph import JOB, entry, link, links, lost, manual, on, reported
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+FETCH, REPORT = entry("fetch", 2), entry("report", after=["fetch"])
+SKIP = ("--json", "--skip-invalid")
+
+
+def outcomes(answer):
+    return [row["outcome"] for row in answer.data["schedules"]]
+
+
+@pytest.mark.every_database
+def test_changing_a_parents_hour_keeps_its_followers(load):
+    assert reported(load(FETCH, REPORT)) == {"fetch>report": "added"}
+    answer = load(entry("fetch", 3), REPORT)
+    assert [row["changed"] for row in answer.data["schedules"]] == [["cron"], []]
+    assert (links(), reported(answer)) == ({"fetch>report"}, {})
+
+
+def test_a_file_with_only_the_parent_names_the_link_and_leaves_a_report(load):
+    load(FETCH, REPORT)
+    for flags in (["--dry-run"], []):
+        text = load(FETCH, flags=flags).out
+        assert "Removes the link fetch succeeded → report. That leaves report without" in text
+    assert (links(), lost()) == (set(), {"report": "fetch"})
+    load(REPORT)
+    assert (links(), lost()) == ({"fetch>report"}, {})
+    schedules.update("fetch", starts=[])
+    assert lost() == {}
+
+
+@pytest.mark.parametrize("rows", [[entry("fetch", 2, starts=[])], [FETCH, entry("report")]])
+def test_a_deliberate_removal_is_named_but_is_no_fault(load, rows):
+    load(FETCH, REPORT)
+    assert (reported(load(*rows)), links(), lost()) == ({"fetch>report": "removed"}, set(), {})
+
+
+def test_a_deleted_parent_returns_with_its_link(load):
+    load(FETCH, REPORT)
+    schedules.delete("fetch", reason="test")
+    load(FETCH, REPORT, flags=["--if-missing"])
+    assert (links(), lost()) == ({"fetch>report"}, {})
+
+
+def test_links_that_stay_against_the_file_are_named(load, code):
+    daily = (cron("0 1 * * *", key=key) for key in ("old", "new"))
+    code.define(*daily, after("report", key="mail"))
+    ctl("sync")
+    first = load(entry("report", after=["old"]))
+    assert reported(first) == {"old>report": "added", "report>mail": "added"}
+    kept = {"old>report": "kept", "report>mail": "kept"}
+    assert reported(load(entry("report", after=["new"]))) == kept | {"new>report": "added"}
+    assert reported(load(entry("report", after=[]))) == kept | {"new>report": "kept"}
+
+
+def test_two_steps_can_be_swapped(load):
+    load(FETCH, REPORT)
+    assert load(entry("fetch", after=["report"]), entry("report", 2)).code == 0
+    assert links() == {"report>fetch"}
+
+
+def test_an_invalid_new_parent_takes_only_its_chain_with_it(load):
+    rows = entry("mail", after=["report"]), REPORT, entry("fetch", 25), entry("other", 1)
+    answer = load(*rows, flags=SKIP)
+    assert (answer.code, outcomes(answer)) == (3, ["refused"] * 3 + ["created"])
+    assert "25" in answer.data["schedules"][2]["problems"][0]
+    assert Schedule.objects.get().key == "other"
+
+
+@pytest.mark.parametrize("error", [{"priority": "high"}, {"after": "fetch"}, {"after": on("fech")}])
+def test_a_skipped_follower_keeps_its_link(load, error):
+    load(FETCH, REPORT)
+    answer = load(entry("fetch", 3), REPORT | error, flags=SKIP)
+    assert (outcomes(answer), links()) == (["changed", "refused"], {"fetch>report"})
+
+
+def test_after_without_times_implies_manual(load):
+    assert load(FETCH, {"key": "report", "job": JOB, "after": on("fetch")}).code == 0
+    assert schedules.get("report").kind == "manual"
+
+
+def test_an_export_imports_without_its_parent_in_code(tmp_path, load):
+    manual("fetch", defined_in="shop.jobs:1"), manual("report")
+    link("fetch", "report")
+    (tmp_path / "export").write_text(ctl("export").out)
+    Schedule.objects.all().delete()
+    assert load(REPORT).code == 3  # In a handwritten file, it is probably a typo.
+    answer = ctl("import", str(tmp_path / "export"), "--yes", "--json")
+    assert (answer.code, reported(answer)) == (0, {"fetch>report": "skipped"})
+    assert lost() == {"report": "fetch"}
+
+
+def test_a_sync_without_after_leaves_no_link_for_a_rollback_to_find(code):
+    fetch = cron("0 1 * * *", key="fetch")
+    code.define(fetch, after("fetch", key="report"))
+    assert "Adds the link fetch succeeded → report." in ctl("sync").error
+    code.define(fetch, cron("0 2 * * *", key="report"))
+    assert (reported(ctl("sync", "--json")), links()) == ({"fetch>report": "removed"}, set())

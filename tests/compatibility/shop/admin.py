@@ -180,7 +180,7 @@ class FixedBillingChains(ScheduleAdmin):
 class OwnParents(ScheduleAdmin):
     """Uses two names that distcron did not use before 0.6.0."""
 
-    list_display = ("name", "runs_after")
+    list_display = ("name_listed", "runs_after")
     readonly_fields = (*ScheduleAdmin.readonly_fields, "runs_after")
 
     def get_queryset(self, request):

@@ -57,6 +57,7 @@ def test_sync_says_it_all_as_json(code: Code) -> None:
         "bad": "unusable",
     }
     assert found[KEY] == {
+        "links": [],
         "key": KEY,
         "job": "shop.close_books",
         "defined_in": "shop.jobs:42",

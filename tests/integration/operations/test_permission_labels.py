@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
+from django.contrib import admin
 from django.contrib.auth.models import Permission
 from django.core.management.sql import emit_post_migrate_signal
 
@@ -41,3 +42,25 @@ def test_migrate_renames_the_permissions_of_an_earlier_release(admin_user):
 
     assert admin_user.user_permissions.get().name == "Not needed (view_runoutput)"
     assert "any arguments" in names()["run_schedule"]
+
+
+def test_migrate_corrects_its_own_labels_and_keeps_those_of_the_project():
+    ours = Permission.objects.filter(content_type__app_label="distcron")
+    custom = {"run_schedule": "Can start jobs", "add_run": "Can add nothing"}
+    expected = names() | custom
+    viewing = ("change_attempt", "change_auditentry", "change_node", "change_run")
+    for codename, name in (custom | {each: f"Not needed ({each})" for each in viewing}).items():
+        ours.filter(codename=codename).update(name=name)
+
+    emit_post_migrate_signal(0, False, "default", plan=[])
+
+    assert names() == expected
+    assert all(expected[each].startswith("Can view") for each in viewing)
+
+
+def test_the_permissions_that_are_not_needed_open_nothing_in_the_admin(rf, django_user_model):
+    request = rf.get("/")
+    request.user = django_user_model.objects.create(username="siti", is_staff=True)
+    request.user.user_permissions.set(Permission.objects.filter(name__startswith="Not needed"))
+
+    assert admin.site.get_app_list(request) == []

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from django.db import models
+from django.db import connections, models
 from django.db.models import F
 
 from distcron_app.database.instants import DatabaseNow, database_now
@@ -135,7 +135,12 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
     def wake_host_on_commit(self) -> None:
         """Announce a change that can wait for the next poll, but not for the end of a sleep."""
-        on_commit(wakeup_pipes.wake_host, using=self.db)
+        if connections[self.db].get_autocommit():
+            wakeup_pipes.wake_host()
+            return
+        # Under manual transaction management, Django accepts the hook only in an atomic block.
+        with atomic(using=self.db, savepoint=False):
+            on_commit(wakeup_pipes.wake_host, using=self.db)
 
     def _write(self, **values: Any) -> int:
         """Update rows without treating it as an edit."""

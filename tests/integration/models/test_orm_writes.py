@@ -5,13 +5,14 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from django.core import serializers
-from django.db import connection
+from django.db import connection, transaction
 
 from distcron_app.database.instants import database_now
 from distcron_app.errors import StaleVersion
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from tests.factories import make_schedule
 from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [
@@ -269,3 +270,17 @@ def test_bulk_writes_to_a_calendar_reach_its_schedules():
     assert planned_day() == 7
     calendar.entries.all().delete()
     assert planned_day() == 4
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("end", "stored"), [("commit", "checked"), ("rollback", "")])
+def test_an_update_works_without_autocommit(end, stored):
+    rows = Schedule.objects.filter(pk=make_schedule().pk)
+    transaction.set_autocommit(False)
+    try:
+        assert rows.update(state_reason="checked") == 1
+    finally:
+        getattr(transaction, end)()
+        transaction.set_autocommit(True)
+
+    assert rows.get().state_reason == stored

@@ -19,7 +19,7 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.timetable import canonical
-from distcron_app.transfer.commands import CRON_PATH, Translation
+from distcron_app.transfer.commands import CRON_PATH, Step
 from distcron_app.transfer.crontab_entries import Entry
 from distcron_app.transfer.keys import command_name
 from distcron_app.transfer.removals import removed_schedules
@@ -41,10 +41,25 @@ def source_record(entry: Entry, source: str) -> dict[str, Any]:
     chosen = entry.translations[0]
     return {
         "source": source,
-        "command": _command(chosen),
+        "command": _command(chosen.steps),
         "name": command_name(chosen.steps[0]),
         "timing": _timing(entry.line.rule, entry.timezone),
     }
+
+
+def keeps_positions(entry: Entry, stored: Mapping[int, Schedule]) -> bool:
+    """Return whether a line has at most gained commands at its end since it was imported.
+
+    ``stored`` has the line's schedules by position.
+    """
+    steps, first = entry.translations[0].steps, stored[0]
+    imported = (first.imported_from or {}).get("command") or _command_of_row(first)
+    for count in range(len(steps), 0, -1):
+        if _command(steps[:count]) == imported:
+            # The digest lacks the commands that --if-missing has appended.
+            appended = stored.keys() & range(count, len(steps))
+            return all(_words(stored[i].arguments) == _words(steps[i].arguments) for i in appended)
+    return False
 
 
 class Matches:
@@ -86,7 +101,7 @@ class Matches:
                 is_own = source is not None and f" {file_name}, " in row.notes
                 is_own = is_own and str(row.pk) not in copies
                 timing = _timing(row.cron, row.timezone)
-                command = _digest([[";", _words(row.arguments)]])
+                command = _command_of_row(row)
                 yield _Stored(row, {"command": command, "timing": timing}, is_own)
 
     def _match_own(self, *names: str) -> dict[int, Schedule]:
@@ -140,12 +155,17 @@ def _commands(entry: Entry) -> list[str]:
     """Return a digest for each form in which the line may have been imported."""
     shell = entry.translations[-1].steps[0].arguments["argv"][0]
     verbatim = _digest([[";", _words({"argv": [shell, "-c", entry.line.command]})]])
-    return list(dict.fromkeys([*map(_command, entry.translations), verbatim]))
+    translated = [_command(each.steps) for each in entry.translations]
+    return list(dict.fromkeys([*translated, verbatim]))
 
 
-def _command(translation: Translation) -> str:
-    steps = enumerate(translation.steps)
-    return _digest([[step.operator if i else ";", _words(step.arguments)] for i, step in steps])
+def _command_of_row(row: Schedule) -> str:
+    return _digest([[";", _words(row.arguments)]])
+
+
+def _command(steps: Sequence[Step]) -> str:
+    pairs = enumerate(steps)
+    return _digest([[step.operator if i else ";", _words(step.arguments)] for i, step in pairs])
 
 
 def _words(arguments: Mapping[str, Any]) -> object:

@@ -20,7 +20,7 @@ from distcron_app.timetable.crontab import read_lines
 from distcron_app.transfer.allowlists import is_secret
 from distcron_app.transfer.commands import Step
 from distcron_app.transfer.crontab_entries import Entry, not_allowed, read_entry
-from distcron_app.transfer.crontab_matching import PIPE, Matches, source_record
+from distcron_app.transfer.crontab_matching import PIPE, Matches, keeps_positions, source_record
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.keys import KeyAllocator, command_name
 from distcron_app.transfer.removals import removal_warning
@@ -56,16 +56,19 @@ def read_crontab(
     with_shell: bool,
     paused: str = "",
     source: str = "",
+    if_missing: bool = False,
 ) -> ParsedCrontab:
     """Return the schedules of the crontab file ``name``. Raise ValueError beyond a limit.
 
     With ``has_users`` a user name precedes each command. With ``with_shell`` a command that needs
     a shell gets one. ``source`` identifies the crontab across imports; the default is this host
-    and the file's path.
+    and the file's path. With ``if_missing``, a line whose chain has changed keeps its schedules.
     """
     lines = list(read_lines(text, has_users=has_users))
     entries = [read_entry(line, timezone=timezone, with_shell=with_shell) for line in lines]
-    builder = _ScheduleBuilder(entries, name=name, source=source, paused=paused)
+    builder = _ScheduleBuilder(
+        entries, name=name, source=source, paused=paused, if_missing=if_missing
+    )
     entries = [entry for entry in entries if not entry.line.is_disabled]
     pairs = [(entry.line.number, each) for entry in entries for each in builder.build(entry)]
     missing = {entry for _number, each in pairs for entry in each.not_allowed}
@@ -76,7 +79,7 @@ def read_crontab(
             sorted(entry for setting, entry in missing if setting == "SHELL_COMMANDS")
         ),
         ignored=tuple(sorted(_IGNORED.intersection(lines[-1].variables if lines else ()))),
-        warnings=tuple(_warnings(entries, builder.matches.removed)),
+        warnings=(*_warnings(entries, builder.matches.removed), *builder.warnings),
         removed=builder.matches.removed,
         unreadable=tuple(
             entry.line.number
@@ -101,7 +104,11 @@ def _warnings(entries: Sequence[Entry], removed: Sequence[Schedule]) -> Iterator
 class _ScheduleBuilder:
     """Build the schedules of each line, reusing the keys of earlier imports."""
 
-    def __init__(self, entries: Sequence[Entry], *, name: str, source: str, paused: str) -> None:
+    def __init__(
+        self, entries: Sequence[Entry], *, name: str, source: str, paused: str, if_missing: bool
+    ) -> None:
+        self._if_missing = if_missing
+        self.warnings: list[str] = []
         self._name, self._paused, self._is_named = name, paused, bool(source)
         self._path = PIPE if name == PIPE else os.path.abspath(name)
         self._source = source or (PIPE if name == PIPE else f"{socket.gethostname()}:{self._path}")
@@ -147,6 +154,9 @@ class _ScheduleBuilder:
         steps = entry.translations[0].steps
         first = self.matches.own.get(entry.line.number)
         stored = {0: first, **self.matches.followers[first.key]} if first else {}
+        is_chain = max(len(steps), len(stored)) > 1
+        if self._if_missing and stored and is_chain and not keeps_positions(entry, stored):
+            return self._keep_line(entry, stored, origin)
         keys = [stored[i].key if i in stored else self._new_key(s) for i, s in enumerate(steps)]
         links = _chain_links(steps, keys)
         schedules = []
@@ -173,13 +183,24 @@ class _ScheduleBuilder:
                     origin=origin,
                     columns=columns,
                     paused="" if index else self._paused,
-                    starts=links[index] if max(len(steps), len(stored)) > 1 else None,
+                    starts=links[index] if is_chain else None,
                     notes=tuple(notes),
                     imported_from=record,
                     group=origin,
                 )
             )
         return schedules
+
+    def _keep_line(
+        self, entry: Entry, stored: dict[int, Schedule], origin: str
+    ) -> list[ImportEntry]:
+        """Change nothing: a mix of old and new steps would repeat one command and lose another."""
+        message = _(
+            "The commands of line %d have changed, but its schedules stay as they are. To update "
+            "them, import without --if-missing."
+        )
+        self.warnings.append(message % entry.line.number)
+        return [ImportEntry(key=stored[index].key, origin=origin) for index in sorted(stored)]
 
     def _new_key(self, step: Step) -> str:
         """Name a schedule after its command, adding the first argument if lines differ in it."""

@@ -89,6 +89,62 @@ def test_a_crontab_keeps_an_edit(tmp_path, settings):
     assert list(Schedule.objects.values()) == edited
 
 
+class TestChainedLine:
+    @pytest.fixture
+    def load_line(self, tmp_path, settings):
+        settings.DISTCRON = settings.DISTCRON | {"MANAGEMENT_COMMANDS": ["check"]}
+
+        def load(letters, hour=2, flags=("--if-missing",)):
+            line = f"0 {hour} * * * " + " && ".join(
+                f"python manage.py check {each}" for each in letters
+            )
+            answer = import_file("import-crontab", tmp_path / "crontab", line, *flags)
+            assert answer.code == 0
+            return answer
+
+        return load
+
+    def chains(self):
+        """Return the labels of the commands that each active line runs, in order."""
+        following = {link.schedule: link.follower for link in ChainLink.objects.all()}
+
+        def labels(row):
+            return row.arguments["args"][0] + labels(following.get(row)) if row else ""
+
+        return [labels(row) for row in Schedule.objects.filter(kind="cron", state="active")]
+
+    @pytest.mark.parametrize(
+        "versions", ["ab acb", "abc ac", "abc ab", "ab a", "abc acb", "ab ba", "ab abc abdc"]
+    )
+    def test_a_changed_line_stays_as_a_whole(self, load_line, versions):
+        *earlier, changed = versions.split()
+        for each in earlier:
+            load_line(each)
+        rows = list(Schedule.objects.values())
+
+        assert "without --if-missing" in load_line(changed).error
+        assert (self.chains(), list(Schedule.objects.values())) == (earlier[-1:], rows)
+        load_line(changed, flags=())
+        assert self.chains() == [changed]
+
+    def test_appended_commands_are_added_once(self, load_line):
+        for line in ("a", "ab", "abc", "abc"):
+            assert "--if-missing" not in load_line(line).error
+            assert self.chains() == [line]
+
+    def test_a_deleted_step_returns(self, load_line):
+        load_line("abc")
+        Schedule.objects.get(arguments__args=["b"]).delete()
+        load_line("abc")
+        assert self.chains() == ["abc"]
+
+    def test_a_line_without_a_match_is_new_and_the_old_one_is_reported(self, load_line):
+        load_line("ab")
+        assert "--pause-removed" in load_line("ba", hour=3).error
+        load_line("ba", hour=3, flags=("--if-missing", "--pause-removed"))
+        assert self.chains() == ["ba"]
+
+
 @pytest.mark.django_db(transaction=True)
 def test_a_repeated_import_from_beat_keeps_an_edit_and_the_source_disabled():
     tasks = scheduler_tables._PeriodicTask

@@ -85,6 +85,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             with_shell=options["shell"],
             paused=pause_reason(options, name),
             source=options["source"],
+            if_missing=options["if_missing"],
         )
     if options["pause_removed"] and parsed.unreadable and unpaused(parsed.removed):
         message = _(

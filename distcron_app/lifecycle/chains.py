@@ -100,7 +100,7 @@ def queue_followers(run_ids: Collection[int]) -> int:
 
 def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
     """Return the parent of each chained run by run id, using at most one query."""
-    run_ids = [run.pk for run in runs if run.trigger == Run.Trigger.CHAIN]
+    run_ids = [run.pk for run in runs if run.has_parent]
     starts = ChainStart.objects.filter(pk__in=inline_ids(run_ids)) if run_ids else ()
     return {
         start.run_id: ParentRun(
@@ -114,6 +114,21 @@ def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
         )
         for start in starts
     }
+
+
+def inherit_parent(run: Run, earlier: Run) -> None:
+    """Give a new manual run the parent, and so the idempotency key, of the run that it repeats.
+
+    Call this in the transaction that inserts ``run``. The snapshot is copied, because ``earlier``
+    is pruned first.
+    """
+    start = ChainStart.objects.filter(pk=earlier.pk).first()
+    if start is None:
+        return
+    start.run_id, start.schedule_id = run.pk, -run.pk
+    start.save(force_insert=True)
+    run.parent_id = start.parent_id
+    run.save(update_fields=["parent"])
 
 
 def _queue_next_level(run_ids: Collection[int]) -> list[int]:

@@ -133,6 +133,9 @@ class ChainStart(PrimaryModel):
 
     Either run may be pruned first. There is one row per parent attempt and follower, so a repeated
     report, a crash or a second node cannot trigger a follower twice. Only ``lifecycle`` writes it.
+
+    A manual run that makes up for a chained one has a copy, with its negated run id as
+    ``schedule_id``. That keeps the copy out of the unique constraint and of lookups by schedule.
     """
 
     run = models.OneToOneField(

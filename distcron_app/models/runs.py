@@ -726,6 +726,11 @@ class Run(PrimaryModel):
         return is_waiting and is_scheduled and not self.is_jitter_pending
 
     @property
+    def has_parent(self) -> bool:
+        """Return whether the run is chained, or makes up for one that is."""
+        return self.trigger == self.Trigger.CHAIN or self.parent_id is not None
+
+    @property
     def is_missed(self) -> bool:
         """Return whether ``RunQuerySet.missed()`` includes the run."""
         return isinstance(self.details, dict) and self.MISSED in self.details

@@ -19,12 +19,14 @@ from distcron_app.db import atomic, on_commit
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
+from distcron_app.lifecycle.chains import inherit_parent
 from distcron_app.lifecycle.manual_runs import queue_retries
 from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
+from distcron_app.queries.reruns import find_repeated
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -72,6 +74,7 @@ def run_now(
     reason: str = "",
     arguments: Mapping[str, Any] | None = None,
     nominal_at: datetime | None = None,
+    like: Run | None = None,
     behind: bool = False,
     idempotency_key: str | None = None,
 ) -> Run:
@@ -79,6 +82,9 @@ def run_now(
 
     The job sees ``nominal_at`` (aware) as its scheduled time; a scheduled run for that time is not
     affected. The same idempotency key returns the same run.
+
+    A run for the time of an unsuccessful chained run makes up for it, and gets its parent. Several
+    runs can have one time, so pass the run that the user has chosen, if any, as ``like``.
 
     Raise ScheduleBusy if a run is queued or active, unless ``behind`` is set. Raise UnknownJob or
     InvalidArguments if the run could not start.
@@ -89,13 +95,17 @@ def run_now(
     def queue() -> Run:
         reserve_write(Schedule)
         check_run_arguments(schedule, arguments)
+        earlier = find_repeated(schedule, nominal_at, like) if nominal_at else None
+        at = earlier.scheduled_time if earlier else nominal_at
         run = lifecycle.queue_manual(
-            schedule, by=author.name, arguments=arguments, nominal_at=nominal_at, behind=behind
+            schedule, by=author.name, arguments=arguments, nominal_at=at, behind=behind
         )
+        if earlier:
+            inherit_parent(run, earlier)
         author.record(
             "run_now",
             schedule,
-            after={"run": run.pk, "arguments": run.arguments} | _audited_time(nominal_at),
+            after={"run": run.pk, "arguments": run.arguments} | _audited_time(at),
             idempotency_key=key,
         )
         return run

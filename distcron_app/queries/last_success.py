@@ -45,6 +45,7 @@ def _last_chained(
     # A manual run of the parent can pass on a future time, for which nothing was processed.
     chained = successes.filter(
         scheduled_at=None,
+        nominal_at=None,
         finished_at__isnull=False,
         chain_start__scheduled_at__lt=before,
         chain_start__scheduled_at__lte=F("finished_at"),

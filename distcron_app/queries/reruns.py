@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from datetime import datetime
+from datetime import UTC, datetime
 
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import BigIntegerField, Exists, OuterRef, Q
 from django.db.models.functions import Coalesce
 
 from distcron_app.database.bulk import inline_ids
@@ -13,9 +13,37 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import unindexed
 
-_TAKEN_STATES = (Run.State.SUCCEEDED, *Run.OPEN_STATES)
+TAKEN_STATES = (Run.State.SUCCEEDED, *Run.OPEN_STATES)
 # Code can start any number of runs for one scheduled time. Only the newest are searched.
 _MAX_RERUNS = 200
+
+
+def find_repeated(schedule: Schedule, at: datetime, like: Run | None) -> Run | None:
+    """Return the run whose parent a manual run for ``at`` inherits, if there is one.
+
+    That is ``like`` if it has that time. Otherwise it is an unsuccessful chained run: the oldest
+    that no run has made up for, or else the newest. A whole second matches any fraction of it.
+    """
+    at = at.astimezone(UTC)
+    if like is not None and (like.schedule_id, like.scheduled_time) == (schedule.pk, at):
+        return like if like.has_parent else None
+    # The time of one of its own scheduled runs stands for that run.
+    if Run.objects.filter(schedule=schedule.pk, scheduled_at=at).exists():
+        return None
+    last_at = at if at.microsecond else at.replace(microsecond=999_999)
+    chained = Run.objects.own().filter(
+        unindexed(Q(schedule=schedule.pk, parent__isnull=False)),
+        effective_at__gte=at,
+        effective_at__lte=last_at,
+    )
+    columns = ("state", "parent", *Run.SCHEDULED_TIME_FIELDS)
+    runs = sorted(chained.only(*columns).order_by(), key=lambda run: run.pk)
+    handled = {run.parent_id for run in runs if run.state in TAKEN_STATES}
+    unsuccessful = [run for run in runs if run.state not in TAKEN_STATES]
+    for run in unsuccessful:
+        if run.parent_id not in handled:
+            return run
+    return unsuccessful[-1] if unsuccessful else None
 
 
 def is_time_taken(run: Run, at: datetime) -> bool:
@@ -23,18 +51,19 @@ def is_time_taken(run: Run, at: datetime) -> bool:
 
     A new run for that time would get the same idempotency key.
     """
-    if run.state in _TAKEN_STATES:
+    if run.state in TAKEN_STATES:
         return True
-    return any(other.state in _TAKEN_STATES for other in _runs_for(run, at, "state"))
+    return any(other.state in TAKEN_STATES for other in _runs_for(run, at, "state"))
 
 
 def find_rerun(run: Run) -> Run | None:
-    """Return the run that made up for a failed, cancelled or lost one, or else one that still may.
+    """Return the run that made up for an unsuccessful one, or else one that still may.
 
-    It has the same scheduled time. If it has other arguments and was due before ``run`` ended, it
-    is separate work, such as the same report for another customer.
+    It has the same scheduled time and parent. If it has other arguments and was due before ``run``
+    ended, it is separate work, such as the same report for another customer.
     """
-    if run.state not in Run.RETRYABLE_STATES or run.schedule_id is None:
+    is_skipped_child = run.state == Run.State.SKIPPED and run.has_parent
+    if not (run.state in Run.RETRYABLE_STATES or is_skipped_child) or run.schedule_id is None:
         return None
     others = _runs_for(run, run.scheduled_time, "state", "due_at", "job", "arguments")
     ended_at = run.finished_at or run.due_at
@@ -50,15 +79,17 @@ def find_rerun(run: Run) -> Run | None:
 
 
 def count_made_up(run_ids: Collection[int]) -> int:
-    """Count these runs for whose scheduled time a later manual run has succeeded. One query."""
-    later = Run.objects.filter(
+    """Count these runs for whose time and parent a later manual run has succeeded. One query."""
+    parent = Coalesce("parent_id", 0, output_field=BigIntegerField())
+    later = Run.objects.alias(after=parent).filter(
         unindexed(Q(state=Run.State.SUCCEEDED, due_at__gte=OuterRef("finished_at"))),
         schedule=OuterRef("schedule"),
         nominal_at=OuterRef("at"),
+        after=OuterRef("after"),
     )
     runs = Run.objects.filter(pk__in=inline_ids(run_ids))
     at = Coalesce("effective_at", "scheduled_at", "nominal_at", "due_at")
-    return runs.alias(at=at).filter(Exists(later)).count()
+    return runs.alias(at=at, after=parent).filter(Exists(later)).count()
 
 
 def is_same_call(run: Run, other: Run | Schedule) -> bool:
@@ -80,8 +111,9 @@ def changed_arguments(run: Run, schedule: Schedule) -> list[str]:
 
 
 def _runs_for(run: Run, at: datetime, *columns: str) -> RunQuerySet:
-    """Return the runs of the same schedule for a scheduled time. One may be returned twice."""
-    runs = Run.objects.filter(schedule=run.schedule_id).only(*columns).order_by()
+    """Return the runs of the same schedule and parent for a time. One may be returned twice."""
+    runs = Run.objects.filter(schedule=run.schedule_id, parent=run.parent_id)
+    runs = runs.only(*columns).order_by()
     # One part for each index. A condition on the state would invite a scan of all successes.
     return runs.filter(scheduled_at=at).union(
         runs.filter(nominal_at=at), runs.filter(effective_at=at), all=True

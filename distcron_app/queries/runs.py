@@ -73,7 +73,7 @@ def _with_trace_ids(queryset: QuerySet[Any]) -> list[Any]:
 
 def read_chain_start(run: Run) -> ChainStart | None:
     """Return the chain event that triggered the run, or None."""
-    if run.trigger != Run.Trigger.CHAIN:
+    if not run.has_parent:
         return None
     return ChainStart.objects.filter(pk=run.pk).first()
 

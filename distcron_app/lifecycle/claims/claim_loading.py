@@ -36,7 +36,7 @@ RUN_FIELDS = (
     *Run.SCHEDULED_TIME_FIELDS,
     *("state", "reason", "attempt"),
     *("recoveries", "fencing_token", "owner_token", "checkpoint", "first_started_at"),
-    "backfill_id",
+    *("backfill_id", "parent_id"),
 )
 SCHEDULE_FIELDS = ("id", *_FROM_SCHEDULE.values())
 

@@ -111,6 +111,7 @@ class RetryRun(_RunActionView):
         run = actions.RUN_NOW.perform(
             schedule,
             nominal_at=self.target.scheduled_time,
+            like=self.target,
             # Without a concurrency limit, other runs do not keep a retry from starting either.
             behind=schedule.active_limit is None,
             **options,

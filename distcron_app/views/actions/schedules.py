@@ -174,7 +174,7 @@ class RunSchedules(BatchActionView):
         if self.schedule is None:
             return super().perform(form, options)
         # From a schedule's page, success leads to the run and an error keeps the input.
-        run = actions.RUN_NOW.perform(self.schedule, **options)
+        run = actions.RUN_NOW.perform(self.schedule, like=self.earlier_run, **options)
         add_message(self.request, _("Run %s is queued.") % run.pk)
         return redirect(run if self.request.user.has_perm("distcron.view_run") else self.schedule)
 

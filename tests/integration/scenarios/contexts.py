@@ -59,7 +59,7 @@ def _check_identifiers(runs: list[Run], run: Run, seen: dict[str, Any]) -> None:
             is_same_work = (
                 other.schedule is schedule
                 and other.scheduled_at == run.scheduled_at
-                and "chain" not in (run.origin, other.origin)
+                and other.parent is run.parent
             )
             expect(
                 (other.idempotency_key == key) == is_same_work,

@@ -410,12 +410,28 @@ class Model:
         ahead = [e for e in self._in_scope(schedule.scope(arguments)) if not _waits_in_backfill(e)]
         if ahead and not behind:
             return True
-        run = self._add(schedule, origin, at, arguments)
+        child = self._repeated_child(schedule, at) if origin == "run --at" else None
+        run = self._add(schedule, origin, child.scheduled_at if child else at, arguments)
+        if child:
+            run.parent, run.parent_run = child.parent, child.parent_run
         _bind(run, self.environment)
         if len(ahead) >= schedule.max_active:
             run.waits_for = "overlap"
             self._cover("overlap", [run])
         return False
+
+    def _repeated_child(self, schedule: Schedule, at: datetime) -> Run | None:
+        """A manual run for the time of an unsuccessful chained run makes up for it."""
+        children = [
+            run
+            for run in self.runs
+            if run.schedule is schedule and run.parent and not run.is_pruned
+            if (run.scheduled_at.replace(microsecond=0), run.environment) == (at, self.environment)
+        ]
+        unsuccessful = [run for run in children if not run.is_open and run.state != "succeeded"]
+        handled = [run.parent_run for run in children if run not in unsuccessful]
+        left = [run for run in unsuccessful if run.parent_run not in handled]
+        return next(iter(left or reversed(unsuccessful)), None)
 
     def _plan_again(self, schedule: Schedule) -> None:
         """A schedule at its run limit has no due times that a change could keep."""

@@ -47,6 +47,7 @@ STATE_ICONS = {
     "failing": _ERROR,
     "overdue": _WARNING,
     "blocked": _WARNING,
+    "dropped": _WARNING,
     "elsewhere": StateIcon("○", "grey", f'{_RING}<path d="M5.5 8h5"/>'),
     "done": _OK,
     # Runs

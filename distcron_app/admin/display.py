@@ -28,7 +28,7 @@ else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     run_explanations = deferred("distcron_app.queries.run_explanations")
 
-_BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead"})
+_BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead", "dropped"})
 
 
 def display_zone(schedule: Schedule | None) -> tzinfo:

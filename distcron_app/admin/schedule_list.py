@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from distcron_app.admin import actions, schedule_actions
     from distcron_app.queries import (
         command_search,
+        dropped_children,
         lost_parents,
         parents,
         schedule_search,
@@ -54,6 +55,7 @@ else:
     actions = deferred("distcron_app.admin.actions")
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.command_search")
+    dropped_children = deferred("distcron_app.queries.dropped_children")
     operations = deferred("distcron_app.operations")
     lost_parents = deferred("distcron_app.queries.lost_parents")
     parents = deferred("distcron_app.queries.parents")
@@ -85,6 +87,7 @@ class _ScheduleListRow:
     actions: Sequence[schedule_actions.AdminAction]
     may_view_runs: bool
     dashboard_url: str
+    dropped_id: int | None = None
 
     @property
     def active_state(self) -> SafeString | None:
@@ -130,7 +133,10 @@ class ScheduleChangeList(StableSortChangeList):
         ids = [schedule.pk for schedule in schedules]
         runs, failures = run_queries.newest_runs(ids), statistics.recent_failures(ids)
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
-        last = run_queries.runs_by_id(map(run_queries.last_outcome_id, runs.values()))
+        dropped = dropped_children.find_dropped(ids)
+        last = run_queries.runs_by_id(
+            run_queries.last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()
+        )
         last_of = {run.schedule_id: run for run in last.values()}
         parents.load_parents(schedules, self.root_queryset)
         lost = lost_parents.lost_parents_of(schedules)
@@ -140,6 +146,7 @@ class ScheduleChangeList(StableSortChangeList):
             schedule.row = _ScheduleListRow(
                 runs=runs.get(schedule.pk, ()),
                 last=last_of.get(schedule.pk),
+                dropped_id=dropped.get(schedule.pk),
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
                 has_lost_parent=schedule.pk in lost,
@@ -262,6 +269,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if not run:
             return _("never")
         state = display.state(run)
+        if run.pk == row.dropped_id:
+            state = display.named_state("dropped", pgettext("state", "runs dropped"))
         if row.may_view_runs:
             state = display.link(run, state, site=self.admin_site.name)
         if row.is_failing and row.streak > 1:

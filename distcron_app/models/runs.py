@@ -731,6 +731,11 @@ class Run(PrimaryModel):
         return self.trigger == self.Trigger.CHAIN or self.parent_id is not None
 
     @property
+    def is_skipped_child(self) -> bool:
+        """Return whether this is a chained run that was skipped, for any reason."""
+        return self.state == self.State.SKIPPED and self.has_parent
+
+    @property
     def is_missed(self) -> bool:
         """Return whether ``RunQuerySet.missed()`` includes the run."""
         return isinstance(self.details, dict) and self.MISSED in self.details

@@ -27,6 +27,7 @@ from distcron_app.models.failing import latest_outcome
 from distcron_app.models.runs import unindexed
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
+from distcron_app.queries.dropped_children import IS_OVERLAPPED_CHILD, WANTS_EVERY_CHILD
 from distcron_app.queries.stalls import CLOCK_TOLERANCE
 from distcron_app.timetable import Span
 
@@ -36,6 +37,9 @@ Event = Notification.Event
 # after STABLE_AFTER without a failure.
 FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
+DROPPED_CHILD = "dropped_child"
+# The causes of late events that no setting asked for. One burst can have both.
+_UNASKED_SKIPS = (Run.CATCHING_UP, DROPPED_CHILD)
 # Rows written before the clock was set back would otherwise hide everything that follows.
 # Do not pair it with a datetime in a range lookup, which would then bypass InstantField.
 _PRESENT = DatabaseNow(CLOCK_TOLERANCE)
@@ -428,11 +432,19 @@ class _Search:
 
     def _late_events(self) -> list[DetectedEvent]:
         """Return at most one event for each schedule and recipient."""
-        skipped = self._ended_runs().skipped_while_catching_up()
+        catching_up = self._ended_runs().skipped_while_catching_up()
+        dropped = self._ended_runs(WANTS_EVERY_CHILD).filter(IS_OVERLAPPED_CHILD)
         # The user's own settings did not ask for these skips, so they also count as failures.
-        catching_up = list(self._latest(skipped, (Event.LATE, Event.FAILED), Run.CATCHING_UP))
-        told = {(each.schedule_id, name) for each in catching_up for name in each.recipients}
-        return [*catching_up, *self._latest(self._late_runs(), (Event.LATE,), exclude=told)]
+        either = (Event.LATE, Event.FAILED)
+        events: list[DetectedEvent] = []
+        for runs, selected_by, cause in (
+            (catching_up, either, Run.CATCHING_UP),
+            (dropped, either, DROPPED_CHILD),
+            (self._late_runs(), (Event.LATE,), ""),
+        ):
+            told = {(each.schedule_id, name) for each in events for name in each.recipients}
+            events += self._latest(runs, selected_by, cause, exclude=told)
+        return events
 
     def _late_runs(self) -> RunQuerySet:
         """Return the skipped and late runs of the schedules that notify on them."""
@@ -453,7 +465,7 @@ class _Search:
     ) -> Iterator[DetectedEvent]:
         """Yield a late event for each schedule's latest run, once in a reminder period.
 
-        An event with a ``cause`` is covered only by one with the same cause.
+        An event with a ``cause`` is covered only by one of ``_UNASKED_SKIPS``.
         """
         rows = runs.order_by("finished_at", "pk").values_list("schedule", "finished_at", "pk")
         newest = {pk: (at, run_id) for pk, at, run_id in rows}
@@ -463,7 +475,7 @@ class _Search:
                 each.recipient
                 for each in history[pk]
                 if each.event == Event.LATE
-                and cause in ("", each.cause)
+                and (not cause or each.cause in _UNASKED_SKIPS)
                 and (each.at >= at or each.at > self._remind_after)
             }
             names = [

@@ -38,8 +38,14 @@ from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.models.relations import unprotected
 from distcron_app.notifications import storing
 from distcron_app.notifications.dropped_times import describe_dropped
-from distcron_app.notifications.events import DetectedEvent, find_events, has_recipients
+from distcron_app.notifications.events import (
+    DROPPED_CHILD,
+    DetectedEvent,
+    find_events,
+    has_recipients,
+)
 from distcron_app.notifications.handover import release_unused_labels
+from distcron_app.queries.dropped_children import DROPPED_ADVICE
 
 logger = logging.getLogger("distcron.notifications")
 
@@ -332,4 +338,7 @@ def _event_details(
                 'was skipped. To run them all, set overlap="queue_all" and a large enough '
                 "max_queued."
             )
+    if detected.cause == DROPPED_CHILD:
+        with translation.override(settings.LANGUAGE_CODE):
+            details["error"] = str(DROPPED_ADVICE)
     return details

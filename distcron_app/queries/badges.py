@@ -15,6 +15,7 @@ from django.utils.translation import pgettext
 
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction
+from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.runs import newest_runs
 from distcron_app.queries.schedule_health import read_last_outcomes
 from distcron_app.queries.schedules import overdue_cutoff
@@ -126,6 +127,8 @@ def _state(schedule: Schedule, now: datetime) -> tuple[str, str]:
     at = schedule.next_run_at
     if schedule.state == Schedule.State.ACTIVE and at and at < overdue_cutoff(now):
         return pgettext("state", "overdue"), _AMBER
+    if find_dropped([schedule.pk]):
+        return pgettext("state", "runs dropped"), _AMBER
     if schedule.state == Schedule.State.EXHAUSTED:
         return str(schedule.get_state_display()), _GREY
     return (_("ok"), _GREEN) if last.success or last.failure else (_("never ran"), _GREY)

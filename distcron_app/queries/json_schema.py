@@ -100,6 +100,7 @@ SCHEDULE = record(
     next_run_at=nullable(DATETIME),
     next_effective_run_at=nullable(DATETIME),
     active_run_id=nullable(INTEGER),
+    dropped_run_id=nullable(INTEGER),
     over_limit_at=nullable(DATETIME),
     starts=array(_LINK),
     started_by=array(_LINK),

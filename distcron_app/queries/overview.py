@@ -12,6 +12,7 @@ from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import FailureKey, Incident, Run, RunQuerySet, Schedule
 from distcron_app.models.failing import unresolved_misses
+from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.failures import PERIOD_DAYS
 from distcron_app.queries.health import Health, failing_outcomes, read_health
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
@@ -134,6 +135,8 @@ class Overview:
     # Runs that an outage dropped, each with its last time, of schedules that have not run since.
     missed: Sequence[tuple[Run, datetime]] = ()
     has_more_missed: bool = False
+    # The latest chained run that each schedule has dropped.
+    dropped: Sequence[Run] = ()
 
     @property
     def failing(self) -> Sequence[ScheduleFailure]:
@@ -159,7 +162,7 @@ class Overview:
         """Return whether the list of what needs attention has a row."""
         of_schedules = (self.failing, self.broken, self.blocked, self.missed, self.many_overdue)
         of_nodes = (self.unserved, self.unreached, self.health.checks["cannot_alert"])
-        return any(of_schedules) or any(of_nodes)
+        return any(of_schedules) or any(of_nodes) or bool(self.dropped)
 
     @property
     def is_healthy(self) -> bool:
@@ -210,6 +213,7 @@ def overview(
         unreached=health.checks["undelivered"],
         missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
+        dropped=_dropped(),
     )
 
 
@@ -242,6 +246,11 @@ def _blocked(health: Health) -> list[tuple[Schedule, str]]:
     ]
     schedules = Schedule.objects.filter(pk__in=ids[:_MAX_ROWS])
     return [(schedule, health.stalls[schedule.pk].describe(schedule)) for schedule in schedules]
+
+
+def _dropped() -> list[Run]:
+    ids = sorted(find_dropped().values())[-_MAX_ROWS:]
+    return list(_with_columns(Run.objects.filter(pk__in=ids))) if ids else []
 
 
 def _runs(ended_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run], list[Run]]:

@@ -62,8 +62,7 @@ def find_rerun(run: Run) -> Run | None:
     It has the same scheduled time and parent. If it has other arguments and was due before ``run``
     ended, it is separate work, such as the same report for another customer.
     """
-    is_skipped_child = run.state == Run.State.SKIPPED and run.has_parent
-    if not (run.state in Run.RETRYABLE_STATES or is_skipped_child) or run.schedule_id is None:
+    if not (run.state in Run.RETRYABLE_STATES or run.is_skipped_child) or run.schedule_id is None:
         return None
     others = _runs_for(run, run.scheduled_time, "state", "due_at", "job", "arguments")
     ended_at = run.finished_at or run.due_at

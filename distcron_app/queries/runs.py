@@ -132,10 +132,14 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
     return by_schedule
 
 
-def last_outcome_id(runs: Sequence[BriefRun]) -> int:
-    """Return the id of the newest run that ended and was not skipped, or else the newest run."""
+def last_outcome_id(runs: Sequence[BriefRun], dropped_id: int | None = None) -> int:
+    """Return the id of the newest run that ended and was not skipped, or else the newest run.
+
+    Only a failure hides ``dropped_id``, a dropped run that needs attention.
+    """
     ignored = {*Run.OPEN_STATES, Run.State.SKIPPED}
-    return next((run.pk for run in runs if run.state not in ignored), runs[0].pk)
+    last = next((run for run in runs if run.state not in ignored), runs[0])
+    return last.pk if dropped_id is None or last.state in Run.BROKEN_STATES else dropped_id
 
 
 def runs_by_id(run_ids: Iterable[int]) -> dict[int, Run]:

@@ -31,6 +31,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.queries import run_explanations
+from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.failures import FailureGroup
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
 from distcron_app.queries.lost_parents import LostParent, lost_parents_of
@@ -71,6 +72,7 @@ class ScheduleStatus:
     schedule: Schedule
     outcome: Run | None
     has_open_failure: bool
+    dropped_run_id: int | None = None
     newest: Sequence[BriefRun]
     active: tuple[Run, ...]
     now: datetime
@@ -108,7 +110,7 @@ class ScheduleStatus:
 
 
 def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
-    """Return the status of each schedule, in the queryset's order. Up to eight queries."""
+    """Return the status of each schedule, in the queryset's order. Up to nine queries."""
     newest = Run.objects.of_schedule(OuterRef("pk")).filter(state__in=_OUTCOMES).newest()
     annotated: Any = schedules.with_failing().annotate(outcome_id=newest)
     rows = list(annotated.values_list("pk", "outcome_id", "is_failing"))
@@ -117,6 +119,7 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
     outcomes = Run.objects.in_bulk([pk for pk in ids.values() if pk is not None])
     active, recent = _active_runs(ids), _newest_runs(list(ids))
     chains, lost = read_chains(list(ids)), lost_parents_of(schedules)
+    dropped = find_dropped(chains.started_by)
     now = database_now()
     for schedule in schedules:
         schedule.distcron_parents = as_parents(chains.started_by.get(schedule.pk, ()))
@@ -125,6 +128,7 @@ def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
             schedule=schedule,
             outcome=outcomes.get(ids.get(schedule.pk) or 0),
             has_open_failure=schedule.pk in failing,
+            dropped_run_id=dropped.get(schedule.pk),
             newest=recent.get(schedule.pk, ()),
             active=active.get(schedule.pk, ()),
             now=now,
@@ -162,6 +166,7 @@ def serialize_schedule(status: ScheduleStatus) -> dict[str, Any]:
         "next_run_at": iso(schedule.next_run_at),
         "next_effective_run_at": iso(status.next_effective_run_at),
         "active_run_id": status.active_run_id,
+        "dropped_run_id": status.dropped_run_id,
         "over_limit_at": iso(status.over_limit_at),
         "starts": [{"event": link.event, "key": link.follower.key} for link in status.starts],
         "started_by": [

@@ -76,6 +76,7 @@ _STATE_LABELS = {
     "elsewhere": pgettext_lazy("state", "other environment"),
     "late": pgettext_lazy("state", "reported late"),
     "over_limit": pgettext_lazy("state", "timeout exceeded"),
+    "dropped": pgettext_lazy("state", "runs dropped"),
     "healthy": pgettext_lazy("state", "healthy"),
     "expires": pgettext_lazy("state", "expiring"),
     "stuck": pgettext_lazy("state", "stuck"),

@@ -125,6 +125,7 @@ def _rerun_context(run: Run) -> dict[str, Any]:
     is_corrected_once = rerun is not None and not is_same_call(run, rerun)
     return {
         "rerun": rerun,
+        "is_undone": run.is_missed or (run.is_skipped_child and rerun is None),
         "is_uncorrected": run.state == Run.State.FAILED and is_current and is_corrected_once,
         "is_overridden": run.trigger == Run.Trigger.MANUAL
         and schedule.has_timetable

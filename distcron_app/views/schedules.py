@@ -29,6 +29,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.badges import signature
 from distcron_app.queries.changes import Changes, read_changes
+from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
 from distcron_app.queries.nodes import deployments_since
 from distcron_app.queries.parents import as_parents, load_parents
@@ -89,6 +90,7 @@ class ScheduleRow:
     hindrance: str
     runs: Sequence[BriefRun]
     last: Run | None
+    is_last_dropped: bool = False
 
     @property
     def active(self) -> Run.State | None:
@@ -170,9 +172,10 @@ class SchedulesPage(Page):
 
     def _rows(self, schedules: Sequence[Schedule]) -> list[ScheduleRow]:
         runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
-        last = {schedule_id: last_outcome_id(newest) for schedule_id, newest in runs.items()}
-        listed = runs_by_id(last.values())
         load_parents(schedules)
+        dropped = find_dropped(list(runs))
+        last = {pk: last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()}
+        listed = runs_by_id(last.values())
         blocked, now = cached_blocked(self.membership), self.membership.now
         return [
             ScheduleRow(
@@ -180,6 +183,7 @@ class SchedulesPage(Page):
                 hindrance="blocked" if schedule.pk in blocked else _hindrance(schedule, now),
                 runs=runs.get(schedule.pk, ()),
                 last=listed.get(last.get(schedule.pk, 0)),
+                is_last_dropped=last.get(schedule.pk) in dropped.values(),
             )
             for schedule in schedules
         ]
@@ -326,6 +330,8 @@ def _health(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
         return hindrance
     if last.is_failing:
         return "failed"
+    if find_dropped([schedule.pk]):
+        return "dropped"
     # A failure is over only if a run has succeeded, even one that is no longer retained.
     return "healthy" if last.success or last.failure else "waiting"
 

@@ -18,6 +18,7 @@ from django.utils.translation import ngettext
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
+from distcron_app.queries.dropped_children import DROPPED_ADVICE
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
@@ -240,7 +241,7 @@ def describe_trigger(run: Run) -> str:
 def _explain_skipped(run: Run) -> Explanation:
     details = run.details if isinstance(run.details, dict) else {}
     if run.reason == Run.Reason.OVERLAP:
-        return _explain_overlap(details)
+        return _explain_overlap(run, details)
     stretch = _coalesced_range(details)
     if run.reason == Run.Reason.COALESCED:
         return Explanation(
@@ -307,7 +308,7 @@ def _explain_skipped(run: Run) -> Explanation:
     return Explanation(why=_("Skipped: %s.") % run.get_reason_display(), stretch=stretch)
 
 
-def _explain_overlap(details: dict[str, Any]) -> Explanation:
+def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
     advice = _(
         "If this keeps happening, check the blocking run. It may take longer than the interval, "
         "or be waiting for a retry or for a node that has its job."
@@ -317,6 +318,8 @@ def _explain_overlap(details: dict[str, Any]) -> Explanation:
             "A catch-up or backfill ran several periods back to back. To run every one, give the "
             'schedule overlap="queue_all" and a large enough max_queued.'
         )
+    elif run.trigger == Run.Trigger.CHAIN:
+        advice = str(DROPPED_ADVICE)
     blocked_by = _as_int(details.get("blocked_by"))
     waiting = _as_int(details.get("waiting"))
     if details.get("replaced"):

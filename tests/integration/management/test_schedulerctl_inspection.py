@@ -138,6 +138,7 @@ class TestList:
                     "words": "At 02:00 every day",
                     "next_run_at": "2090-01-01T00:00:00Z",
                     "active_run_id": None,
+                    "dropped_run_id": None,
                     "over_limit_at": None,
                     "starts": [],
                     "started_by": [],

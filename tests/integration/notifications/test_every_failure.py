@@ -269,7 +269,7 @@ class TestSkippedWhileCatchingUp:
 
     def test_it_alerts_once_in_a_reminder_period_by_default(self, mails, wait):
         schedule, expected = make_schedule("child"), [(OPS, "Child was skipped or ran late")]
-        self.skip(make_schedule(), details=None)
+        self.skip(make_schedule(overlap="queue_one"), details=None)
         self.skip(make_schedule(notify_on="lost"))
         for period, sent in ((HOUR, expected), (12 * HOUR, []), (HOUR, expected)):
             self.skip(schedule)
@@ -278,7 +278,7 @@ class TestSkippedWhileCatchingUp:
             wait(period)
 
     def test_a_recipient_of_late_runs_gets_the_advice_once(self, mails):
-        schedule = make_schedule(notify_on="failed late")
+        schedule = make_schedule(notify_on="failed late", overlap="queue_one")
         self.skip(schedule, details=None)
         assert len(mails()) == 1
         both = make_schedule(notify_on="late")

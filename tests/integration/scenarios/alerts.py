@@ -69,6 +69,8 @@ class Alerts:
         self._environment = environment
         self._cover = cover
         self._outcomes: list[Outcome] = []
+        # Chained runs that queue_one or replace has skipped. They may alert after an edit.
+        self._quiet_drops: list[Outcome] = []
         self._silences: dict[_Silence, datetime] = {}
 
     def ended(self, run: Run, streak: list[Run]) -> None:
@@ -107,7 +109,10 @@ class Alerts:
         self._outcomes = [each for each in self._outcomes if each.run is not run]
 
     def overlapped(self, run: Run, blocking: list[Run], now: datetime) -> None:
-        """A chained run alerts if it is skipped only because of a catch-up or a backfill."""
+        """A chained run alerts, but with queue_one or replace only in a catch-up or a backfill."""
+        if run.origin == "chain" and not run.schedule.asks_for_drops:
+            self._owe(Outcome(run, "late", now))
+            return
         origins = {each.first_in_chain.origin for each in (run, *blocking)}
         # A run that was queued before an outage also catches up after it.
         was_held_up = any(
@@ -127,6 +132,8 @@ class Alerts:
                 self._owe(outcome)
             else:
                 self._outcomes.append(outcome)
+        elif run.origin == "chain":
+            self._quiet_drops.append(Outcome(run, "late", now))
 
     def retried(self, run: Run) -> None:
         """A failure that a user retries before any node has seen it is no longer final."""
@@ -141,8 +148,14 @@ class Alerts:
             self._lose_count(run.schedule)
 
     def edited(self, schedule: Schedule) -> None:
+        for each in self._quiet_drops:
+            if not each.run.schedule.asks_for_drops and each not in self._outcomes:
+                self._outcomes.append(each)
         for each in self._of(schedule):
             each.owed &= self._recipients(schedule)
+            # The policy counts as it is when a node looks.
+            if each.event == "late" and each.noticed_at is None and schedule.asks_for_drops:
+                each.owed.clear()
 
     def silence(self, run: Run, by_job: bool, until: datetime) -> None:
         silence = _Silence(run.job if by_job else run.schedule, run.error)

@@ -118,6 +118,10 @@ class Schedule:
         return self.paused_until is not None and self.paused_until <= now
 
     @property
+    def asks_for_drops(self) -> bool:
+        return self["overlap"] in ("queue_one", "replace")
+
+    @property
     def is_one_off(self) -> bool:
         return isinstance(self.when, datetime)
 

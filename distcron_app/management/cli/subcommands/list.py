@@ -122,6 +122,8 @@ def _state(status: ScheduleStatus) -> Cell:
 
 
 def _last(status: ScheduleStatus) -> Cell:
+    if status.dropped_run_id and not status.has_open_failure:
+        return states.cell("dropped", pgettext("state", "runs dropped"))
     run = status.outcome
     if run is None:
         return Cell(_("never"), "grey")

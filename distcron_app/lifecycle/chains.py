@@ -125,7 +125,7 @@ def inherit_parent(run: Run, earlier: Run) -> None:
     start = ChainStart.objects.filter(pk=earlier.pk).first()
     if start is None:
         return
-    start.run_id, start.schedule_id = run.pk, -run.pk
+    start.run_id, start.schedule_id = run.pk, None
     start.save(force_insert=True)
     run.parent_id = start.parent_id
     run.save(update_fields=["parent"])

@@ -134,8 +134,8 @@ class ChainStart(PrimaryModel):
     Either run may be pruned first. There is one row per parent attempt and follower, so a repeated
     report, a crash or a second node cannot trigger a follower twice. Only ``lifecycle`` writes it.
 
-    A manual run that makes up for a chained one has a copy, with its negated run id as
-    ``schedule_id``. That keeps the copy out of the unique constraint and of lookups by schedule.
+    A manual run that makes up for a chained one has a copy without ``schedule``, which keeps it
+    out of the unique constraint and of lookups by schedule.
     """
 
     run = models.OneToOneField(
@@ -161,6 +161,7 @@ class ChainStart(PrimaryModel):
         on_delete=models.DO_NOTHING,
         db_constraint=False,
         db_index=False,
+        null=True,
         related_name="+",
         verbose_name=_("schedule"),
     )

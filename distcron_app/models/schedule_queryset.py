@@ -40,8 +40,6 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Return the schedule with this key, or an unsaved stand-in for a deleted one."""
         if deleted_id is None or key != DELETED:
             return self.get(key=key)
-        if int(deleted_id) < 0:  # The copy of a ChainStart; no schedule can take this id.
-            return self.model(pk=int(deleted_id))
         holder = self.filter(pk=deleted_id).first()
         is_taken = holder is not None and (not holder.is_in_code or holder.runs.exists())
         return self.model(pk=int(deleted_id) % FOREIGN_IDS + (FOREIGN_IDS if is_taken else 0))

@@ -24,10 +24,10 @@ _STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
 _SUMS = (*_STATES, "timed", "total_seconds")
 _COLUMNS = ", ".join(("schedule_id", "day", *_SUMS, "longest_seconds", "last_success_at"))
 # The time that a run contributes to ``queries.last_success``. A chained run inherits it.
-# The chain start of a manual run has a negative schedule id.
+# The chain start of a manual run has no schedule.
 _SUCCESS_AT = """CASE state WHEN 'succeeded' THEN coalesce(scheduled_at, (
     SELECT c.scheduled_at FROM distcron_chainstart c
-    WHERE c.run_id = id AND c.schedule_id > 0 AND c.scheduled_at <= finished_at
+    WHERE c.run_id = id AND c.schedule_id IS NOT NULL AND c.scheduled_at <= finished_at
 )) END"""
 _UTC_DAY = {
     "postgresql": "(coalesce(finished_at, due_at) AT TIME ZONE 'UTC')::date",

@@ -132,7 +132,7 @@ def test_they_outlast_the_earlier_runs_and_a_dump(is_natural):
     Run.objects.exclude(pk=new.pk).delete()
     ChainStart.objects.all().delete()
     next(serializers.deserialize("json", dump)).save()
-    assert own.get().schedule_id == -new.pk
+    assert own.get().schedule_id is None
 
     operations.retry_run(new, **AUTHOR)
     run_due()

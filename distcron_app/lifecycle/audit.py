@@ -20,15 +20,11 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.db import atomic, on_commit, other_alias
 from distcron_app.jobs import registry
-from distcron_app.lazy import deferred
 from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Schedule
+from distcron_app.models.wakeups import wake_host_on_commit
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
-
-    from distcron_app.locks import wakeup_pipes
-else:
-    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
 
 # Required wherever an entry, or a part of one, is shown.
 VIEW_PERMISSION = "distcron.view_auditentry"
@@ -72,7 +68,7 @@ def record_all(drafts: Sequence[Draft]) -> None:
     if instances.is_batch(entries) and any(entry.user_id is not None for entry in entries):
         refuse_tenant_user()  # as AuditEntry.save() does
     instances.append(entries)
-    on_commit(wakeup_pipes.wake_host)  # Any action may concern a sleeping node.
+    wake_host_on_commit()  # Any action may concern a sleeping node.
     log_entries = [each.log_entry for each in drafts if each.log_entry]
     if log_entries and (alias := other_alias("admin.LogEntry")):
 

@@ -2,7 +2,8 @@
 
 Each node has a row with a lease, measured by the database clock and renewed by its heartbeat. A
 node declared dead is fenced permanently: its heartbeats, claims and starts are rejected, and the
-process has to register under a new id.
+process has to register under a new id. Only a sleeper that was presumed dead, and so had no runs,
+continues its row.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
+from distcron_app.locks import wakeup_pipes
 from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.models.relations import unprotected
 from distcron_app.timetable import tzdata_version
@@ -128,7 +130,7 @@ def wake_up(config: Config, node_id: UUID) -> bool:
 
 def stop_sleeping(node_id: UUID) -> None:
     """Mark a sleeping node as stopped, because it will not wake."""
-    _asleep(node_id).update(wakes_at=None, expires_at=DatabaseNow())
+    _asleep(node_id).update(state=Node.State.LEFT, wakes_at=None, expires_at=DatabaseNow())
 
 
 def was_drained(node_id: UUID) -> bool:
@@ -139,14 +141,25 @@ def was_drained(node_id: UUID) -> bool:
 
 
 def replace_sleepers(config: Config) -> None:
-    """Give up on the sleeping nodes that this one replaces, such as after a power failure.
-
-    One that does wake continues under a new id.
-    """
-    same = Node.objects.filter(wakes_at__isnull=False, name=config.label)
+    """Give up on the sleepers with this node's queues that were killed on this host."""
+    same = Node.objects.filter(wakes_at__isnull=False, pk__in=wakeup_pipes.read_pipes().abandoned)
     for pk, queues in same.values_list("pk", "queues"):
         if queues == list(config.queues):
             _asleep(pk).update(state=Node.State.DEAD, wakes_at=None, expires_at=DatabaseNow())
+    _expire_killed_sleepers()
+
+
+def presume_dead(node_id: UUID) -> None:
+    """Stop counting a sleeper whose container seems to have been replaced. It may still wake."""
+    _asleep(node_id).update(state=Node.State.DEAD)
+
+
+def _expire_killed_sleepers() -> None:
+    """Store what this host's pipes show, for the other hosts, and only then remove those pipes."""
+    if killed := wakeup_pipes.read_pipes().abandoned:
+        sleepers = Node.objects.leased().filter(pk__in=killed, wakes_at__isnull=False)
+        sleepers.update(expires_at=DatabaseNow())
+        wakeup_pipes.remove_abandoned(killed)
 
 
 def _asleep(node_id: UUID) -> QuerySet[Node]:
@@ -224,7 +237,7 @@ def registered_jobs(queue: str | None = None) -> set[str]:
 
 def rewind_leases(tolerance: timedelta) -> None:
     """Restart the leases that were renewed while the clock was ahead, so that they can expire."""
-    Node.objects.alive().filter(heartbeat_at__gt=DatabaseNow(tolerance)).update(
+    Node.objects.leased().filter(heartbeat_at__gt=DatabaseNow(tolerance)).update(
         heartbeat_at=DatabaseNow(), expires_at=DatabaseNow(_lease(get_config()))
     )
 
@@ -259,7 +272,7 @@ def current_shard(node_id: UUID) -> Shard:
 
 @compiled
 def _active_ids() -> QuerySet[Any, Any]:
-    active = Node.objects.alive().scheduling().filter(state=Node.State.ACTIVE)
+    active = Node.objects.leased().scheduling().filter(state=Node.State.ACTIVE)
     return active.order_by("pk").values_list("pk")
 
 
@@ -270,13 +283,16 @@ def request_drain(node_id: UUID) -> bool:
     A sleeping node has nothing to finish, so it is stopped at once.
     """
     # One statement, because the node may be waking or falling asleep.
-    is_asleep = Q(state=Node.State.LEFT)
-    accepting = Node.objects.alive().filter(pk=node_id).exclude(state=Node.State.DRAINING)
+    is_asleep = Q(wakes_at__isnull=False)
+    accepting = Node.objects.leased().filter(pk=node_id).exclude(state=Node.State.DRAINING)
     changed = accepting.update(
         expires_at=Case(When(is_asleep, then=DatabaseNow()), default=F("expires_at")),
         drain_until=Case(When(is_asleep, then=DatabaseNow()), default=F("drain_until")),
-        state=Case(When(is_asleep, then=F("state")), default=Value(Node.State.DRAINING.value)),
-        wakes_at=None,
+        state=Case(
+            When(is_asleep, then=Value(Node.State.LEFT.value)),
+            default=Value(Node.State.DRAINING.value),
+        ),
+        wakes_at=None,  # Last, because MySQL would test the new value.
     )
     return changed == 1
 
@@ -306,6 +322,7 @@ def deregister(node_id: UUID) -> None:
 
 def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
     """Fence the nodes whose lease expired over ``grace_seconds`` ago, and return their ids."""
+    _expire_killed_sleepers()
     expired = _expired(grace_seconds)
     if not expired.exists():
         return []
@@ -329,7 +346,7 @@ def computed_state(node: Node, now: datetime) -> str:
     """Return a key of ``STATE_LABELS``, by the database's clock ``now``."""
     if not node.is_registered:
         return str(node.state)
-    if node.expires_at <= now:
+    if not node.is_alive_at(now):
         return "dead"
     if node.wakes_at is not None:
         return "sleeping"
@@ -353,5 +370,5 @@ def claim_time(node_id: UUID) -> datetime | None:
 
 @compiled
 def _claim_time(node_id: UUID) -> QuerySet[Any, Any]:
-    node = Node.objects.alive().filter(pk=node_id, state=Node.State.ACTIVE)
+    node = Node.objects.leased().filter(pk=node_id, state=Node.State.ACTIVE)
     return node.order_by().values_list(DatabaseNow())

@@ -2,19 +2,24 @@
 
 A pipe keeps a wake-up until it is read, so none is lost while a sleeping node hands its pipe to its
 parent. Unlike a socket's, its path may be of any length.
+
+The pipe of a node that may sleep has the node's id in its name. Only a killed process leaves a pipe
+without a reader, so such a pipe shows that its node will not wake. An absent pipe proves nothing.
 """
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import errno
 import hashlib
 import os
+import re
 import selectors
 import stat
 import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection
 
 from distcron_app.conf.config import get_valid_config
 from distcron_app.db import database_name
@@ -23,21 +28,51 @@ from distcron_app.locks.lock_directory import prepare_directory
 from distcron_app.platforms import IS_POSIX
 
 _SUFFIX = ".pipe"
+_NODE_ID = re.compile(r"([0-9a-f]{32})-")
 # A burst of changes wakes the node once in this time, because each wake-up costs a sweep.
 _PAUSE_SECONDS = 0.1
 _CAPACITY = 65_536
 
 
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Pipes:
+    """The ids of the nodes whose pipe has a reader, and of those whose pipes have none."""
+
+    held: frozenset[uuid.UUID]
+    abandoned: frozenset[uuid.UUID]
+    # A node that never sleeps, or one of release 0.6.0, is listening.
+    has_unnamed: bool
+
+
 def wake_host() -> None:
     """Wake this database's nodes on this host, asleep or not. Never blocks or raises."""
-    for descriptor in _open_pipes():
-        with contextlib.suppress(OSError):  # A full pipe has enough wake-ups.
-            os.write(descriptor, b"1")
+    for path in _list_pipes():
+        _reach(path, b"1")
 
 
 def can_wake_host() -> bool:
     """Return whether ``wake_host()`` would reach a node."""
-    return bool(list(_open_pipes()))
+    return any(map(_reach, _list_pipes()))
+
+
+def read_pipes() -> Pipes:
+    """Look at this database's pipes without waking a node. Never blocks or raises."""
+    readers: dict[uuid.UUID | None, set[bool | None]] = {}
+    for path, node_id in _list_pipes().items():
+        readers.setdefault(node_id, set()).add(_reach(path))
+    return Pipes(
+        held=frozenset(pk for pk in readers if pk and True in readers[pk]),
+        abandoned=frozenset(pk for pk in readers if pk and readers[pk] == {False}),
+        has_unnamed=True in readers.get(None, ()),
+    )
+
+
+def remove_abandoned(node_ids: Collection[uuid.UUID | None]) -> None:
+    """Remove these nodes' pipes that have no reader. None stands for the unnamed pipes."""
+    for path, node_id in _list_pipes().items():
+        if node_id in node_ids and _reach(path) is False:
+            with contextlib.suppress(OSError):
+                os.unlink(path)
 
 
 class PipeListener:
@@ -50,15 +85,18 @@ class PipeListener:
         self.descriptor: int | None = None
         self.error = ""
         self.path = ""
+        self.node_id: uuid.UUID | None = None
         self._on_wakeup = on_wakeup
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
 
-    def start(self) -> None:
+    def start(self, node_id: uuid.UUID | None = None) -> None:
+        self.node_id = node_id
+        self._stopping.clear()
         if not IS_POSIX:
             return
         try:
-            self.path, self.descriptor = _create_pipe()
+            self.path, self.descriptor = _create_pipe(node_id)
         except LockUnavailable as error:
             self.error = error.cause
         except OSError as error:
@@ -107,45 +145,73 @@ def _directory() -> str:
     return os.path.join(get_valid_config().lock_path, f"wakeup-{digest}")
 
 
-def _open_pipes(*, removes_unused: bool = False) -> Iterator[int]:
-    """Yield a descriptor for each pipe that a process has open for reading."""
+def _list_pipes() -> dict[str, uuid.UUID | None]:
+    """Return the path of each pipe, with the node id in its name."""
     if not IS_POSIX:
-        return
+        return {}
     try:
         directory = _directory()
         names = os.listdir(directory)
     except OSError:
-        return
-    for path in (os.path.join(directory, name) for name in names if name.endswith(_SUFFIX)):
-        try:
-            descriptor = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
-        except OSError as error:
-            if removes_unused and error.errno == errno.ENXIO:
-                with contextlib.suppress(OSError):
-                    os.unlink(path)
-            continue
-        try:
-            if stat.S_ISFIFO(os.fstat(descriptor).st_mode):
-                yield descriptor
-        finally:
-            os.close(descriptor)
+        return {}
+    pipes = {}
+    for name in names:
+        if name.endswith(_SUFFIX):
+            match = _NODE_ID.match(name)
+            pipes[os.path.join(directory, name)] = uuid.UUID(match[1]) if match else None
+    return pipes
 
 
-def _create_pipe() -> tuple[str, int]:
+def _reach(path: str, message: bytes = b"") -> bool | None:
+    """Send any message, and return whether the pipe has a reader, or None if that is unknown."""
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+    except OSError as error:
+        return False if error.errno == errno.ENXIO else None
+    try:
+        if not stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+            return None
+        if message:
+            with contextlib.suppress(OSError):  # A full pipe has enough wake-ups.
+                os.write(descriptor, message)
+        return True
+    finally:
+        os.close(descriptor)
+
+
+def _create_pipe(node_id: uuid.UUID | None) -> tuple[str, int]:
     """Return the path and the descriptor of a new pipe. Raise OSError or LockUnavailable."""
     directory = _directory()
-    is_shared = prepare_directory(os.path.dirname(directory)) is not None
+    group = prepare_directory(os.path.dirname(directory))
     with contextlib.suppress(FileExistsError):
         os.mkdir(directory, 0o700)
-        if is_shared:
-            os.chmod(directory, 0o2770)  # noqa: S103 - the group of the lock directory
-    list(_open_pipes(removes_unused=True))  # those of killed nodes
-    # It gets its suffix once it is open, so that another node does not take it for unused.
-    draft = os.path.join(directory, uuid.uuid4().hex)
+    if group is not None:
+        # At every start, because the lock directory may have been private before.
+        _share(directory, group, 0o2770)
+    remove_abandoned([None])
+    # Each process has its own name, because the parent removes the previous pipe of its node.
+    prefix = f"{node_id.hex}-" if node_id else ""
+    # It gets its suffix once it is open, so that another node does not take it for abandoned.
+    draft = os.path.join(directory, prefix + uuid.uuid4().hex)
     os.mkfifo(draft, 0o600)
-    if is_shared:
-        os.chmod(draft, 0o660)
+    if group is not None:
+        _share(draft, group, 0o660)
     # Also for writing: a pipe without a writer is always readable.
     descriptor = os.open(draft, os.O_RDWR | os.O_NONBLOCK)
     os.rename(draft, draft + _SUFFIX)
     return draft + _SUFFIX, descriptor
+
+
+def _share(path: str, group: int, mode: int) -> None:
+    """Set the group and the mode, unless the path belongs to another user."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+    try:
+        with contextlib.suppress(PermissionError):
+            if os.fstat(descriptor).st_gid != group:
+                os.fchown(descriptor, -1, group)
+            if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
+                # systemd's RestrictSUIDSGID refuses the setgid bit, which only 0.6.0 needs.
+                os.fchmod(descriptor, mode & ~stat.S_ISGID)
+                os.fchmod(descriptor, mode)
+    finally:
+        os.close(descriptor)

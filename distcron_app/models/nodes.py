@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Collection, Iterable
-from datetime import timedelta
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
+
+if TYPE_CHECKING:
+    from distcron_app.locks import wakeup_pipes
+else:
+    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
 
 
 class NodeQuerySet(PrimaryQuerySet["Node"]):
@@ -18,15 +25,23 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
 
     def registered(self) -> NodeQuerySet:
         """Return nodes that have neither stopped nor been declared dead. They may be asleep."""
-        return self.filter(IS_REGISTERED)
+        return self.filter(registered_here())
+
+    def leased(self) -> NodeQuerySet:
+        """Return nodes whose lease has not expired by the database's clock, even if replaced.
+
+        Unlike ``alive()``, it does not look at this host's pipes, so it can be compiled.
+        """
+        return self.filter(_IS_MEMBER | _IS_ASLEEP, expires_at__gt=DatabaseNow())
 
     def alive(self) -> NodeQuerySet:
-        """Return nodes whose lease has not expired by the database's clock."""
-        return self.registered().filter(expires_at__gt=DatabaseNow())
+        """Return registered nodes with a valid lease, except sleepers killed on this host."""
+        killed = _IS_ASLEEP & models.Q(pk__in=wakeup_pipes.read_pipes().abandoned)
+        return self.registered().filter(expires_at__gt=DatabaseNow()).exclude(killed)
 
     def accepting(self) -> NodeQuerySet:
-        """Return the live nodes that take new runs, now or when they wake."""
-        return self.alive().scheduling().exclude(state=Node.State.DRAINING)
+        """Return the nodes that may take new runs, now or when they wake."""
+        return self.leased().scheduling().exclude(state=Node.State.DRAINING)
 
     def scheduling(self) -> NodeQuerySet:
         """Exclude Celery worker processes, which do not claim runs."""
@@ -35,7 +50,7 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def expired(self, grace_seconds: float = 0.0) -> NodeQuerySet:
         """Return nodes that should be alive and whose lease ended ``grace_seconds`` ago."""
         limit = DatabaseNow(timedelta(seconds=-grace_seconds))
-        return self.registered().filter(expires_at__lte=limit)
+        return self.filter(IS_REGISTERED, expires_at__lte=limit)
 
 
 class Node(PrimaryModel):
@@ -45,7 +60,9 @@ class Node(PrimaryModel):
     its own. The name is only a label.
 
     A sleeping node is stopped, so that it has no share of the work and older releases ignore it.
-    It has ``wakes_at``, and its lease lasts a little longer than that.
+    It has ``wakes_at``, and its lease lasts a little longer than that. If it is dead and still has
+    ``wakes_at``, a node that could not reach it has replaced it. That is a presumption, which its
+    pipe disproves on its own host, and its next wake everywhere.
     """
 
     class State(Choices):
@@ -111,7 +128,17 @@ class Node(PrimaryModel):
     @property
     def is_registered(self) -> bool:
         """Return whether the node is among ``Node.objects.registered()``."""
-        return self.state in self.MEMBER_STATES or self.wakes_at is not None
+        if self.state in self.MEMBER_STATES:
+            return True
+        if self.wakes_at is None:
+            return False
+        return self.state == self.State.LEFT or self.pk in wakeup_pipes.read_pipes().held
+
+    def is_alive_at(self, now: datetime) -> bool:
+        """Return whether the node is among ``Node.objects.alive()`` at this database time."""
+        if not self.is_registered or self.expires_at <= now:
+            return False
+        return self.wakes_at is None or self.pk not in wakeup_pipes.read_pipes().abandoned
 
     @property
     def software(self) -> str:
@@ -137,7 +164,14 @@ class Node(PrimaryModel):
         return self.serves(queue) and (self.jobs is None or job in self.jobs)
 
 
-IS_REGISTERED = models.Q(state__in=Node.MEMBER_STATES) | models.Q(wakes_at__isnull=False)
+_IS_MEMBER = models.Q(state__in=Node.MEMBER_STATES)
+_IS_ASLEEP = models.Q(wakes_at__isnull=False)
+IS_REGISTERED = _IS_MEMBER | (_IS_ASLEEP & models.Q(state=Node.State.LEFT))
+
+
+def registered_here() -> models.Q:
+    """Return ``IS_REGISTERED``, widened to replaced sleepers that still listen on this host."""
+    return IS_REGISTERED | (_IS_ASLEEP & models.Q(pk__in=wakeup_pipes.read_pipes().held))
 
 
 class Deployment(PrimaryModel):

@@ -10,12 +10,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from django.db import connections, models
+from django.db import models
 from django.db.models import F
 
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import atomic, on_commit
-from distcron_app.lazy import deferred
+from distcron_app.db import atomic
 from distcron_app.models import one_off_skips, replanning
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
@@ -27,13 +26,10 @@ from distcron_app.models.schedule_fields import (
     PLANNING_FIELDS,
     SCHEDULER_FIELDS,
 )
+from distcron_app.models.wakeups import wake_host_on_commit, wake_nodes_on_commit
 
 if TYPE_CHECKING:
-    from distcron_app.locks import wakeup, wakeup_pipes
     from distcron_app.models.schedules import Schedule
-else:
-    wakeup = deferred("distcron_app.locks.wakeup")
-    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
 
 _BATCH_SIZE = 500
 # The ORM accepts both names of a foreign key.
@@ -135,12 +131,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
     def wake_host_on_commit(self) -> None:
         """Announce a change that can wait for the next poll, but not for the end of a sleep."""
-        if connections[self.db].get_autocommit():
-            wakeup_pipes.wake_host()
-            return
-        # Under manual transaction management, Django accepts the hook only in an atomic block.
-        with atomic(using=self.db, savepoint=False):
-            on_commit(wakeup_pipes.wake_host, using=self.db)
+        wake_host_on_commit(self.db)
 
     def _write(self, **values: Any) -> int:
         """Update rows without treating it as an edit."""
@@ -188,7 +179,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
                 if values := _settled(before[row.pk], row, fields, now, history):
                     self._plain().filter(pk=row.pk).update(**values)
             history.write()
-        on_commit(wakeup.wake_nodes, using=self.db)
+        wake_nodes_on_commit(self.db)
 
 
 def _is_copy(schedule: Schedule) -> bool:

@@ -13,10 +13,10 @@ from distcron_app.database.bulk import batches, inline_ids
 from distcron_app.database.failures import is_deadlock
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import reserve_write
-from distcron_app.db import atomic, connection, on_commit
-from distcron_app.locks import wakeup
+from distcron_app.db import atomic, connection
 from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
+from distcron_app.models.wakeups import wake_nodes_on_commit
 
 # Nodes wait for locked rows, and give up after a second.
 ROWS_PER_TRANSACTION = 200
@@ -83,4 +83,4 @@ def store_rows(saves: Sequence[Save]) -> None:
     instances.update(edited)
     instances.insert(new, unique="key")
     replanning.record_missed_one_offs(new, now)
-    on_commit(wakeup.wake_nodes)
+    wake_nodes_on_commit()

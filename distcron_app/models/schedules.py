@@ -22,7 +22,7 @@ from distcron_app.conf.environments import unnamed_problem
 from distcron_app.conf.routes import page_url
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.db import atomic, on_commit
+from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
@@ -43,10 +43,10 @@ from distcron_app.models.schedule_fields import (
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.timetables import calendar_of, skipped_days, timetable_of
+from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 
 if TYPE_CHECKING:
-    from distcron_app.locks import wakeup
     from distcron_app.models import predictions
     from distcron_app.timetable import spread
     from distcron_app.timetable import text as timetable_text
@@ -56,7 +56,6 @@ else:
     spread = deferred("distcron_app.timetable.spread")
     timetable_text = deferred("distcron_app.timetable.text")
     chain_text = deferred("distcron_app.timetable.text.chains")
-    wakeup = deferred("distcron_app.locks.wakeup")
 
 
 @compat.old_members
@@ -378,7 +377,7 @@ class Schedule(Policies):
             self._insert(args, options)
         else:
             self._save_guarded(options)
-        on_commit(wakeup.wake_nodes, using=using)
+        wake_nodes_on_commit(using)
 
     def delete(self, using: Any = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
         """Delete the schedule. Its runs are kept, and their failures are still reported."""

@@ -12,10 +12,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
 from distcron_app.database.tenants import refuse_tenant_user
-from distcron_app.db import atomic, on_commit
+from distcron_app.db import atomic
 from distcron_app.lazy import deferred
-from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry
+from distcron_app.models.wakeups import wake_nodes_on_commit
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -127,7 +127,7 @@ def idempotent(
     try:
         with atomic():
             result = change()
-            on_commit(wakeup.wake_nodes)
+            wake_nodes_on_commit()
     except race_errors:
         previous = previous_result(key, read_result)
         if previous is None:

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, on_commit
+from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
-from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.models.replanning import occurrences
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION, lock_schedules
+from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import Actor, audit_key, check_until, require_reason
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
@@ -214,7 +214,7 @@ def change_in_batches(
         for row in rows:
             (changed if id(row) in done else unchanged).append(row)
     if changed:
-        on_commit(wakeup.wake_nodes)
+        wake_nodes_on_commit()
     return StateChange(changed=tuple(changed), unchanged=tuple(unchanged))
 
 

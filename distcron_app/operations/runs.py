@@ -15,16 +15,16 @@ from django.utils.translation import gettext as _
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
 from distcron_app.database.rowlocks import reserve_write
-from distcron_app.db import atomic, on_commit
+from distcron_app.db import atomic
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
 from distcron_app.lifecycle.chains import inherit_parent
 from distcron_app.lifecycle.manual_runs import queue_retries
-from distcron_app.locks import wakeup
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.models.schedule_validation import check_run_arguments
+from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
 from distcron_app.queries.reruns import find_repeated
 
@@ -318,7 +318,7 @@ def _once_each(
                 if done.keys() <= known.keys():
                     raise
         if not all(isinstance(each, Exception) for each in results.values()):
-            on_commit(wakeup.wake_nodes)
+            wake_nodes_on_commit()
         lost = [pk for pk, each in results.items() if isinstance(each, RunMovedOn | ScheduleBusy)]
         results = {**results, **done, **previous(keys[pk] for pk in lost)}
         yield from ((pk, results[pk]) for pk in keys)

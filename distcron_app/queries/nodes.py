@@ -15,7 +15,6 @@ from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.lifecycle.nodes import seen_since_last_trigger
-from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.models import (
     AuditEntry,
     Deployment,
@@ -25,7 +24,8 @@ from distcron_app.models import (
     Schedule,
     served_queues,
 )
-from distcron_app.models.nodes import IS_REGISTERED
+from distcron_app.models.nodes import registered_here
+from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.run_search import PAGE_SIZE
 
 _MAX_DEPLOYMENTS = 500
@@ -46,7 +46,7 @@ class Membership:
 
     With TRIGGER_INTERVAL_SECONDS, ``waiting`` has the nodes that no longer claim, but were seen
     since the last trigger. They count as schedulers until a trigger is missed. It also has the
-    ``sleeping`` nodes. One that has overslept is silent.
+    ``sleeping`` nodes. One that has overslept, or was killed on this host, is silent.
     """
 
     now: datetime
@@ -87,7 +87,7 @@ class Membership:
     @property
     def is_out_of_reach(self) -> bool:
         """Return whether all nodes are asleep, and this process cannot wake one."""
-        return self.asleep_until is not None and not can_wake_host()
+        return delayed_until([*self.alive, *self.sleeping]) is not None
 
     def delayed_start(self, run: Run) -> datetime | None:
         """Return when a run will start that has failed to wake its node, or else None."""
@@ -145,14 +145,14 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
     celery = tuple(node for node in nodes if node.is_celery and node.state in Node.MEMBER_STATES)
     nodes = [node for node in nodes if not node.is_celery]
     members = [node for node in nodes if node.is_registered]
-    live = [node for node in members if node.expires_at > now]
+    live = dict.fromkeys(node for node in members if node.is_alive_at(now))
     sleeping = tuple(node for node in live if node.wakes_at is not None)
     triggered = (node for node in nodes if _awaits_trigger(node, now, config))
     others = (node for node in nodes if not node.is_registered)
     return Membership(
         now=now,
         alive=tuple(node for node in live if node.wakes_at is None),
-        silent=tuple(node for node in members if node.expires_at <= now),
+        silent=tuple(node for node in members if node not in live),
         gone=tuple(sorted(others, key=lambda node: node.heartbeat_at, reverse=True)[:PAGE_SIZE]),
         waiting=tuple(dict.fromkeys([*sleeping, *triggered])),
         sleeping=sleeping,
@@ -169,7 +169,7 @@ def _awaits_trigger(node: Node, now: datetime, config: Config) -> bool:
 
 
 def _nodes(include_stopped: bool, config: Config) -> QuerySet[Any, Any]:
-    condition = IS_REGISTERED
+    condition = registered_here()
     if include_stopped:
         gone = (
             Node.objects.scheduling()

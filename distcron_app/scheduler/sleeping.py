@@ -19,7 +19,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes
+from distcron_app.scheduler import handover
 from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS
 from distcron_app.scheduler.liveness.watchdog import Watchdog
@@ -58,6 +60,8 @@ class SleepingScheduler(Scheduler):
         self._last_pruner = Pruner(
             clock=self._clock, log=self._log, shard=lambda: nodes.SINGLE_SHARD
         )
+        self._handover = handover.Handover(self._log)
+        self._has_watched = False
         self._stage = _Stage.WORKING
         self._look_at = -math.inf
         self._wakeups = self._noted_wakeups = self._noted_outcomes = 0
@@ -82,9 +86,15 @@ class SleepingScheduler(Scheduler):
         self._tasks.expect_leftovers()
 
     def _open_pipe(self) -> None:
-        super()._open_pipe()
+        self._pipe.start(self._session.node_id)
         if self._pipe.error:
             self._log("stays_awake", reason="no_pipe", cause=self._pipe.error)
+
+    def _renew_pipe(self) -> None:
+        """Name the pipe after the new id of a node that was declared dead."""
+        self._pipe.close()
+        self._open_pipe()
+        self._on_wakeup()  # One may have been lost in between.
 
     def _on_wakeup(self) -> None:
         self._wakeups += 1
@@ -93,8 +103,13 @@ class SleepingScheduler(Scheduler):
     def _run_once(self) -> float:
         try:
             timeout = super()._run_once()
+            if self._pipe.node_id != self._session.node_id:
+                self._renew_pipe()
             if self._pipe.descriptor is None or self._shutdown.is_draining:
                 return timeout
+            if not self._has_watched:  # Even if it is busy from the start.
+                self._handover.watch(self._session.node_id, database_now())
+                self._has_watched = True
             is_busy = self._is_busy()
             if self._note_activity() or is_busy:
                 self._stage, self._look_at = _Stage.WORKING, -math.inf
@@ -125,7 +140,7 @@ class SleepingScheduler(Scheduler):
         elif self._stage is _Stage.SWEEPING:
             notifier.flush()
             self._stage = _Stage.NOTIFYING
-        elif not (wake := next_wake(self._config)).allows_sleep or notifier.problem():
+        elif not (wake := self._next_wake()).allows_sleep or notifier.problem():
             self._stage = _Stage.WORKING
         elif self._stage is _Stage.NOTIFYING:
             # After the alerts, because after a long break the cleanup would delete unsent ones.
@@ -141,11 +156,19 @@ class SleepingScheduler(Scheduler):
         if now < self._look_at:
             return
         self._look_at = now + SWEEP_SECONDS
-        wake = next_wake(self._config)
+        wake = self._next_wake()
         # A continuous node would leave alerts until it has been up for a whole lease.
         if wake.allows_sleep or wake.is_alert_due:
             self._sweeper.request_sweep()
             self._stage = _Stage.SWEEPING
+
+    def _next_wake(self) -> Wake:
+        # In this order, so that the work of a node that has just stopped is found.
+        look_at = self._handover.watch(self._session.node_id, database_now())
+        wake = next_wake(self._config)
+        if look_at is not None and look_at < wake.at and wake.allows_sleep:
+            return wake._replace(at=look_at, reason=handover.REASON)
+        return wake
 
     def _is_housekeeping(self) -> bool:
         return (

@@ -44,6 +44,9 @@ class Wake(NamedTuple):
 def next_wake(config: Config) -> Wake:
     """Return the earliest work, or the first found that is too near for a sleep."""
     now = database_now()
+    if Maintenance.objects.on().exists():
+        # A deploy script may end it, and change schedules, without being able to wake the node.
+        return Wake(now, "maintenance", now)
     wake = Wake(now + MAX_SLEEP, "hourly", now)
     for reason, find in WORK.items():
         at = find(config, now)
@@ -59,8 +62,6 @@ def _schedules(_config: Config, now: datetime) -> datetime | None:
     schedules = Schedule.objects.here()
     if schedules.unplanned().exists():
         return now
-    if Maintenance.objects.on().exists():
-        return None
     return _earliest(schedules.filter(state=Schedule.State.ACTIVE), "next_run_at")
 
 
@@ -83,10 +84,6 @@ def _pauses(_config: Config, _now: datetime) -> datetime | None:
     return _earliest(Schedule.objects.here().timed_pauses(), "paused_until")
 
 
-def _maintenance(_config: Config, _now: datetime) -> datetime | None:
-    return _earliest(Maintenance.objects.on(), "until")
-
-
 def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
     """A node tries these again only after it has seen them for a minute."""
     invalid = Schedule.objects.here().filter(state=Schedule.State.INVALID)
@@ -94,7 +91,7 @@ def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
 
 
 def _dead_nodes(_config: Config, now: datetime) -> datetime | None:
-    """Only an expired lease counts. A live node without runs leaves nothing behind if it dies."""
+    """Only an expired lease counts. ``handover`` covers the work that a live node may leave."""
     return now if Node.objects.expired().exists() else None
 
 
@@ -109,7 +106,6 @@ WORK: dict[str, Callable[[Config, datetime], datetime | None]] = {
     "active_run": _active_runs,
     "queued_run": _queued_runs,
     "pause": _pauses,
-    "maintenance": _maintenance,
     "rejected_schedule": _rejected_schedules,
     "dead_node": _dead_nodes,
     **wake_times.WORK,

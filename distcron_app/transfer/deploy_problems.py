@@ -142,7 +142,7 @@ def _sync_advice() -> str:
 
 
 def _active_nodes() -> list[Node]:
-    return list(Node.objects.accepting())
+    return list(Node.objects.alive().accepting())
 
 
 def _is_foreign(node: Node) -> bool:

@@ -189,13 +189,13 @@ def test_no_run_is_left_waiting_whenever_it_is_queued_around_the_exit(make_site)
     assert parent.stop() == 0
 
 
-def test_a_killed_parent_is_out_of_reach_and_its_successor_replaces_it(make_site):
+def test_a_killed_parent_is_dead_and_its_successor_replaces_it(make_site):
     host = make_site()
     parent = start_asleep(host)
     os.kill(parent.pid, signal.SIGKILL)
     parent.popen.wait()
     assert (
-        "cannot be woken"
+        "No scheduler is running."
         in host.manage("schedulerctl", "add", "new", "shop.tick", "0 0 1 1 *").stderr
     )
 

@@ -65,6 +65,12 @@ def _lengthen_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
+def _skip_the_check_for_sleepers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a query that is made only every few seconds out of the tests that count queries."""
+    monkeypatch.setattr("distcron_app.models.wakeups._delay_log._check_at", float("inf"))
+
+
+@pytest.fixture(autouse=True)
 def _wait_for_redis(redis_timeouts) -> None:
     """Let a read from Redis time out only if the test has paused the server."""
 

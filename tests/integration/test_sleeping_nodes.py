@@ -13,20 +13,21 @@ from django.core.management.sql import emit_post_migrate_signal
 from distcron_app import schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
+from distcron_app.db import atomic, connection, db_alias, on_commit
 from distcron_app.lifecycle import nodes
-from distcron_app.locks.wakeup_pipes import PipeListener
+from distcron_app.locks.wakeup_pipes import read_pipes
 from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.log import ParentLog
-from distcron_app.models import Calendar, CalendarEntry, Node, Run, Schedule
+from distcron_app.models import Calendar, CalendarEntry, Node, Run, Schedule, wakeups
 from distcron_app.platforms.origin import Invocation
+from distcron_app.transfer.sync import sync_after_migrate
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
+from tests.integration.sleepers import HOUR, held_pipe, kill, make_sleeper
 
 pytestmark = pytest.mark.django_db
 
-HOUR = timedelta(hours=1)
 TOKEN = "a-token-for-prometheus"
 NO_NODE = "No scheduler is running."
 OUT_OF_REACH, DELAYED = "cannot be woken from here", "the run starts when it wakes:"
@@ -40,25 +41,13 @@ def own_lock_directory(settings, tmp_path):
 
 @pytest.fixture
 def take_wakeups():
-    """Hold a pipe as a sleeping node's parent does."""
-    listener = PipeListener(lambda: None)
-    listener.start()
-    listener.stop()
-
     def take():
         with contextlib.suppress(BlockingIOError):
             return bool(os.read(listener.descriptor, 4096))
         return False
 
-    yield take
-    listener.close()
-
-
-def make_sleeper(duration=HOUR, **values):
-    node = make_node(get_config().label, **values)
-    assert nodes.fall_asleep(get_config(), node.pk, until=database_now() + duration)
-    Node.objects.filter(pk=node.pk).update(heartbeat_at=database_now() - HOUR)
-    return Node.objects.get(pk=node.pk)
+    with held_pipe() as listener:
+        yield take
 
 
 def metrics(client):
@@ -143,12 +132,64 @@ def test_a_drain_stops_a_sleeping_node_and_keeps_another_from_sleeping():
     assert not nodes.fall_asleep(get_config(), awake.pk, until=database_now() + HOUR)
 
 
-def test_a_new_node_replaces_only_the_sleeper_with_its_name_and_queues():
-    make_sleeper()
-    kept = make_sleeper(queues=["reports"])
+def test_a_killed_sleeper_is_dead_in_every_check_on_its_host(admin_client, admin_user):
+    kill(make_sleeper())
+
+    assert not Node.objects.alive().scheduling().exists()
+    for command in (["status"], ["status", "--scheduler-only"], ["nodes"]):
+        assert ctl(*command).code == 1, command
+    assert "no nodes are running" in ctl("doctor").out
+    assert client_for(admin_user)("GET health")["checks"]["no_nodes"] == 1
+    assert NO_NODE in admin_client.get("/cron/").text
+    assert "killed while the node slept" in admin_client.get("/cron/nodes/").text
+    assert 'distcron_nodes{state="dead"} 1' in metrics(admin_client)
+
+
+@pytest.mark.every_database
+def test_a_sweep_declares_only_a_sleeper_without_any_reader_dead():
+    killed, held, _elsewhere = kill(make_sleeper()), kill(make_sleeper()), make_sleeper()
+    kill(make_node("awake"))  # Its workers may still be running.
+
+    with held_pipe(held.pk):
+        assert Node.objects.alive().count() == 3
+        assert nodes.declare_dead() == [killed.pk]
+        assert Node.objects.alive().count() == 3
+        assert not read_pipes().abandoned
+
+
+def test_a_new_node_replaces_only_the_killed_sleeper_with_its_queues():
+    kill(make_sleeper())
+    missing = kill(make_sleeper(queues=["reports"]))
 
     nodes.replace_sleepers(get_config())
-    assert list(Node.objects.alive()) == [kept]
+    assert list(Node.objects.registered()) == list(Node.objects.expired()) == [missing]
+
+
+def test_a_replaced_sleeper_counts_only_on_its_own_host_until_it_wakes(admin_client):
+    old, new = make_sleeper(host="old", jobs=["shop.old"]), make_node("new")
+    nodes.presume_dead(old.pk)
+
+    assert list(Node.objects.alive()) == [new]
+    assert "nodes.one_machine" not in ctl("doctor", "--json").out
+    assert 'distcron_nodes{state="dead"} 0' in metrics(admin_client)
+    assert "Replaced by" in admin_client.get("/cron/nodes/").text
+    assert nodes.registered_jobs() == {"shop.old"}
+
+    nodes.deregister(new.pk)  # The deploy is rolled back.
+    assert ctl("status").code == 1
+    with held_pipe(old.pk):
+        assert list(Node.objects.alive()) == [old]
+        assert ctl("status").code == 0
+    assert nodes.wake_up(get_config(), old.pk)
+    assert list(Node.objects.alive()) == [old]
+
+
+@pytest.mark.every_database
+def test_a_replaced_sleeper_can_be_drained():
+    old = make_sleeper()
+    nodes.presume_dead(old.pk)
+    assert ctl("drain", old.name, "--reason", "test", "--yes").code == 0
+    assert nodes.was_drained(old.pk)
 
 
 def test_copies_of_a_project_on_one_host_keep_their_node_alerts_apart(monkeypatch):
@@ -233,3 +274,59 @@ def test_migrate_wakes_the_node_even_if_no_schedule_changes(settings, take_wakeu
     settings.DISTCRON = settings.DISTCRON | {"SYNC_ON_MIGRATE": False}
     emit_post_migrate_signal(0, False, "default", plan=[])
     assert take_wakeups()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("change", ["save", "update_recipients", "run_now"])
+def test_a_robust_commit_callback_of_the_project_does_not_lose_the_wakeup(take_wakeups, change):
+    make_schedule("close")
+    take_wakeups()
+    with atomic():
+        on_commit(lambda: 1 / 0, robust=True)
+        CHANGES[change](None)
+    assert take_wakeups()
+
+
+@pytest.fixture
+def delay_log(monkeypatch, caplog):
+    monkeypatch.setattr(wakeups, "_delay_log", wakeups._DelayLog())
+    monkeypatch.setattr(wakeups, "_CHECK_SECONDS", 0)
+    return lambda: caplog.text.count("node_not_woken")
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_command_that_cannot_wake_the_node_says_so_once(delay_log, tmp_path, capsys):
+    make_schedule("close")
+    file = tmp_path / "schedules.yaml"
+    file.write_text("schedules: [{key: new, job: project.demo.heartbeat, cron: '0 * * * *'}]")
+    make_sleeper()
+
+    assert "asleep" not in ctl("import", str(file), "--dry-run").error
+    for command in (
+        ["import", str(file), "--yes"],
+        ["run", "close"],
+        ["pause", "close", "--reason=test"],
+        ["resume", "close"],
+        ["maintenance", "on", "--reason=test"],
+        ["maintenance", "off"],
+    ):
+        assert ctl(*command).error.count("The node is asleep") == 1, command
+    sync_after_migrate(using=db_alias(), verbosity=1, plan=["a migration"])
+    assert capsys.readouterr().err.count(OUT_OF_REACH) == 1
+    assert delay_log() == 0
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("change", ["save", "update_recipients", "run_now"])
+def test_python_code_that_cannot_wake_the_node_logs_it_once(delay_log, change):
+    sleeper, awake = make_sleeper(), make_node()
+    make_schedule("close")
+    nodes.deregister(awake.pk)
+    with held_pipe(sleeper.pk):
+        CHANGES[change](None)
+    assert delay_log() == 0
+
+    for _ in range(2):
+        Run.objects.all().delete()
+        CHANGES[change](None)
+        assert delay_log() == 1

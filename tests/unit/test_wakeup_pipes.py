@@ -88,6 +88,27 @@ def test_the_group_of_a_shared_directory_can_send(listen, directory):
     assert modes == [0o2770, 0o660]
 
 
+@pytest.mark.parametrize("may_setgid", [True, False])
+def test_a_directory_that_was_private_is_shared_at_the_next_start(
+    listen, directory, monkeypatch, may_setgid
+):
+    listen()[0].close()
+    group = 4242 if os.geteuid() == 0 else max([os.getegid(), *os.getgroups()])
+    os.chown(directory, -1, group)
+    directory.chmod(0o2770)
+
+    def restricted(descriptor, mode, fchmod=os.fchmod):
+        """Like systemd's RestrictSUIDSGID."""
+        if mode & stat.S_ISGID and not may_setgid:
+            raise PermissionError
+        fchmod(descriptor, mode)
+
+    monkeypatch.setattr(os, "fchmod", restricted)
+    pipe = Path(listen()[0].path)
+    found = [(each.st_mode & 0o777, each.st_gid) for each in (pipe.parent.stat(), pipe.stat())]
+    assert found == [(0o770, group), (0o660, group)]
+
+
 def test_an_unusable_directory_is_named(listen, directory):
     directory.mkdir(parents=True)
     directory.chmod(0o777)

@@ -96,7 +96,7 @@ def start_batch(
 
 def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:
     """Mark claimed runs as running in the caller's transaction, and return their ids."""
-    if not Node.objects.alive().filter(pk=node_id).exists():
+    if not Node.objects.leased().filter(pk=node_id).exists():
         return set()
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])

@@ -113,6 +113,7 @@ class Console:
         self.out = out
         self.err = err
         self.options = options
+        self.has_warned_of_nodes = False
 
     def info(self, text: str, colour: str = "") -> None:
         """Write a message to stderr, unless ``--quiet`` is set."""

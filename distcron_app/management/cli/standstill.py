@@ -2,17 +2,40 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING
+
 from django.conf import settings
 from django.utils.translation import gettext as _
 
+from distcron_app.lazy import deferred
 from distcron_app.management.cli import times
 from distcron_app.management.cli.console import Console
-from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.models import wakeups
+
+if TYPE_CHECKING:
+    from distcron_app.queries import nodes
+else:
+    nodes = deferred("distcron_app.queries.nodes")
+
+
+@contextlib.contextmanager
+def delays_reported(console: Console) -> Iterator[None]:
+    """Warn after a subcommand whose changes could not wake the node, even if it then failed."""
+    with wakeups.reported_by_caller() as changes:
+        try:
+            yield
+        finally:
+            is_unreported = changes.has_committed and not console.has_warned_of_nodes
+            if is_unreported and (until := wakeups.read_delay()):
+                _warn_of_delay(console, until)
 
 
 def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> None:
     """Write a line to stderr for maintenance mode, and one for a missing or unreachable node."""
-    members = read_membership()
+    members = nodes.read_membership()
     if members.maintenance:
         headline = _("Maintenance mode: no new runs start.")
         console.info(
@@ -39,22 +62,26 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
     else:
         parts = [headline, _("Start a node to run jobs:"), command]
     console.info(" ".join(parts), "yellow")
+    console.has_warned_of_nodes = True
 
 
-def warn_of_sleep(console: Console, members: Membership, *, has_queued_run: bool = False) -> None:
+def warn_of_sleep(
+    console: Console, members: nodes.Membership, *, has_queued_run: bool = False
+) -> None:
     """Write a line to stderr if the node is asleep, and this process cannot wake it."""
     until = members.asleep_until
-    if until is None or not members.is_out_of_reach:
-        return
+    if until is not None and members.is_out_of_reach:
+        _warn_of_delay(console, until, has_queued_run=has_queued_run)
+
+
+def _warn_of_delay(console: Console, until: datetime, *, has_queued_run: bool = False) -> None:
     if has_queued_run:
         message = _(
             "The node is asleep and could not be woken. If its command is still running, the run "
             "starts when it wakes:"
         )
     else:
-        message = _(
-            "The node is asleep and cannot be woken from here. If its command is still running, "
-            "changes take effect when it wakes:"
-        )
+        message = str(wakeups.OUT_OF_REACH)
     at = times.format_datetime(until, console.options.zone or settings.TIME_ZONE)
     console.info(f"{message} {at}", "yellow")
+    console.has_warned_of_nodes = True

@@ -23,6 +23,7 @@ from distcron_app.management.cli.console import Console, OutputOptions, Stream, 
 from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, Notice, errors_as_exits
 from distcron_app.management.cli.parser import add_subcommands
 from distcron_app.management.cli.registry import ALIASES, NAMES, load_subcommand
+from distcron_app.management.cli.standstill import delays_reported
 from distcron_app.management.cli.suggestions import suggest_subcommands
 from distcron_app.parsing import parse_zone
 
@@ -96,7 +97,8 @@ class Command(BaseCommand):
             options["tz"] = options["tz"] and parse_zone(options["tz"])
             console = _console(self.stdout, self.stderr, options)
             _check_language(options["lang"])
-            load_subcommand(options["verb"]).handle(console, options)
+            with delays_reported(console):
+                load_subcommand(options["verb"]).handle(console, options)
 
 
 def _console(out: OutputWrapper, err: OutputWrapper, options: dict[str, Any]) -> Console:

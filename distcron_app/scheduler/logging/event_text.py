@@ -143,6 +143,9 @@ class EventFormatter:
         return _("sleeping until %s, or until something changes") % until
 
     def _on_stays_awake(self, fields: Fields) -> str:
+        if fields["reason"] == "unreachable_node":
+            text = _("staying awake for now: node %s is out of reach and may leave work behind")
+            return text % str(fields["cause"])
         causes = {
             "windows": _("it is not supported on Windows"),
             "reload": _("it is not supported with --reload"),

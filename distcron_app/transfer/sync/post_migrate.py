@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from django.db import connections, router
 from django.db.migrations.loader import MigrationLoader
+from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.db import database_option, db_alias, is_separate
 from distcron_app.locks import wakeup, wakeup_pipes
-from distcron_app.models import Node, Schedule
+from distcron_app.models import Node, Schedule, wakeups
 from distcron_app.transfer.deploy_problems import code_problems, jobs_missing_after_deploy
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 
@@ -53,10 +54,13 @@ def sync_after_migrate(
     if not _is_up_to_date(using):
         return
     warnings: list[str] = []
+    has_changes = bool(options.get("plan"))
     if syncs:
         # A new or test database has no nodes, and so no reason to load redis-py and connect.
-        with contextlib.nullcontext() if Node.objects.exists() else wakeup.muted():
+        muted = contextlib.nullcontext() if Node.objects.exists() else wakeup.muted()
+        with muted, wakeups.reported_by_caller() as changes:
             report = sync(SyncActor(actor=actor))
+        has_changes |= changes.has_committed
         if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
             message = _("Schedules in code: %s.") % report.in_words()
             for line in (message, *map(str, report.links)):
@@ -66,6 +70,8 @@ def sync_after_migrate(
     if is_migrate:
         # The test runner migrates an empty database, with verbosity 0.
         warnings += _deploy_warnings(compares=not syncs and verbosity >= 1)
+    if has_changes and (until := wakeups.read_delay()):
+        warnings.append(f"{wakeups.OUT_OF_REACH} {timezone.localtime(until):%Y-%m-%d %H:%M:%S %Z}")
     for warning in warnings:
         sys.stderr.write(f"warning: {warning}\n")
 

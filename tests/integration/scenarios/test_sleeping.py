@@ -7,7 +7,7 @@ import pytest
 from django.conf import settings as django_settings
 from django.test import override_settings
 
-from distcron_app import operations, schedules
+from distcron_app import schedules
 from distcron_app.models import Schedule
 from distcron_app.scheduler import wake_time
 from distcron_app.scheduler.housekeeping.replanning import REJECTED
@@ -85,13 +85,6 @@ def a_timed_pause(driver):
     live(driver, 1)
 
 
-def maintenance_mode(driver):
-    create(driver, 5)
-    until = driver.now + 10 * MINUTE
-    operations.begin_maintenance(reason="story", actor="tests", via="cli", until=until)
-    live(driver, 1)
-
-
 def a_rejected_write(driver):
     configure(driver, NOTIFY=[], NOTIFY_CHANNELS={})
     Schedule.objects.filter(pk=create(driver, 120).pk).mark_invalid(REJECTED % "a trigger")
@@ -139,7 +132,6 @@ STORIES = {
     "active_run": a_run_on_a_node_that_dies,
     "queued_run": a_retry,
     "pause": a_timed_pause,
-    "maintenance": maintenance_mode,
     "rejected_schedule": a_rejected_write,
     "dead_node": a_node_that_has_died,
     "ping": a_ping,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import threading
+from collections.abc import Iterable
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -103,9 +104,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 def _find_node(query: str) -> Node:
     """Find a node by name or ID prefix. Raise Exit unless exactly one matches."""
     members = list(Node.objects.scheduling().registered().order_by("name"))
-    matches = [node for node in members if node.name == query]
-    if query and not matches:
-        matches = [node for node in members if str(node.pk).startswith(query.lower())]
+    # A sleeper that was replaced may still be running on its own host.
+    matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
     if len(matches) == 1:
         return matches[0]
     if matches:
@@ -118,6 +118,11 @@ def _find_node(query: str) -> Node:
         message = _("node %(node)r: not found. Did you mean %(nearest)s?")
         raise Exit(NOT_FOUND, message % {"node": query, "nearest": ", ".join(suggestions)})
     raise Exit(NOT_FOUND, _("node %r: not found. See: python manage.py schedulerctl nodes") % query)
+
+
+def _matching(nodes: Iterable[Node], query: str) -> list[Node]:
+    named = [node for node in nodes if node.name == query]
+    return named or [node for node in nodes if query and str(node.pk).startswith(query.lower())]
 
 
 def _wait(node: Node, timeout: float | None) -> bool:

@@ -1,0 +1,128 @@
+"""Wake the nodes when a change commits, and say so if they sleep out of this process's reach."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import logging
+import math
+from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from django.db import Error, connections
+from django.utils.translation import gettext_lazy
+
+from distcron_app.clock import Clock
+from distcron_app.db import atomic, connection, db_alias, on_commit
+from distcron_app.lazy import deferred
+from distcron_app.models.nodes import Node
+
+if TYPE_CHECKING:
+    from distcron_app.locks import wakeup, wakeup_pipes
+else:
+    wakeup = deferred("distcron_app.locks.wakeup")
+    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
+
+logger = logging.getLogger("distcron.wakeup")
+
+OUT_OF_REACH = gettext_lazy(
+    "The node is asleep and cannot be woken from here. If its command is still running, "
+    "changes take effect when it wakes:"
+)
+# On a host without a node, a burst of changes costs one query in this time.
+_CHECK_SECONDS = 5.0
+
+
+@dataclasses.dataclass(slots=True)
+class Changes:
+    has_committed: bool = False
+
+
+class _DelayLog:
+    """Warns once per process."""
+
+    def __init__(self) -> None:
+        self._check_at = -math.inf
+
+    def check(self) -> None:
+        now = Clock().monotonic()
+        # Only a test runs commit callbacks inside a transaction, and it may count its queries.
+        if now < self._check_at or connection.in_atomic_block:
+            return
+        self._check_at = now + _CHECK_SECONDS
+        if until := read_delay():
+            self._check_at = math.inf
+            logger.warning(
+                "node_not_woken until=%s hint=%r",
+                until.isoformat(timespec="seconds"),
+                "Changes from this process wait until the sleeping node wakes. "
+                "Use the node's host, and share its LOCK_DIRECTORY.",
+            )
+
+
+_delay_log = _DelayLog()
+_changes: ContextVar[Changes | None] = ContextVar("distcron_changes", default=None)
+
+
+def wake_nodes_on_commit(using: str | None = None) -> None:
+    """Announce a change to every node."""
+    on_commit(_wake_nodes, using)
+
+
+def wake_host_on_commit(using: str | None = None) -> None:
+    """Announce a change that can wait for the next poll, but not for the end of a sleep."""
+    if connections[using or db_alias()].get_autocommit():
+        _wake_host()
+        return
+    # Under manual transaction management, Django accepts the hook only in an atomic block.
+    with atomic(using=using, savepoint=False):
+        on_commit(_wake_host, using)
+
+
+@contextlib.contextmanager
+def reported_by_caller() -> Iterator[Changes]:
+    """Log no delay within the block, for a command that prints its own warning."""
+    changes = Changes()
+    token = _changes.set(changes)
+    try:
+        yield changes
+    finally:
+        _changes.reset(token)
+
+
+def read_delay() -> datetime | None:
+    """Return ``delayed_until()`` for the stored nodes, or None if they cannot be read."""
+    if wakeup_pipes.can_wake_host():
+        return None
+    try:
+        return delayed_until(list(Node.objects.leased().scheduling().only("wakes_at")))
+    except Error:
+        return None  # The change has committed, so its caller must not fail.
+
+
+def delayed_until(nodes: Sequence[Node]) -> datetime | None:
+    """Return when the first node wakes, if all sleep and this process cannot wake one."""
+    times = [node.wakes_at for node in nodes]
+    if not times or None in times or wakeup_pipes.can_wake_host():
+        return None
+    first: datetime = min(times)
+    return first
+
+
+def _wake_nodes() -> None:
+    wakeup.wake_nodes()
+    _report()
+
+
+def _wake_host() -> None:
+    wakeup_pipes.wake_host()
+    _report()
+
+
+def _report() -> None:
+    if changes := _changes.get():
+        changes.has_committed = True
+    else:
+        _delay_log.check()

@@ -19,8 +19,8 @@ from distcron_app.management.parent import posix, slim
 from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
+from distcron_app.management.parent.plan import Plan
 from distcron_app.management.parent.service import SERVER_ONLY_VARIABLES
-from distcron_app.management.parent.site_loop import Site, SiteParent
 from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
@@ -56,7 +56,8 @@ def parse_server(commands: Sequence[str]) -> list[str]:
 
 def run_reloader(sources: SourceWatcher) -> int:
     """Be the parent of a node alone, and return the exit code."""
-    return Parent(original_invocation(), sources).run()
+    log = ParentLog(messages=_messages(), as_json=False, node_name="")
+    return Parent(Plan(node=original_invocation(), log=log), sources).run()
 
 
 def run_site(
@@ -78,7 +79,7 @@ def run_site(
     for name in SERVER_ONLY_VARIABLES:
         node.environment.pop(name, None)
     is_slim = IS_POSIX and not sources  # Windows cannot replace a process
-    site = Site(
+    plan = Plan(
         node=node,
         server=Invocation(server, _server_environment()) if server else None,
         drain_seconds=config.drain_seconds,
@@ -87,8 +88,8 @@ def run_site(
         sleeps=sleeps,
     )
     if not is_slim:
-        return SiteParent(site, sources).run()
-    request = posix.scratch_file(pickle.dumps(site))
+        return Parent(plan, sources).run()
+    request = posix.scratch_file(pickle.dumps(plan))
     os.set_inheritable(request.fileno(), True)
     python, *arguments = node.arguments
     # -S leaves out what sitecustomize and .pth files load, such as a tracing agent.

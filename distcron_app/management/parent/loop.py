@@ -1,120 +1,196 @@
-"""Run the node as a child, forward signals to it, and restart it when its code changes."""
+"""The parent's loop and signals. The server's exit stops the node, but never the reverse."""
 
 from __future__ import annotations
 
+import contextlib
 import math
+import os
 import queue
 import signal
 from collections.abc import Callable
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
-from distcron_app.platforms.origin import Invocation
+from distcron_app.management.parent.alarm import NodeAlarm
+from distcron_app.management.parent.nodes import NodeSupervisor
+from distcron_app.management.parent.plan import Plan
+from distcron_app.management.parent.restarts import DRAINED_CODES
+from distcron_app.management.parent.server import ServerSupervisor
+from distcron_app.management.parent.service import ServiceRelay
+from distcron_app.scheduler.workers.processes import adopt_orphans
+from distcron_app.stop_signals import EXIT_INTERRUPTED, STOP_SIGNALS, StopCounter
 
 if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher
 
 _POLL_SECONDS = 0.5
+# uvicorn raises the stop signal again after its graceful shutdown, and uWSGI without a master
+# process exits with 30.
+_STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
+# A terminal that closes sends SIGHUP a little before or after it disappears.
+_HANGUP_SECONDS = 3
 
 
 class Parent:
-    """The parent of one node at a time. ``SiteParent`` adds a server."""
+    """The parent in every mode. ``sources`` is given under ``--reload``."""
 
-    def __init__(self, node_command: Invocation, sources: SourceWatcher | None) -> None:
-        self._node_command = node_command
-        self._sources = sources
-        self._clock = Clock()
+    def __init__(
+        self,
+        plan: Plan,
+        sources: SourceWatcher | None = None,
+        *,
+        system: ModuleType = system,
+        clock: Clock | None = None,
+    ) -> None:
+        clock = clock or Clock()
+        self._plan = plan
+        self._system = system
         # Unlike an Event, it is safe to use in a signal handler.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self._node: system.Node | None = None
-        self._node_code = 0
-        self._start_at = self._clock.monotonic()
-        self._is_node_draining = False
-        self._is_stopping = False
+        self._stops = StopCounter(clock)
+        self._terminal = _Terminal(system, clock)
+        self._alarm = NodeAlarm(plan.alarm, clock, plan.log) if plan.alarm else None
+        self._nodes = NodeSupervisor(
+            plan, clock, spawn=system.Node, sources=sources, alarm=self._alarm
+        )
+        server = plan.server
+        environment = server.environment if server else dict(os.environ)
+        self._service = ServiceRelay(environment if plan.is_service else {}, clock)
+        if server:
+            server = server._replace(environment=environment | self._service.variables)
+        self._server = ServerSupervisor(server, clock, spawn=system.Server, log=plan.log)
 
     def run(self) -> int:
         """Run until the children have stopped for good, and return the exit code."""
-        with system.handling(self._handlers()):
-            while self._step():
-                system.wait(self._wakeups, _POLL_SECONDS)
-        return self._exit_code()
+        with contextlib.ExitStack() as stack:
+            if self._plan.is_service:
+                adopt_orphans()
+                stack.enter_context(self._system.terminal_restored())
+            stack.enter_context(self._system.handling(self.handlers()))
+            while self.step():
+                self._system.wait(self._wakeups, _POLL_SECONDS)
+        if self._alarm:
+            self._alarm.close()
+        return self.exit_code()
 
-    @property
-    def _is_node_ready(self) -> bool:
-        return bool(self._node and self._node.report().get("ready"))
-
-    def _handlers(self) -> dict[str, Callable[[int, Any], None]]:
+    def handlers(self) -> dict[str, Callable[[int, Any], None]]:
         # Handlers forward at once: a node that was also signalled directly would take a late
         # copy for a second request.
+        if not self._plan.is_service:
+            return {
+                **dict.fromkeys(("SIGTERM", "SIGINT"), self._forward_stop_signal),
+                "SIGUSR1": self._on_status_signal,
+                "SIGCHLD": self._on_child_signal,
+            }
         return {
-            "SIGTERM": self._on_stop_signal,
-            "SIGINT": self._on_stop_signal,
-            "SIGUSR1": self._on_status_signal,
-            "SIGCHLD": lambda _signum, _frame: self._wakeups.put(None),
+            **dict.fromkeys(("SIGTERM", "SIGINT", "SIGQUIT"), self._on_stop_signal),
+            **dict.fromkeys(("SIGUSR1", "SIGTTIN", "SIGTTOU", "SIGWINCH"), self._on_server_signal),
+            "SIGHUP": self._on_hangup,
+            "SIGUSR2": self._on_upgrade_signal,
+            "SIGCHLD": self._on_child_signal,
         }
 
-    def _step(self) -> bool:
+    def step(self) -> bool:
         """Look after the children once, and return whether to continue."""
-        system.reap(filter(None, [self._node]))
-        return self._tend_node()
+        nodes, server = self._nodes, self._server
+        self._reap()
+        self._stop_if_terminal_closed()
+        server.poll(is_stopping=nodes.is_stopping)
+        if server.state == "ended":
+            nodes.stop()
+        is_running = nodes.poll()
+        if nodes.is_stopping:
+            server.poll_stop(has_node=nodes.has_node)
+        elif self._alarm:
+            self._alarm.poll(has_node=nodes.has_node, is_node_ready=nodes.is_working)
+        self._service.poll(
+            server.process.process.pid if server.process else None,
+            is_ready=None if self._plan.server else nodes.policy.has_worked,
+            is_stopping=nodes.is_stopping,
+        )
+        return is_running or server.process is not None
 
-    def _tend_node(self) -> bool:
-        """Start, stop or restart the node. Return False once it has stopped with the parent."""
-        if self._node and self._node.code is not None:
-            self._node_code, node = self._node.code, self._node
-            self._node = None
-            self._collect(node)
-            node.close()
-        if self._is_stopping:
-            self._drain_node()
-            return self._node is not None
-        if self._sources and self._sources.report_change():
-            self._drain_node()
-            self._start_at = self._clock.monotonic()
-        if not self._node and self._clock.monotonic() >= self._start_at:
-            self._start_node()
-        return True
+    def exit_code(self) -> int:
+        if self._stops.count > 1:
+            return EXIT_INTERRUPTED
+        if not (self._stops.count or self._plan.server):
+            return self._nodes.code
+        if not self._stops.count or self._server.code not in _STOPPED_CODES:
+            return self._server.code
+        # A node that was still starting has died of the signal, or has failed with no job running.
+        return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
 
-    def _collect(self, node: system.Node) -> None:
-        """Read the report of a node that has exited."""
-        if not (self._is_stopping or self._is_node_draining):
-            self._on_node_exit(self._node_code, node.report())
+    def _reap(self) -> None:
+        nodes = [child.process for child in self._nodes.children]
+        sender = self._alarm.sender if self._alarm else None
+        self._system.reap(filter(None, [*nodes, self._server.process, sender]))
 
-    def _start_node(self) -> None:
-        if self._sources:
-            self._sources.reset()
-        self._start_at = math.inf
-        self._is_node_draining = False
-        self._node = system.Node(self._next_command())
+    def _stop_if_terminal_closed(self) -> None:
+        if not self._nodes.is_stopping and self._terminal.has_closed():
+            self._on_stop_signal(signal.SIGTERM, None)
 
-    def _next_command(self) -> Invocation:
-        return self._node_command
+    def _on_child_signal(self, signum: int, frame: object) -> None:
+        self._wakeups.put(None)
 
-    def _drain_node(self) -> None:
-        if self._node and not self._is_node_draining:
-            self._is_node_draining = True
-            self._node.send(signal.SIGTERM)
-
-    def _on_node_exit(self, code: int, report: dict[str, Any]) -> None:
-        """React to an exit that the parent did not ask for."""
-        if code and self._sources:
-            self._sources.report_failure(code)
-        else:
-            self._is_stopping = True
+    def _forward_stop_signal(self, signum: int, frame: object) -> None:
+        self._nodes.interrupt(signum)
 
     def _on_stop_signal(self, signum: int, frame: object) -> None:
-        self._is_stopping = True
-        self._is_node_draining = self._node is not None
-        self._forward(signum, frame)
+        if not self._stops.add_signal():
+            return
+        self._wakeups.put(None)
+        if self._stops.count == 1:
+            self._server.stop_within(self._plan.drain_seconds)
+            self._nodes.stop()
+            return
+        self._nodes.interrupt(signal.SIGTERM)
+        if self._server.process:
+            self._server.process.kill_group()
+
+    def _on_hangup(self, signum: int, frame: object) -> None:
+        self._terminal.note_hangup()
+        self._stop_if_terminal_closed()
+        if self._server.process and not self._nodes.is_stopping:
+            self._server.process.send(signum)
+
+    def _on_server_signal(self, signum: int, frame: object) -> None:
+        server = self._server.process
+        is_sent = server is not None and server.send_if_handled(signum)
+        if signum == signal.SIGUSR1:
+            self._on_status_signal(signum, frame)
+        elif not is_sent and signum != signal.SIGWINCH:
+            self._plan.log("warning", "signal_unhandled", signal=signal.Signals(signum).name)
 
     def _on_status_signal(self, signum: int, frame: object) -> None:
-        if self._is_node_ready:  # it would kill a node that is still loading
-            self._forward(signum, frame)
+        if self._nodes.is_asleep:
+            self._plan.log("info", "node_asleep")
+        for child in self._nodes.children:
+            if child.process.report().get("ready"):  # The signal would kill a loading node.
+                child.process.send(signum)
 
-    def _forward(self, signum: int, frame: object) -> None:
-        if self._node:
-            self._node.send(signum)
+    def _on_upgrade_signal(self, signum: int, frame: object) -> None:
+        self._plan.log("warning", "upgrade_refused")
 
-    def _exit_code(self) -> int:
-        return self._node_code
+
+class _Terminal:
+    """Tells the SIGHUP of a closing terminal from a request to reload."""
+
+    def __init__(self, system: ModuleType, clock: Clock) -> None:
+        self._system = system
+        self._clock = clock
+        self._is_under_nohup = system.is_under_nohup()
+        self._seen_at = -math.inf
+        self._hangup_at = math.inf
+
+    def note_hangup(self) -> None:
+        self._hangup_at = self._clock.monotonic()
+
+    def has_closed(self) -> bool:
+        if self._is_under_nohup:
+            return False
+        if self._system.has_terminal():
+            self._seen_at = self._clock.monotonic()
+            return False
+        return abs(self._hangup_at - self._seen_at) < _HANGUP_SECONDS

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-# Holds the descriptor of a pickled ``Site``, which has secrets and can be too large for a variable.
+# Holds the descriptor of a pickled ``Plan``, which has secrets and can be too large for a variable.
 VARIABLE = "DISTCRON_PARENT"
 
 
@@ -21,12 +21,11 @@ def _main() -> int:
         sys.modules[name] = package = ModuleType(name)
         package.__path__ = [str(Path(__file__).parents[3].joinpath(*name.split(".")))]
 
-    from distcron_app.management.parent.site_loop import SiteParent
-    from distcron_app.management.parent.sleep_loop import SleepParent
+    from distcron_app.management.parent.loop import Parent
 
     with open(int(os.environ.pop(VARIABLE)), "rb") as file:
-        site = pickle.load(file)  # noqa: S301 - written by this process, before the exec
-    return (SleepParent if site.sleeps else SiteParent)(site).run()
+        plan = pickle.load(file)  # noqa: S301 - written by this process, before the exec
+    return Parent(plan).run()
 
 
 if __name__ == "__main__":

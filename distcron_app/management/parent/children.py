@@ -1,0 +1,52 @@
+"""The parent's record of each process that it has started from the node's command."""
+
+from __future__ import annotations
+
+import signal
+from typing import TYPE_CHECKING, Any, Literal
+
+if TYPE_CHECKING:
+    from distcron_app.management.parent import system
+
+# A node goes through the first three. A "recording" process only marks a sleeping node as stopped.
+State = Literal["loading", "ready", "draining", "recording"]
+
+
+class ChildRecord:
+    """The process is killed at ``deadline``, which is ``limit_seconds`` after its start."""
+
+    def __init__(
+        self, process: system.Node, state: State, *, now: float, limit_seconds: float | None
+    ) -> None:
+        self.process = process
+        self.state = state
+        self.started_at = now
+        self.deadline = None if limit_seconds is None else now + limit_seconds
+        # A deploy changes the node but not its parent, so any field may be missing or unknown.
+        self.report: dict[str, Any] = {}
+        self.load_seconds: float | None = None
+
+    @property
+    def has_loaded(self) -> bool:
+        return self.load_seconds is not None
+
+    def poll(self, now: float) -> None:
+        """Read the report, and enforce the deadline."""
+        self.report = self.process.report()
+        if self.report.get("ready") and not self.has_loaded:
+            self.load_seconds, self.deadline = now - self.started_at, None
+            if self.state == "loading":
+                self.state = "ready"
+        if self.process.code is None and self.deadline is not None and now >= self.deadline:
+            self.process.kill_group()
+
+    def drain(self) -> None:
+        """Signal a node only once, because a second signal would cut off its jobs."""
+        if self.state in ("loading", "ready"):
+            self.interrupt(signal.SIGTERM)
+
+    def interrupt(self, signum: int) -> None:
+        """Send a stop signal, even if it is not the first."""
+        if self.state != "recording":
+            self.state = "draining"
+        self.process.send(signum)

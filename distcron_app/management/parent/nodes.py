@@ -1,0 +1,189 @@
+"""Start a node when one is needed: at first, after an edit or a failure, and to end a sleep."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from distcron_app.clock import Clock
+from distcron_app.management.parent import lifeline
+from distcron_app.management.parent.alarm import NodeAlarm
+from distcron_app.management.parent.children import ChildRecord, State
+from distcron_app.management.parent.plan import Plan
+from distcron_app.management.parent.restarts import RestartPolicy
+from distcron_app.management.parent.sleeper import Sleeper
+from distcron_app.platforms.origin import Invocation
+
+if TYPE_CHECKING:
+    from distcron_app.management.parent import system
+    from distcron_app.management.parent.sources import SourceWatcher
+
+# For loading the project and one write. Without that write, the node is reported when it is due.
+_STOP_SECONDS = 15.0
+
+
+class NodeSupervisor:
+    """Keeps a record of each process until it exits. ``code`` counts for the command's exit code.
+
+    Signal handlers may call ``stop()`` and ``interrupt()`` in the middle of ``poll()``.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        clock: Clock,
+        *,
+        spawn: Callable[[Invocation], system.Node],
+        sources: SourceWatcher | None,
+        alarm: NodeAlarm | None,
+    ) -> None:
+        self._plan = plan
+        self._clock = clock
+        self._spawn = spawn
+        self._sources = sources
+        self._alarm = alarm
+        self._sleeper: Sleeper | None = None
+        self._start_at: float | None = clock.monotonic()
+        self._is_interrupted = False
+        self.policy = RestartPolicy(plan, reloads=sources is not None)
+        self.children: list[ChildRecord] = []
+        self.is_stopping = False
+        self.code = 0
+
+    @property
+    def has_node(self) -> bool:
+        return any(child.state != "recording" for child in self.children)
+
+    @property
+    def is_asleep(self) -> bool:
+        return self._sleeper is not None and not self._sleeper.is_woken
+
+    @property
+    def is_working(self) -> bool:
+        return self.is_asleep or any(child.has_loaded for child in self.children)
+
+    def poll(self) -> bool:
+        """Update each record, and start any process that is due. Return False after the stop."""
+        for child in list(self.children):
+            self._poll_child(child)
+        if not self.is_stopping:
+            self._start_if_needed()
+            return True
+        self._drain()  # The signal may have come while a node was being started.
+        if self._sleeper and not self.children:
+            self._record_stop(self._sleeper)
+        return bool(self.children)
+
+    def stop(self) -> None:
+        """Drain the nodes, and start no more."""
+        self.is_stopping = True
+        self._drain()
+
+    def interrupt(self, signum: int) -> None:
+        """Pass on a stop signal, and start no further process."""
+        self.is_stopping = self._is_interrupted = True
+        for child in self.children:
+            child.interrupt(signum)
+
+    def _drain(self) -> None:
+        for child in self.children:
+            child.drain()
+
+    def _poll_child(self, child: ChildRecord) -> None:
+        child.poll(self._clock.monotonic())
+        if child.has_loaded:
+            self.policy.has_worked = True
+            self._forget_sleeper()  # The node now has its own row and its own pipe.
+        if child.process.code is not None:
+            self.children.remove(child)
+            self._on_exit(child, child.process.code)
+            child.process.close()
+
+    def _on_exit(self, child: ChildRecord, code: int) -> None:
+        self.code = 0
+        if child.state == "recording":
+            return
+        if "sleep" in child.report and (pipe := child.process.take_pipe()) is not None:
+            seconds = child.load_seconds or 0.0
+            self._sleeper = Sleeper(child.report["sleep"], pipe, self._clock, load_seconds=seconds)
+            self.policy.reset_backoff()
+        elif self.is_stopping or child.state == "draining":
+            self.code = code
+        else:
+            self._on_unexpected_exit(child, code)
+
+    def _on_unexpected_exit(self, node: ChildRecord, code: int) -> None:
+        if code == 0:
+            self._forget_sleeper()  # It was drained while it slept.
+        verdict = self.policy.judge_exit(node)
+        if verdict == "end_command" or not self._plan.is_service:
+            self.code = code
+        if verdict == "end_command":
+            self.stop()
+        elif verdict == "stay_stopped":
+            self._sources = None
+            self._plan.log("warning", "node_stopped", code=code)
+            if self._alarm:
+                self._alarm.note_drain()
+        elif verdict == "await_edit" and self._sources:
+            self._sources.report_failure(code)
+        else:
+            seconds = self._plan_restart(self._clock.monotonic() - node.started_at)
+            self._plan.log("error", "node_restarting", code=code, seconds=seconds)
+            if self._alarm:
+                self._alarm.note_failure(error=node.report.get("error", ""), code=code)
+
+    def _plan_restart(self, lived_seconds: float) -> int:
+        """Set the time of the next start, and return the seconds until then."""
+        seconds = self.policy.next_delay(lived_seconds)
+        self._start_at = self._clock.monotonic() + seconds
+        return seconds
+
+    def _start_if_needed(self) -> None:
+        now = self._clock.monotonic()
+        if self._sleeper:
+            self._sleeper.touch_alive_file()
+            if self._sleeper.take_wakeup():
+                self._start_at = now
+        if self._sources and self._sources.report_change():
+            self._drain()
+            self._start_at = now
+        if not self.children and self._start_at is not None and now >= self._start_at:
+            self._start_node()
+
+    def _start_node(self) -> None:
+        self._start_at = None
+        if self._sources:
+            self._sources.reset()
+        variables = {lifeline.SLEEPER_VARIABLE: self._sleeper.node_id} if self._sleeper else {}
+        try:
+            self._start("loading", variables, limit_seconds=None)
+        except OSError as error:  # The host may be out of memory or processes.
+            if not self._plan.is_service:
+                raise
+            seconds = self._plan_restart(0)
+            self._plan.log("error", "node_not_started", cause=str(error), seconds=seconds)
+            if self._alarm:
+                self._alarm.note_failure(error=str(error), code=None)
+
+    def _record_stop(self, sleeper: Sleeper) -> None:
+        """Start the process that marks the sleeping node as stopped."""
+        self._forget_sleeper()
+        self._plan.log("info", "sleep_ended")
+        if not self._is_interrupted:
+            variables = {lifeline.STOP_VARIABLE: sleeper.node_id}
+            with contextlib.suppress(OSError):
+                self._start("recording", variables, limit_seconds=_STOP_SECONDS)
+
+    def _start(
+        self, state: State, variables: dict[str, str], *, limit_seconds: float | None
+    ) -> None:
+        command, now = self._plan.node, self._clock.monotonic()
+        process = self._spawn(command._replace(environment=command.environment | variables))
+        self.children.append(ChildRecord(process, state, now=now, limit_seconds=limit_seconds))
+
+    def _forget_sleeper(self) -> None:
+        if self._sleeper:
+            self._sleeper.close()
+            self._sleeper = None

@@ -1,0 +1,23 @@
+"""Everything that the parent takes from the project and the command line."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from distcron_app.management.parent.alarm import AlarmPlan
+from distcron_app.management.parent.log import ParentLog
+from distcron_app.platforms.origin import Invocation
+
+
+class Plan(NamedTuple):
+    node: Invocation
+    log: ParentLog
+    server: Invocation | None = None
+    drain_seconds: float = 0.0
+    alarm: AlarmPlan | None = None
+    sleeps: bool = False
+
+    @property
+    def is_service(self) -> bool:
+        """Return False for ``--reload`` alone, which leaves signals and systemd to the node."""
+        return self.server is not None or self.sleeps

@@ -1,0 +1,50 @@
+"""What follows a node's exit that the parent has not asked for, and how soon."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from distcron_app.management.parent.children import ChildRecord
+from distcron_app.management.parent.plan import Plan
+from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
+
+# A node has these exit codes only if it was told to stop.
+DRAINED_CODES = (0, EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED)
+_EXIT_ERROR = 1
+_FIRST_DELAY_SECONDS = 1
+_MAX_DELAY_SECONDS = 30
+# A node that has lived this long resets the backoff.
+_STABLE_SECONDS = 60
+
+Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
+
+
+class RestartPolicy:
+    """A node never ends a command that has a server. ``has_worked`` is whether any was ready."""
+
+    def __init__(self, plan: Plan, *, reloads: bool) -> None:
+        self._plan = plan
+        self._reloads = reloads
+        self._delay_seconds = _FIRST_DELAY_SECONDS
+        self.has_worked = False
+
+    def judge_exit(self, node: ChildRecord) -> Verdict:
+        code = node.process.code
+        if not self._plan.is_service:
+            return "await_edit" if code else "end_command"
+        if code in DRAINED_CODES:
+            return "stay_stopped" if self._plan.server else "end_command"
+        if self._reloads and code == _EXIT_ERROR and not node.has_loaded:
+            return "await_edit"  # an error in the code
+        return "restart" if self._plan.server or self.has_worked else "end_command"
+
+    def next_delay(self, lived_seconds: float) -> int:
+        """Return the seconds until the next start, after a node has failed at this age."""
+        if lived_seconds >= _STABLE_SECONDS:
+            self.reset_backoff()
+        seconds = self._delay_seconds
+        self._delay_seconds = min(2 * seconds, _MAX_DELAY_SECONDS)
+        return seconds
+
+    def reset_backoff(self) -> None:
+        self._delay_seconds = _FIRST_DELAY_SECONDS

@@ -1,0 +1,81 @@
+"""The parent's record of the server of ``--with``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Literal
+
+from distcron_app.clock import Clock
+from distcron_app.management.parent.log import ParentLog
+from distcron_app.platforms.origin import Invocation
+
+if TYPE_CHECKING:
+    from distcron_app.management.parent import system
+
+_EXIT_USAGE = 2
+# Longer than the 30 s that gunicorn gives its workers by default.
+_SLOW_STOP_SECONDS = 35
+
+
+class ServerSupervisor:
+    """Does nothing without a ``command``.
+
+    At its deadline, a serving server is stopped, and a stopping one is reported but not killed.
+    """
+
+    def __init__(
+        self,
+        command: Invocation | None,
+        clock: Clock,
+        *,
+        spawn: Callable[[Invocation], system.Server],
+        log: ParentLog,
+    ) -> None:
+        self._command = command
+        self._clock = clock
+        self._spawn = spawn
+        self._log = log
+        self._deadline: float | None = None
+        self.state: Literal["serving", "stopping", "ended"] = "serving"
+        self.process: system.Server | None = None
+        self.code = 0
+
+    def poll(self, *, is_stopping: bool) -> None:
+        """Start the server, at first and after SIGHUP has killed it. Any other exit is its end."""
+        if self.process and self.process.code is not None:
+            self._on_exit(self.process, self.process.code, is_stopping=is_stopping)
+        if self._command and self.state == "serving" and not (self.process or is_stopping):
+            self._start(self._command)
+
+    def stop_within(self, seconds: float) -> None:
+        self._deadline = self._clock.monotonic() + seconds
+
+    def poll_stop(self, *, has_node: bool) -> None:
+        """Keep the site up while a node drains, and then stop it."""
+        if not self.process:
+            return
+        is_late = self._deadline is not None and self._clock.monotonic() >= self._deadline
+        if self.state == "serving" and (is_late or not has_node):
+            self.state = "stopping"
+            self.stop_within(_SLOW_STOP_SECONDS)
+            self.process.stop()
+        elif self.state == "stopping" and is_late and self.process.code is None:
+            self._deadline = None
+            self._log("warning", "server_not_stopping", seconds=_SLOW_STOP_SECONDS)
+
+    def _on_exit(self, process: system.Server, code: int, *, is_stopping: bool) -> None:
+        if not process.has_died_of_hangup:
+            self.state, self.code = "ended", code
+            if not is_stopping:
+                self._log("error" if code else "warning", "server_exited", code=code)
+        if process.clean_up():
+            self.process = None
+            if self.state == "serving" and not is_stopping:
+                self._log("warning", "server_restarting")
+
+    def _start(self, command: Invocation) -> None:
+        try:
+            self.process = self._spawn(command)
+        except OSError as error:
+            self._log("error", "server_not_started", cause=str(error))
+            self.state, self.code = "ended", _EXIT_USAGE

@@ -11,7 +11,7 @@ import os
 import platform
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, TextIO, cast
+from typing import TextIO, cast
 from uuid import UUID
 
 import django
@@ -39,6 +39,7 @@ from distcron_app.locks import (
 )
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.management.cli.console import supports_utf8, wants_colour
+from distcron_app.management.cli.node_options import NodeOptions
 from distcron_app.management.cli.width import encodable
 from distcron_app.management.parent import system
 from distcron_app.management.parent.sleeper import describe_sleep
@@ -67,15 +68,12 @@ def run(
     config: Config,
     console: TextConsole | JsonConsole,
     relay: LogRelay | None,
-    options: dict[str, Any],
-    *,
-    from_command_line: bool,
-    owns_process: bool,
+    options: NodeOptions,
 ) -> int:
     """Start the workers, run the node until it stops, and return its exit code."""
     if isinstance(console, JsonConsole):
         console.node_name = config.label
-    elif not is_repeated(options):
+    elif not options.is_repeated:
         console.write_line(
             f"distcron {distcron_app.__version__} · Django {django.get_version()} · "
             f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
@@ -97,10 +95,10 @@ def run(
     # Before the node opens connections or starts threads, which would prevent forking.
     close_backends()
     start_log = relay.start if relay else lambda: None
-    _start_workers(pool, config, console, start_log, from_command_line=from_command_line)
+    _start_workers(pool, config, console, start_log, from_command_line=options.from_command_line)
     start_log()
     flush = relay.flush if relay else lambda: None
-    watchdog = Watchdog(console, pool.wake, flush=flush, until_exit=owns_process)
+    watchdog = Watchdog(console, pool.wake, flush=flush, until_exit=options.owns_process)
     with watchdog, response_deadline():
         try:
             code = _run_loop(config, console, pool, watchdog, options)
@@ -124,16 +122,6 @@ def errors_reported(parent_pipe: int | None) -> Iterator[None]:
         raise
 
 
-def is_quiet(options: dict[str, Any]) -> bool:
-    """Return whether to log only problems. A continuous node logs its events at every verbosity."""
-    return bool(options.get("once")) and options.get("verbosity") == 0
-
-
-def is_repeated(options: dict[str, Any]) -> bool:
-    """Return whether to leave out the banner and the warnings that every start would repeat."""
-    return is_quiet(options) or bool(options.get("sleeper_id"))
-
-
 def stop_sleeper(node_id: str) -> int:
     """Record that a sleeping node's command has stopped, and return the exit code."""
     try:
@@ -146,14 +134,14 @@ def stop_sleeper(node_id: str) -> int:
 
 
 def create_console(
-    stdout: OutputWrapper, options: dict[str, Any], node_name: str, writer: Stream | None = None
+    stdout: OutputWrapper, options: NodeOptions, node_name: str, writer: Stream | None = None
 ) -> TextConsole | JsonConsole:
     stream = cast(TextIO, stdout)
-    debug = options["verbosity"] >= 2
-    quiet = is_quiet(options)
-    if options["log"] == "json":
+    debug = options.verbosity >= 2
+    quiet = options.is_quiet
+    if options.log == "json":
         return JsonConsole(writer or stream, node_name=node_name, debug=debug, quiet=quiet)
-    colour = wants_colour(stdout, force=options["force_color"], never=options["no_color"])
+    colour = wants_colour(stdout, force=options.force_color, never=options.no_color)
     is_ascii = stream.isatty() and not supports_utf8()
     encoding = "ascii" if is_ascii else getattr(stream, "encoding", None) or "utf-8"
     return TextConsole(
@@ -171,22 +159,22 @@ def _run_loop(
     console: TextConsole | JsonConsole,
     pool: ProcessPool,
     watchdog: Watchdog,
-    options: dict[str, Any],
+    options: NodeOptions,
 ) -> int:
     try:
         limit_connections()
-        if options.get("parent_pipe") is not None:
-            system.stop_with_parent(options["parent_pipe"])
-        if options.get("reload"):
+        if options.role.link is not None:
+            system.stop_with_parent(options.role.link)
+        if options.reload:
             sync_after_migrate(
                 using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler"
             )
-        banner = JsonConsole(io.StringIO()) if is_repeated(options) else console
-        print_banner(banner, config, get_backend(config), reloads=bool(options.get("reload")))
-        if options.get("once") and not config.trigger_interval_seconds:
+        banner = JsonConsole(io.StringIO()) if options.is_repeated else console
+        print_banner(banner, config, get_backend(config), reloads=options.reload)
+        if options.once and not config.trigger_interval_seconds:
             console("no_trigger_interval")
-        if options.get("stays_awake"):
-            console("stays_awake", reason=options["stays_awake"])
+        if options.why_awake:
+            console("stays_awake", reason=options.why_awake)
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
@@ -196,24 +184,25 @@ def _run_loop(
             find_level=lambda name: get_level(name, config=config),
             log=console,
             clock=Clock(),
-        ).run(watchdog, lambda: system.report_to_parent(options.get("parent_pipe"), ready=True))
+        ).run(watchdog, lambda: system.report_to_parent(options.role.link, ready=True))
     except (DatabaseError, InterfaceError) as error:
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
 
 
-def _scheduler_class(options: dict[str, Any]) -> Callable[..., Scheduler]:
-    if options.get("once"):
-        return functools.partial(OneShotScheduler, time_limit_seconds=options.get("time_limit"))
-    if not options.get("sleep"):
+def _scheduler_class(options: NodeOptions) -> Callable[..., Scheduler]:
+    if options.once:
+        return functools.partial(OneShotScheduler, time_limit_seconds=options.time_limit)
+    link = options.role.link
+    if link is None or not options.sleeps:
         return Scheduler
 
     def report(sleep: Sleep) -> None:
         description = describe_sleep(sleep.node_id, sleep.seconds, sleep.pipe_path, Clock())
-        system.report_sleep(options["parent_pipe"], description, sleep.pipe)
+        system.report_sleep(link, description, sleep.pipe)
 
-    sleeper_id = UUID(options["sleeper_id"]) if options["sleeper_id"] else None
+    sleeper_id = UUID(options.role.sleeper_id) if options.role.sleeper_id else None
     return functools.partial(SleepingScheduler, sleeper_id=sleeper_id, on_sleep=report)
 
 

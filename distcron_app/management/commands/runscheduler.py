@@ -5,9 +5,8 @@ from __future__ import annotations
 import argparse
 import atexit
 import contextlib
-import dataclasses
+import functools
 import io
-import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -22,7 +21,6 @@ from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
 from distcron_app.platforms import IS_POSIX, native, signals_named
-from distcron_app.platforms.origin import take_variable
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import run_if_worker
 from distcron_app.scheduler.workers.worker_signals import do_nothing
@@ -30,18 +28,19 @@ from distcron_app.stop_signals import exit_on_stop_signals
 
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:
-    from distcron_app.management.cli import arguments, node
+    from distcron_app.management.cli import arguments, node, node_options
+    from distcron_app.management.cli.node_options import NodeOptions
     from distcron_app.management.parent import alert_sender, launch, lifeline, sources
 else:
     arguments = deferred("distcron_app.management.cli.arguments")
     node = deferred("distcron_app.management.cli.node")
+    node_options = deferred("distcron_app.management.cli.node_options")
     alert_sender = deferred("distcron_app.management.parent.alert_sender")
     launch = deferred("distcron_app.management.parent.launch")
     lifeline = deferred("distcron_app.management.parent.lifeline")
     sources = deferred("distcron_app.management.parent.sources")
 
 EXIT_USAGE = 2
-_RELOAD_DRAIN_SECONDS = 2.0
 
 EXAMPLES = """
   python manage.py runscheduler
@@ -64,12 +63,12 @@ class Command(BaseCommand):
     _relay: LogRelay | None = None
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Start a node, or a worker: spawned workers repeat their node's command line."""
+        """Choose the role, because workers and a parent's children repeat this command line."""
         run_if_worker()
-        if os.environ.pop(lifeline.ALERT_VARIABLE, ""):
+        if self._role.sends_alert:
             raise SystemExit(alert_sender.send_from_project())
-        if stopped := take_variable(lifeline.STOP_VARIABLE):
-            raise SystemExit(node.stop_sleeper(stopped))
+        if self._role.stopped_id:
+            raise SystemExit(node.stop_sleeper(self._role.stopped_id))
         native.use_utf8_output()
         self._from_command_line = True
         super().run_from_argv(argv)
@@ -137,38 +136,24 @@ class Command(BaseCommand):
             help=_("with --once: drain after this time, even if more runs are due"),
         )
 
-    def execute(self, *args: Any, **options: Any) -> str | None:
+    def execute(self, *args: Any, **parsed: Any) -> str | None:
         exit_on_stop_signals(only_if_discarded=not self._owns_process)
-        if options.get("once") and options.get("servers"):
-            message = _("--once and --with cannot be used together.")
-            raise CommandError(message, returncode=EXIT_USAGE)
-        if options.get("once") and options.get("reload"):
-            message = _("--once and --reload cannot be used together.")
-            raise CommandError(message, returncode=EXIT_USAGE)
-        if options.get("once") and options.get("sleep"):
-            message = _("--once and --sleep cannot be used together.")
-            raise CommandError(message, returncode=EXIT_USAGE)
-        if options.get("time_limit") and not options.get("once"):
-            raise CommandError(_("--time-limit requires --once."), returncode=EXIT_USAGE)
-        options["parent_pipe"] = lifeline.take()
-        options["sleeper_id"] = take_variable(lifeline.SLEEPER_VARIABLE)
-        if options.get("sleep"):
-            options["stays_awake"] = self._why_awake(options)
-            options["fresh"], options["sleep"] = True, not options["stays_awake"]
-        if _is_parent(options):
-            # The node runs them, and is restarted until they pass.
-            options["skip_checks"] = True
-            return super().execute(*args, **options)
-        if options.get("servers") or options.get("sleep"):
-            # It is for the server, even if every process gets it.
+        options = self._read_options(parsed)
+        if options.conflict:
+            raise CommandError(options.conflict, returncode=EXIT_USAGE)
+        if options.is_parent:
+            # The node runs the checks, and is restarted until they pass.
+            return super().execute(*args, **(parsed | {"skip_checks": True}))
+        if options.is_service:
+            # SIGHUP is meant for the server, even if every process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
-        self._is_quiet = node.is_repeated(options)
+        self._is_quiet = options.is_repeated
         with contextlib.ExitStack() as stack:
-            if IS_POSIX and self._writes_to_standard_streams(options):
+            if IS_POSIX and self._writes_to_standard_streams(parsed):
                 stack.enter_context(self._relayed_log(options))
-            stack.enter_context(node.errors_reported(options["parent_pipe"]))
-            return super().execute(*args, **options)
+            stack.enter_context(node.errors_reported(options.role.link))
+            return super().execute(*args, **parsed)
 
     def check(self, *args: Any, **options: Any) -> None:
         """Run the system checks. An invalid schedule defined in code is only a warning."""
@@ -182,24 +167,30 @@ class Command(BaseCommand):
         finally:
             self.stderr = stderr
 
-    def handle(self, *args: Any, **options: Any) -> None:
-        if _is_parent(options):
-            is_site = options.get("servers") or options.get("sleep")
-            raise SystemExit(self._run_site(options) if is_site else self._run_reloader())
+    def handle(self, *args: Any, **parsed: Any) -> None:
+        options = self._read_options(parsed)  # A subclass may have changed them since execute().
+        if options.is_parent:
+            raise SystemExit(
+                self._run_site(options) if options.is_service else self._run_reloader()
+            )
         config = _config(options)
         console = (
             self._log if self._relay else node.create_console(self.stdout, options, config.label)
         )
-        code = node.run(
-            config,
-            console,
-            self._relay,
-            options,
+        if code := node.run(config, console, self._relay, options):
+            raise SystemExit(code)
+
+    @functools.cached_property
+    def _role(self) -> lifeline.Role:
+        return lifeline.take_role()
+
+    def _read_options(self, parsed: dict[str, Any]) -> NodeOptions:
+        return node_options.NodeOptions.read(
+            parsed,
+            role=self._role,
             from_command_line=self._from_command_line,
             owns_process=self._owns_process,
         )
-        if code:
-            raise SystemExit(code)
 
     def _run_reloader(self) -> int:
         if not self._from_command_line:
@@ -207,29 +198,21 @@ class Command(BaseCommand):
             raise CommandError(message, returncode=EXIT_USAGE)
         return launch.run_reloader(self._watch_sources())
 
-    def _run_site(self, options: dict[str, Any]) -> int:
+    def _run_site(self, options: NodeOptions) -> int:
         if not self._owns_process:
             message = _("--with only works from the command line.")
             raise CommandError(message, returncode=EXIT_USAGE)
         try:
-            server = launch.parse_server(options["servers"]) if options.get("servers") else None
+            server = launch.parse_server(options.servers) if options.servers else None
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
         # Invalid options are refused here. Invalid settings stop only the node.
         with contextlib.suppress(ConfigurationError):
             _config(options)
-        config = _with_options(get_valid_config(), options)
-        watcher = self._watch_sources() if options["reload"] else None
-        as_json, sleeps = options["log"] == "json", bool(options.get("sleep"))
-        return launch.run_site(server, config, watcher, as_json=as_json, sleeps=sleeps)
-
-    def _why_awake(self, options: dict[str, Any]) -> str:
-        """Return why the node cannot sleep, or ""."""
-        if not IS_POSIX:
-            return "windows"
-        if options.get("reload"):
-            return "reload"
-        return "" if self._owns_process else "script"
+        config = options.override(get_valid_config())
+        watcher = self._watch_sources() if options.reload else None
+        as_json = options.log == "json"
+        return launch.run_site(server, config, watcher, as_json=as_json, sleeps=options.sleeps)
 
     def _watch_sources(self) -> sources.SourceWatcher:
         return sources.SourceWatcher(lambda text: self.stderr.write(text, str))
@@ -239,18 +222,18 @@ class Command(BaseCommand):
         """Return False in a script, which may have other work to do after the command."""
         return self._from_command_line and "runscheduler" in sys.orig_argv
 
-    def _writes_to_standard_streams(self, options: dict[str, Any]) -> bool:
-        stdout, stderr = options.get("stdout") or self.stdout, options.get("stderr") or self.stderr
+    def _writes_to_standard_streams(self, parsed: dict[str, Any]) -> bool:
+        stdout, stderr = parsed.get("stdout") or self.stdout, parsed.get("stderr") or self.stderr
         with contextlib.suppress(AttributeError, OSError, ValueError):
             return (stdout.fileno(), stderr.fileno()) == (1, 2)
         return False
 
     @contextlib.contextmanager
-    def _relayed_log(self, options: dict[str, Any]) -> Iterator[None]:
+    def _relayed_log(self, options: NodeOptions) -> Iterator[None]:
         """Relay all output from the system checks on, including an error that ends the command."""
         stderr = self.stderr
-        self._relay = relay = LogRelay(as_json=options["log"] == "json")
-        self._log = node.create_console(self.stdout, options, options["name"] or "", relay.events)
+        self._relay = relay = LogRelay(as_json=options.log == "json")
+        self._log = node.create_console(self.stdout, options, options.name or "", relay.events)
         relay.install(self._log.format)
         self.stderr = OutputWrapper(cast(TextIO, relay.stderr))
         try:
@@ -262,12 +245,6 @@ class Command(BaseCommand):
             else:
                 relay.close(is_exiting=False)
                 self.stderr, self._relay = stderr, None
-
-
-def _is_parent(options: dict[str, Any]) -> bool:
-    """Return whether the node is to run in a child, which repeats this command line."""
-    needs_parent = options.get("reload") or options.get("servers") or options.get("sleep")
-    return bool(needs_parent) and options.get("parent_pipe") is None
 
 
 def _count(text: str) -> int:
@@ -308,25 +285,9 @@ def _epilog() -> str:
     return f"{_('examples:')}{EXAMPLES}\n{signals}"
 
 
-def _config(options: dict[str, Any]) -> Config:
-    config = _with_options(get_config(), options)
+def _config(options: NodeOptions) -> Config:
+    config = options.override(get_config())
     for error in consistency_errors(config):
         # This node's options may conflict with settings that are valid for other nodes.
         raise CommandError(str(error), returncode=EXIT_USAGE)
     return config
-
-
-def _with_options(config: Config, options: dict[str, Any]) -> Config:
-    overrides = {
-        "processes": options["processes"],
-        "threads": options["threads"],
-        "node_name": options["name"],
-        "drain_seconds": options["drain_seconds"],
-        "queues": options["queues"],
-        "worker_start_method": "fresh" if options.get("fresh") or not IS_POSIX else None,
-    }
-    if options.get("reload") and options["drain_seconds"] is None:
-        overrides["drain_seconds"] = _RELOAD_DRAIN_SECONDS
-    return dataclasses.replace(
-        config, **{key: value for key, value in overrides.items() if value is not None}
-    )

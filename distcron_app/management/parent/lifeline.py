@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from distcron_app.platforms.origin import take_variable
 
 # For a node: the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
@@ -14,7 +16,21 @@ SLEEPER_VARIABLE = "DISTCRON_SLEEPING_NODE"
 STOP_VARIABLE = "DISTCRON_STOPPED_NODE"
 
 
-def take() -> int | None:
-    """Return the value if a parent has started this process, and hide it from the node's jobs."""
-    pipe = take_variable(VARIABLE)
-    return int(pipe) if pipe else None
+class Role(NamedTuple):
+    """The values of the variables. A process without a parent has the defaults."""
+
+    link: int | None = None
+    sends_alert: bool = False
+    sleeper_id: str = ""
+    stopped_id: str = ""
+
+
+def take_role() -> Role:
+    """Read the variables, and hide them from the node's jobs."""
+    link = take_variable(VARIABLE)
+    return Role(
+        link=int(link) if link else None,
+        sends_alert=bool(take_variable(ALERT_VARIABLE)),
+        sleeper_id=take_variable(SLEEPER_VARIABLE),
+        stopped_id=take_variable(STOP_VARIABLE),
+    )

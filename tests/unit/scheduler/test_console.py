@@ -15,6 +15,7 @@ from django.core.management.base import OutputWrapper
 
 from distcron_app.lifecycle import SkippedRun
 from distcron_app.management.cli.node import create_console
+from distcron_app.management.cli.node_options import NodeOptions
 from distcron_app.scheduler.logging.event_fields import skip_fields
 from distcron_app.scheduler.logging.event_text import EventFormatter
 from tests.messages import assert_mentions
@@ -52,7 +53,7 @@ class Terminal(io.StringIO):
 def lines_of(*events: tuple[str, dict[str, Any]], **options: Any) -> list[str]:
     terminal = Terminal()
     defaults = {"log": "text", "no_color": True, "force_color": False, "verbosity": 1}
-    log = create_console(OutputWrapper(terminal), defaults | options, "web-1")
+    log = create_console(OutputWrapper(terminal), NodeOptions.read(defaults | options), "web-1")
     for event, fields in events:
         log(event, **fields)
     return terminal.getvalue().splitlines()

@@ -1,0 +1,110 @@
+"""The options of ``runscheduler``, as one frozen value."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.utils.translation import gettext as _
+
+from distcron_app.conf import Config
+from distcron_app.management.parent.lifeline import Role
+from distcron_app.platforms import IS_POSIX
+
+_RELOAD_DRAIN_SECONDS = 2.0
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class NodeOptions:
+    """How the process was started, followed by the flags under their names in the parser."""
+
+    role: Role = dataclasses.field(default_factory=Role)
+    from_command_line: bool = False
+    owns_process: bool = False
+
+    fresh: bool = False
+    sleep: bool = False
+    reload: bool = False
+    once: bool = False
+    servers: Sequence[str] = ()
+    time_limit: float | None = None
+    processes: int | None = None
+    threads: int | None = None
+    queues: tuple[str, ...] | None = None
+    name: str | None = None
+    drain_seconds: float | None = None
+    log: str = "text"
+    verbosity: int = 1
+    force_color: bool = False
+    no_color: bool = False
+
+    @classmethod
+    def read(cls, parsed: Mapping[str, Any], **process: Any) -> NodeOptions:
+        names = [field.name for field in dataclasses.fields(cls)]
+        given = {name: parsed[name] for name in names if parsed.get(name) is not None}
+        return cls(**(given | process))
+
+    @property
+    def conflict(self) -> str:
+        """Return why these flags cannot be combined, or ""."""
+        if self.once and self.servers:
+            return _("--once and --with cannot be used together.")
+        if self.once and self.reload:
+            return _("--once and --reload cannot be used together.")
+        if self.once and self.sleep:
+            return _("--once and --sleep cannot be used together.")
+        if self.time_limit and not self.once:
+            return _("--time-limit requires --once.")
+        return ""
+
+    @property
+    def why_awake(self) -> str:
+        """Return why the node cannot sleep despite ``--sleep``, or ""."""
+        if not self.sleep:
+            return ""
+        if not IS_POSIX:
+            return "windows"
+        if self.reload:
+            return "reload"
+        return "" if self.owns_process else "script"
+
+    @property
+    def sleeps(self) -> bool:
+        return self.sleep and not self.why_awake
+
+    @property
+    def is_service(self) -> bool:
+        """Return whether the command has a parent that does more than reload the node."""
+        return bool(self.servers) or self.sleeps
+
+    @property
+    def is_parent(self) -> bool:
+        """Return whether the node is to run in a child, which repeats this command line."""
+        return (self.reload or self.is_service) and self.role.link is None
+
+    @property
+    def is_quiet(self) -> bool:
+        """Return whether to log only problems. A continuous node logs at every verbosity."""
+        return self.once and self.verbosity == 0
+
+    @property
+    def is_repeated(self) -> bool:
+        """Return whether to leave out the banner and the warnings that every start would repeat."""
+        return self.is_quiet or bool(self.role.sleeper_id)
+
+    def override(self, config: Config) -> Config:
+        """Return the settings with the flags applied."""
+        overrides: dict[str, Any] = {
+            "processes": self.processes,
+            "threads": self.threads,
+            "node_name": self.name,
+            "drain_seconds": self.drain_seconds,
+            "queues": self.queues,
+            "worker_start_method": "fresh" if self.fresh or self.sleep or not IS_POSIX else None,
+        }
+        if self.reload and self.drain_seconds is None:
+            overrides["drain_seconds"] = _RELOAD_DRAIN_SECONDS
+        return dataclasses.replace(
+            config, **{key: value for key, value in overrides.items() if value is not None}
+        )

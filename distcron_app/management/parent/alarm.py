@@ -7,6 +7,7 @@ import json
 import math
 import os
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 from distcron_app.clock import Clock
@@ -48,11 +49,12 @@ class NodeAlarm:
         self.sender: posix.Child | None = None
         os.set_inheritable(plan.state_file, False)
 
-    def note_failure(self, *, error: str, code: int | None) -> None:
-        """Record that a node has exited by itself, or could not be created."""
+    def note_failure(self, *, error: str, code: int | None, loading_seconds: float = 0.0) -> None:
+        """Record that a node has failed. The time that it has spent loading in vain counts too."""
         if not self._failure:
-            self._failure = {"since": self._clock.now().isoformat()}
-            self._plan_sending(_FAILING_SECONDS)
+            since = self._clock.now() - timedelta(seconds=loading_seconds)
+            self._failure = {"since": since.isoformat()}
+            self._plan_sending(_FAILING_SECONDS - loading_seconds)
         self._failure |= {"error": error, "code": code}
         self._has_recovered = False
         self._ready_at = math.inf

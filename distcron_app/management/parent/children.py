@@ -13,7 +13,7 @@ State = Literal["loading", "ready", "draining", "recording"]
 
 
 class ChildRecord:
-    """The process is killed at ``deadline``, which is ``limit_seconds`` after its start."""
+    """The process is killed unless it is ready or has exited within ``limit_seconds``."""
 
     def __init__(
         self, process: system.Node, state: State, *, now: float, limit_seconds: float | None
@@ -25,6 +25,7 @@ class ChildRecord:
         # A deploy changes the node but not its parent, so any field may be missing or unknown.
         self.report: dict[str, Any] = {}
         self.load_seconds: float | None = None
+        self.has_timed_out = False
 
     @property
     def has_loaded(self) -> bool:
@@ -38,6 +39,7 @@ class ChildRecord:
             if self.state == "loading":
                 self.state = "ready"
         if self.process.code is None and self.deadline is not None and now >= self.deadline:
+            self.has_timed_out = True
             self.process.kill_group()
 
     def drain(self) -> None:

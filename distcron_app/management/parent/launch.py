@@ -24,6 +24,7 @@ from distcron_app.management.parent.service import SERVER_ONLY_VARIABLES
 from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
+from distcron_app.scheduler.workers.pool import START_SECONDS
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
@@ -86,6 +87,8 @@ def run_site(
         log=log,
         alarm=plan_alarm(config, node, log) if is_slim and config.notify else None,
         sleeps=sleeps,
+        # A node on Windows never reports readiness. Under --reload, it may be in a debugger.
+        load_limit_seconds=START_SECONDS if is_slim else None,
     )
     if not is_slim:
         return Parent(plan, sources).run()
@@ -118,6 +121,7 @@ def _messages() -> dict[str, str]:
             "in production, set DJANGO_SETTINGS_MODULE or pass --settings"
         ),
         "node_asleep": _("the node is asleep"),
+        "node_not_ready": _("the node was not ready after %(seconds)d s, and was killed"),
         "node_restarting": _("the node exited with code %(code)d; restarting it in %(seconds)d s"),
         "node_not_started": _("cannot start the node: %(cause)s; retrying in %(seconds)d s"),
         "node_stopped": _("the node was drained, and stays stopped until this command restarts"),

@@ -21,6 +21,9 @@ class ParentLog:
     node_name: str
     zone: tzinfo | None = None
 
+    def describe(self, event: str, **fields: object) -> str:
+        return self.messages[event] % fields
+
     def __call__(self, level: str, event: str, **fields: object) -> None:
         now = Clock().now()
         if self.as_json:
@@ -29,5 +32,5 @@ class ParentLog:
             line = json.dumps({**entry, "node": None, "node_name": self.node_name, **fields})
         else:
             at = now.astimezone(self.zone).replace(tzinfo=None).isoformat(" ", "milliseconds")
-            line = f"{at} {level.upper():<7} {_SYMBOLS[level]} {self.messages[event] % fields}"
+            line = f"{at} {level.upper():<7} {_SYMBOLS[level]} {self.describe(event, **fields)}"
         system.print_if_possible(line)

@@ -92,7 +92,8 @@ class NodeSupervisor:
 
     def _poll_child(self, child: ChildRecord) -> None:
         child.poll(self._clock.monotonic())
-        if child.has_loaded:
+        if child.load_seconds is not None:
+            self.policy.note_load(child.load_seconds)
             self.policy.has_worked = True
             self._forget_sleeper()  # The node now has its own row and its own pipe.
         if child.process.code is not None:
@@ -129,10 +130,19 @@ class NodeSupervisor:
         elif verdict == "await_edit" and self._sources:
             self._sources.report_failure(code)
         else:
-            seconds = self._plan_restart(self._clock.monotonic() - node.started_at)
-            self._plan.log("error", "node_restarting", code=code, seconds=seconds)
-            if self._alarm:
-                self._alarm.note_failure(error=node.report.get("error", ""), code=code)
+            self._restart(node, code)
+
+    def _restart(self, node: ChildRecord, code: int) -> None:
+        log, error = self._plan.log, node.report.get("error", "")
+        age = self._clock.monotonic() - node.started_at
+        if node.has_timed_out:
+            self.policy.note_load(age)
+            log("error", "node_not_ready", seconds=int(age))
+            error = error or log.describe("node_not_ready", seconds=int(age))
+        log("error", "node_restarting", code=code, seconds=self._plan_restart(age))
+        if self._alarm:
+            loading_seconds = 0.0 if node.has_loaded else age
+            self._alarm.note_failure(error=error, code=code, loading_seconds=loading_seconds)
 
     def _plan_restart(self, lived_seconds: float) -> int:
         """Set the time of the next start, and return the seconds until then."""
@@ -158,7 +168,7 @@ class NodeSupervisor:
             self._sources.reset()
         variables = {lifeline.SLEEPER_VARIABLE: self._sleeper.node_id} if self._sleeper else {}
         try:
-            self._start("loading", variables, limit_seconds=None)
+            self._start("loading", variables, limit_seconds=self.policy.load_limit_seconds)
         except OSError as error:  # The host may be out of memory or processes.
             if not self._plan.is_service:
                 raise

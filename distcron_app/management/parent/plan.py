@@ -16,6 +16,7 @@ class Plan(NamedTuple):
     drain_seconds: float = 0.0
     alarm: AlarmPlan | None = None
     sleeps: bool = False
+    load_limit_seconds: float | None = None
 
     @property
     def is_service(self) -> bool:

@@ -15,6 +15,8 @@ _FIRST_DELAY_SECONDS = 1
 _MAX_DELAY_SECONDS = 30
 # A node that has lived this long resets the backoff.
 _STABLE_SECONDS = 60
+# Bounds how long a hung load can delay the first start after a repair.
+_MAX_LOAD_SECONDS = 960
 
 Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
 
@@ -27,11 +29,19 @@ class RestartPolicy:
         self._reloads = reloads
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.has_worked = False
+        self.load_limit_seconds = plan.load_limit_seconds
+
+    def note_load(self, seconds: float) -> None:
+        """Allow the next load twice the time of this one, so that a slow project still starts."""
+        if least := self._plan.load_limit_seconds:
+            self.load_limit_seconds = max(least, min(2 * seconds, _MAX_LOAD_SECONDS))
 
     def judge_exit(self, node: ChildRecord) -> Verdict:
         code = node.process.code
         if not self._plan.is_service:
             return "await_edit" if code else "end_command"
+        if node.has_timed_out:
+            return "restart"
         if code in DRAINED_CODES:
             return "stay_stopped" if self._plan.server else "end_command"
         if self._reloads and code == _EXIT_ERROR and not node.has_loaded:

@@ -62,12 +62,20 @@ class FakeSources:
         pass
 
 
+class FakeLog(list):
+    def __call__(self, level, event, **fields):
+        self.append((event, fields))
+
+    def describe(self, event, **fields):
+        return event
+
+
 class Family:
     """``nodes`` and ``servers`` have every child that the parent has started, oldest first."""
 
     def __init__(self, *, server=True, reloads=False, drain_seconds=25, **plan):
         self.clock, self.sources = ManualClock(), FakeSources() if reloads else None
-        self.nodes, self.servers, self.events = [], [], []
+        self.nodes, self.servers, self.events = [], [], FakeLog()
         self.has_terminal, self.spawn_error = False, None
         system = SimpleNamespace(
             Node=lambda command: self._spawn(self.nodes, command),
@@ -79,7 +87,7 @@ class Family:
         plan = Plan(
             node=Invocation(["node"], {}),
             server=Invocation(["server"], {}) if server else None,
-            log=lambda _level, event, **fields: self.events.append((event, fields)),
+            log=self.events,
             drain_seconds=drain_seconds,
             **plan,
         )

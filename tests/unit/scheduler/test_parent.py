@@ -1,8 +1,13 @@
 """The steps of the parent of ``--with``, ``--sleep`` and ``--reload``."""
 
+import json
+import os
+
 import pytest
 
 from distcron_app.management.parent import lifeline
+from distcron_app.management.parent.alarm import AlarmPlan
+from distcron_app.platforms.origin import Invocation
 from tests.unit.scheduler.fake_children import Family
 
 
@@ -16,6 +21,13 @@ def site():
 @pytest.fixture
 def pipe(tmp_path):
     return tmp_path / "pipe"
+
+
+@pytest.fixture
+def alarm(tmp_path):
+    sender = Invocation(["sh", "-c", "cat >request"], {**os.environ}, tmp_path)
+    with open(tmp_path / "state", "wb") as state:
+        yield AlarmPlan(sender=sender, request={}, state_file=state.fileno())
 
 
 @pytest.mark.parametrize(("name", "code"), [("SIGTERM", 0), ("SIGINT", 3), ("SIGQUIT", 0)])
@@ -163,3 +175,35 @@ def test_the_stop_of_a_sleeper_is_recorded_while_the_server_stops(pipe):
     assert (site.node.environment, site.node.signals) == ({lifeline.STOP_VARIABLE: "sleeper"}, [])
     assert site.exit(site.node, 0) == 0
     assert not pipe.exists()
+
+
+def test_a_wake_that_hangs_is_killed_reported_at_once_and_restarted(pipe, alarm, tmp_path):
+    site = Family(sleeps=True, load_limit_seconds=120, alarm=alarm)
+    site.fall_asleep(pipe)
+    site.after(3600)
+    site.after(119)
+    assert site.node.code is None
+    site.after(1)
+    site.after(1)
+    site.report(ready=True)
+    site.after(3600)
+    assert [node.code for node in site.nodes] == [0, 137, None]
+    assert json.loads((tmp_path / "request").read_text())["failure"]["error"] == "node_not_ready"
+
+
+def test_a_slow_project_gets_more_time_until_it_loads_quickly_again():
+    site = Family(server=False, sleeps=True, load_limit_seconds=120)
+    for _second in range(2765):
+        assert site.after(1) is None
+    site.report(ready=True)
+    site.exit(site.node, 1)
+    for _second in range(130):
+        site.after(1)
+    limits = [fields["seconds"] for fields in site.logged("node_not_ready")]
+    assert limits == [120, 240, 480, 960, 960, 120]
+
+
+def test_a_hung_load_cannot_block_a_stop_for_ever():
+    site = Family(server=False, sleeps=True, load_limit_seconds=120)
+    site.send("SIGTERM")
+    assert site.after(120) == 0

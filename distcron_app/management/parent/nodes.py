@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from distcron_app.management.parent import system
     from distcron_app.management.parent.sources import SourceWatcher
 
-# For loading the project and one write. Without that write, the node is reported when it is due.
-_STOP_SECONDS = 15.0
+# Marking a sleeping node as stopped takes a load of the project, however short the drain period is.
+_MIN_STOP_SECONDS = 15.0
 
 
 class NodeSupervisor:
@@ -104,6 +104,7 @@ class NodeSupervisor:
     def _on_exit(self, child: ChildRecord, code: int) -> None:
         self.code = 0
         if child.state == "recording":
+            self._forget_sleeper(keeps_path=code != 0)
             return
         if "sleep" in child.report and (pipe := child.process.take_pipe()) is not None:
             seconds = child.load_seconds or 0.0
@@ -179,12 +180,14 @@ class NodeSupervisor:
 
     def _record_stop(self, sleeper: Sleeper) -> None:
         """Start the process that marks the sleeping node as stopped."""
-        self._forget_sleeper()
         self._plan.log("info", "sleep_ended")
         if not self._is_interrupted:
             variables = {lifeline.STOP_VARIABLE: sleeper.node_id}
+            seconds = max(_MIN_STOP_SECONDS, self._plan.drain_seconds)
             with contextlib.suppress(OSError):
-                self._start("recording", variables, limit_seconds=_STOP_SECONDS)
+                self._start("recording", variables, limit_seconds=seconds)
+        if not self.children:
+            self._forget_sleeper(keeps_path=True)
 
     def _start(
         self, state: State, variables: dict[str, str], *, limit_seconds: float | None
@@ -193,7 +196,7 @@ class NodeSupervisor:
         process = self._spawn(command._replace(environment=command.environment | variables))
         self.children.append(ChildRecord(process, state, now=now, limit_seconds=limit_seconds))
 
-    def _forget_sleeper(self) -> None:
+    def _forget_sleeper(self, *, keeps_path: bool = False) -> None:
         if self._sleeper:
-            self._sleeper.close()
+            self._sleeper.close(keeps_path=keeps_path)
             self._sleeper = None

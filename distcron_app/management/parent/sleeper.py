@@ -55,9 +55,11 @@ class Sleeper:
             with contextlib.suppress(OSError):
                 Path(path).touch()
 
-    def close(self) -> None:
-        with contextlib.suppress(OSError):
-            os.unlink(self._path)
+    def close(self, *, keeps_path: bool = False) -> None:
+        """Keep the path if the node's row still says that it sleeps, to show that nobody waits."""
+        if not keeps_path:
+            with contextlib.suppress(OSError):
+                os.unlink(self._path)
         os.close(self._pipe)
 
     def _is_needed(self) -> bool:

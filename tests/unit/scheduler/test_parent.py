@@ -207,3 +207,15 @@ def test_a_hung_load_cannot_block_a_stop_for_ever():
     site = Family(server=False, sleeps=True, load_limit_seconds=120)
     site.send("SIGTERM")
     assert site.after(120) == 0
+
+
+@pytest.mark.parametrize(("drain_seconds", "limit"), [(0, 15), (40, 40)])
+def test_recording_a_stop_has_the_drain_period_and_leaves_the_pipe_if_it_fails(
+    pipe, drain_seconds, limit
+):
+    site = Family(server=False, sleeps=True, drain_seconds=drain_seconds)
+    site.fall_asleep(pipe)
+    site.send("SIGTERM")
+    assert site.after(limit - 1) is None
+    assert site.after(1) == 0
+    assert (site.node.code, pipe.exists()) == (137, True)

@@ -126,11 +126,11 @@ def test_it_holds_no_connection_and_outlasts_an_outage_at_its_time(make_site, po
         host.wait_for(lambda: len(host.query(others)) == 1, "the connections to close")
 
         proxy.refuse()
-        host.wait_for(lambda: len(parent.events("node_restarting")) >= 2, "two failed starts")
+        host.wait_for(lambda: parent.events("database_away"), "the woken node")
         proxy.accept()
         assert host.wait_for_runs("later")[0]["state"] == "succeeded"
         wait_for_sleep(host, parent, after=1)
-        assert len(states(host)) == 1
+        assert (len(states(host)), parent.events("node_restarting")) == (1, [])
         assert parent.stop() == 0
 
 

@@ -44,6 +44,7 @@ from distcron_app.management.cli.width import encodable
 from distcron_app.management.parent import system
 from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
+from distcron_app.scheduler.liveness.database_wait import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
 from distcron_app.scheduler.logging.log_files import follow_rotations
@@ -165,6 +166,8 @@ def _run_loop(
         limit_connections()
         if options.role.link is not None:
             system.stop_with_parent(options.role.link)
+        if sleeper_id := options.role.sleeper_id:
+            wait_for_database(UUID(sleeper_id), Clock(), log=console, on_poll=watchdog.reset)
         if options.reload:
             sync_after_migrate(
                 using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler"

@@ -1,0 +1,54 @@
+"""Let a woken node wait for its database, because the parent's restarts would notice it late."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from uuid import UUID
+
+from django.db import DatabaseError, InterfaceError
+
+from distcron_app.clock import Clock
+from distcron_app.database.failures import is_contention, is_outage, is_unwritable
+from distcron_app.database.limits import short_sqlite_waits
+from distcron_app.db import atomic, connection
+from distcron_app.models import Node
+from distcron_app.scheduler.liveness.systemd import LivenessNotifier
+from distcron_app.scheduler.logging.console import EventLog
+
+# The node then fails, so that its parent sends the alert. At this age it is restarted without
+# backoff, and reads its settings again, which may have been the cause.
+_WAIT_SECONDS = 60.0
+_POLL_SECONDS = 1.0
+
+
+def wait_for_database(
+    node_id: UUID, clock: Clock, *, log: EventLog, on_poll: Callable[[], None]
+) -> None:
+    """Block for up to a minute. The node's start reports any error that remains."""
+    ends_at = clock.monotonic() + _WAIT_SECONDS
+    cause = _transient_error(node_id)
+    if not cause:
+        return
+    log("database_away", cause=cause)
+    liveness = LivenessNotifier(clock)
+    while clock.monotonic() < ends_at:
+        on_poll()
+        liveness.alive(cause)
+        clock.wait(threading.Event(), _POLL_SECONDS)
+        if not _transient_error(node_id):
+            log("database_back")
+            return
+
+
+def _transient_error(node_id: UUID) -> str:
+    """Return an error that waiting can cure, or ""."""
+    try:
+        with short_sqlite_waits(), atomic():
+            # A standby that awaits its promotion refuses the lock, as it would a write.
+            list(Node.objects.filter(pk=node_id).select_for_update().values_list("pk"))
+    except (DatabaseError, InterfaceError) as error:
+        connection.close()
+        if is_outage(error) or is_unwritable(error) or is_contention(error):
+            return str(error).strip().partition("\n")[0] or repr(error)
+    return ""

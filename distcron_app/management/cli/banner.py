@@ -47,12 +47,7 @@ def print_banner(
         before = clock.monotonic()
         connection.ensure_connection()
         connect_ms = (clock.monotonic() - before) * 1000
-        if unapplied_migrations():
-            raise CommandError(
-                _("distcron has unapplied migrations. Run: python manage.py migrate")
-                + database_option(),
-                returncode=DEPENDENCY_DOWN,
-            )
+        require_migrations()
         counts = {state: Schedule.objects.filter(state=state).count() for state in Schedule.State}
     except (DatabaseError, InterfaceError) as error:
         raise CommandError(
@@ -109,6 +104,16 @@ def print_banner(
         + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
         % config.drain_seconds
     )
+
+
+def require_migrations() -> None:
+    """Raise CommandError if migrations are missing."""
+    if unapplied_migrations():
+        raise CommandError(
+            _("distcron has unapplied migrations. Run: python manage.py migrate")
+            + database_option(),
+            returncode=DEPENDENCY_DOWN,
+        )
 
 
 def _find_problems(config: Config) -> list[DeployProblem]:

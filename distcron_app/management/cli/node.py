@@ -37,7 +37,7 @@ from distcron_app.locks import (
     level_problem,
     pooling_problem,
 )
-from distcron_app.management.cli.banner import print_banner
+from distcron_app.management.cli.banner import print_banner, require_migrations
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.node_options import NodeOptions
 from distcron_app.management.cli.width import encodable
@@ -168,16 +168,9 @@ def _run_loop(
             system.stop_with_parent(options.role.link)
         if sleeper_id := options.role.sleeper_id:
             wait_for_database(UUID(sleeper_id), Clock(), log=console, on_poll=watchdog.reset)
-        if options.reload:
-            sync_after_migrate(
-                using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler"
-            )
-        banner = JsonConsole(io.StringIO()) if options.is_repeated else console
-        print_banner(banner, config, get_backend(config), reloads=options.reload)
-        if options.once and not config.trigger_interval_seconds:
-            console("no_trigger_interval")
-        if options.why_awake:
-            console("stays_awake", reason=options.why_awake)
+            require_migrations()
+        else:
+            _introduce(config, console, options)
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
@@ -192,6 +185,18 @@ def _run_loop(
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
+
+
+def _introduce(config: Config, console: TextConsole | JsonConsole, options: NodeOptions) -> None:
+    """Print the banner and the warnings of a new node, after the sync of ``--reload``."""
+    if options.reload:
+        sync_after_migrate(using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler")
+    banner = JsonConsole(io.StringIO()) if options.is_quiet else console
+    print_banner(banner, config, get_backend(config), reloads=options.reload)
+    if options.once and not config.trigger_interval_seconds:
+        console("no_trigger_interval")
+    if options.why_awake:
+        console("stays_awake", reason=options.why_awake)
 
 
 def _scheduler_class(options: NodeOptions) -> Callable[..., Scheduler]:

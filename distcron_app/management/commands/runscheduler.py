@@ -22,7 +22,7 @@ from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.lazy import deferred
 from distcron_app.platforms import IS_POSIX, native, signals_named
 from distcron_app.scheduler.logging.log_relay import LogRelay
-from distcron_app.scheduler.workers.spawning import run_if_worker
+from distcron_app.scheduler.workers.spawning import import_urlconf, run_if_worker
 from distcron_app.scheduler.workers.worker_signals import do_nothing
 from distcron_app.stop_signals import exit_on_stop_signals
 
@@ -148,7 +148,7 @@ class Command(BaseCommand):
             # SIGHUP is meant for the server, even if every process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
-        self._is_quiet = options.is_repeated
+        self._is_quiet = options.is_quiet
         with contextlib.ExitStack() as stack:
             if IS_POSIX and self._writes_to_standard_streams(parsed):
                 stack.enter_context(self._relayed_log(options))
@@ -157,9 +157,12 @@ class Command(BaseCommand):
 
     def check(self, *args: Any, **options: Any) -> None:
         """Run the system checks. An invalid schedule defined in code is only a warning."""
+        if self._role.sleeper_id:
+            import_urlconf()  # The command's first node has run the checks.
+            return
         stderr = self.stderr
         if self._is_quiet:
-            # The same warnings would follow every trigger or wake. Errors are raised.
+            # The same warnings would follow every trigger. Errors are raised.
             self.stderr = OutputWrapper(io.StringIO())
         try:
             with definitions_tolerated():

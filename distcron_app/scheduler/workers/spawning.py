@@ -51,13 +51,17 @@ def run_if_worker() -> None:
     options = WorkerOptions.from_json(values)
     link = native.take_socket(descriptor)
     link.set_inheritable(False)
-    if urlconf := getattr(settings, "ROOT_URLCONF", None):
-        # The system checks of a command import it, and with it views and signal receivers.
-        importlib.import_module(urlconf)
+    import_urlconf()
     if not options.is_fresh:
         preload(uses_redis=get_valid_config().uses_redis)
     run_worker(kind, link, options)
     raise SystemExit
+
+
+def import_urlconf() -> None:
+    """Import the views and their signal receivers, as the system checks of a command would."""
+    if urlconf := getattr(settings, "ROOT_URLCONF", None):
+        importlib.import_module(urlconf)
 
 
 def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) -> None:

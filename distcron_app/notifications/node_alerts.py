@@ -1,4 +1,4 @@
-"""Alerts about a node that cannot start. They use no table, because the database may be the cause.
+"""Alerts about a node that cannot start. They need no table, because the database may be the cause.
 
 The caller stores ``notified``, which has the time of the last message to each recipient whose alert
 is open.
@@ -8,19 +8,53 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
+
+from django.db.models import Min, Q
 
 from distcron_app.clock import utc_now
-from distcron_app.conf import Config
+from distcron_app.conf import NOBODY, Config
+from distcron_app.conf.recipients import resolve_events, resolve_recipients
+from distcron_app.models import Run, Schedule
 from distcron_app.notifications.messages import compose_node_message
 from distcron_app.notifications.sending import NotSent, send
 
 _MAX_CAUSE_LENGTH = 2000
+# The parent keeps them in memory, and one process sends all of the messages.
+_MAX_AUDIENCES = 200
 
 # Each recipient that a message was due for, and why it was not sent or else "".
 Results = Iterator[tuple[str, str]]
+
+
+class Audience(NamedTuple):
+    """The alert options that some schedules share, and the Unix time of their first run to come."""
+
+    due_timestamp: float
+    notify: str
+    notify_on: str
+
+
+def find_audiences(queues: Sequence[str]) -> list[Audience]:
+    """Return the schedules' own recipients for a node with these queues, the earliest first."""
+    schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
+    if queues:
+        schedules = schedules.filter(queue__in=queues)
+    can_alert = Q(trigger__in=Run.AUTOMATIC_TRIGGERS) | Q(schedule__kind=Schedule.Kind.ONCE)
+    queued = Run.objects.here().filter(can_alert, state=Run.State.QUEUED, schedule__in=schedules)
+    planned = schedules.filter(state=Schedule.State.ACTIVE, next_run_at__isnull=False)
+    sources: list[tuple[Any, str]] = [
+        (planned.values_list("notify", "notify_on"), "next_run_at"),
+        (schedules.timed_pauses().values_list("notify", "notify_on"), "paused_until"),
+        (queued.not_held().values_list("schedule__notify", "schedule__notify_on"), "due_at"),
+    ]
+    found = []
+    for rows, field in sources:
+        for notify, notify_on, at in rows.annotate(at=Min(field)).order_by("at")[:_MAX_AUDIENCES]:
+            found.append(Audience(at.timestamp(), notify, notify_on))
+    return sorted(found)[:_MAX_AUDIENCES]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,13 +64,14 @@ class NodeAlert:
     key: str
     node: str
     config: Config
+    audiences: Sequence[Audience] = ()
 
     def report_failure(self, notified: dict[str, str], *, cause: str, since: str) -> Results:
         """Send the alert, or a reminder, to the recipients for whom it is due."""
         now = utc_now()
         remind_before = now - timedelta(hours=self.config.notify_remind_hours)
         facts = {"event": "node_failed", "since": since, "error": cause[:_MAX_CAUSE_LENGTH]}
-        for recipient in self._recipients():
+        for recipient in self._recipients(now):
             last = notified.get(recipient)
             if last and datetime.fromisoformat(last) > remind_before:
                 continue
@@ -47,20 +82,42 @@ class NodeAlert:
 
     def report_recovery(self, notified: dict[str, str]) -> Results:
         """Close the open alerts."""
-        config = self.config
         for recipient, last in list(notified.items()):
-            is_wanted = "recovered" in config.notify_on or recipient in config.resolving_channels
             error = ""
-            if is_wanted and recipient in self._recipients():
+            if self._wants_recovery(recipient):
                 error = self._send(recipient, {"event": "node_recovered"}, after=last)
             if not error:
                 del notified[recipient]
             yield recipient, error
 
-    def _recipients(self) -> list[str]:
+    def _recipients(self, now: datetime) -> list[str]:
+        """Return ``NOTIFY``, and those who would have heard by now if their run had failed."""
+        names = list(self.config.notify)
+        for audience in self.audiences:
+            is_due = audience.due_timestamp <= now.timestamp()
+            if is_due and "failed" in resolve_events(audience.notify_on, self.config):
+                names += resolve_recipients(audience.notify, self.config)
+        return self._expand(names)
+
+    def _wants_recovery(self, recipient: str) -> bool:
+        config = self.config
+        if recipient in config.resolving_channels:
+            return True
+        if "@" not in recipient and recipient not in config.channels:
+            return False
+        events: list[str] = []
+        for audience in self.audiences:
+            if recipient in self._expand(resolve_recipients(audience.notify, config)):
+                events += resolve_events(audience.notify_on, config)
+        # A schedule that has had its last run is no longer among the audiences.
+        if not events or recipient in self._expand(config.notify):
+            events += config.notify_on
+        return "recovered" in events
+
+    def _expand(self, names: Sequence[str]) -> list[str]:
         """Return webhook channels and single addresses, so that a retry repeats no email."""
         found: list[str] = []
-        for name in self.config.notify:
+        for name in names:
             channel = self.config.channels.get(name)
             found += channel.addresses if channel and not channel.webhook else [name]
         return list(dict.fromkeys(found))

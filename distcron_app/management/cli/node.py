@@ -44,6 +44,7 @@ from distcron_app.management.cli.width import encodable
 from distcron_app.management.parent import system
 from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
+from distcron_app.notifications.node_alerts import find_audiences
 from distcron_app.scheduler.liveness.database_wait import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
@@ -174,13 +175,13 @@ def _run_loop(
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
-        return _scheduler_class(options)(
+        return _scheduler_class(config, options)(
             config=config,
             pool=pool,
             find_level=lambda name: get_level(name, config=config),
             log=console,
             clock=Clock(),
-        ).run(watchdog, lambda: system.report_to_parent(options.role.link, ready=True))
+        ).run(watchdog, lambda: _report_ready(config, options))
     except (DatabaseError, InterfaceError) as error:
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
@@ -199,7 +200,7 @@ def _introduce(config: Config, console: TextConsole | JsonConsole, options: Node
         console("stays_awake", reason=options.why_awake)
 
 
-def _scheduler_class(options: NodeOptions) -> Callable[..., Scheduler]:
+def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Scheduler]:
     if options.once:
         return functools.partial(OneShotScheduler, time_limit_seconds=options.time_limit)
     link = options.role.link
@@ -209,9 +210,23 @@ def _scheduler_class(options: NodeOptions) -> Callable[..., Scheduler]:
     def report(sleep: Sleep) -> None:
         description = describe_sleep(sleep.node_id, sleep.seconds, sleep.pipe_path, Clock())
         system.report_sleep(link, description, sleep.pipe)
+        _report_audiences(config, link)
 
     sleeper_id = UUID(options.role.sleeper_id) if options.role.sleeper_id else None
     return functools.partial(SleepingScheduler, sleeper_id=sleeper_id, on_sleep=report)
+
+
+def _report_ready(config: Config, options: NodeOptions) -> None:
+    system.report_to_parent(options.role.link, ready=True)
+    # A woken node has a run to start, and the parent has the list from before the sleep.
+    if options.is_service and not options.role.sleeper_id:
+        _report_audiences(config, options.role.link)
+
+
+def _report_audiences(config: Config, link: int | None) -> None:
+    """Tell the parent whom to alert if the next node cannot start. It keeps the last list."""
+    with contextlib.suppress(DatabaseError, InterfaceError):
+        system.report_to_parent(link, audiences=find_audiences(config.queues))
 
 
 def _tune_gc() -> None:

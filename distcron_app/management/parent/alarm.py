@@ -47,6 +47,8 @@ class NodeAlarm:
         self._send_at = math.inf
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.sender: posix.Child | None = None
+        # From the last node that worked, in case the sender cannot read the schedules.
+        self.audiences: list[object] = []
         os.set_inheritable(plan.state_file, False)
 
     def note_failure(self, *, error: str, code: int | None, loading_seconds: float = 0.0) -> None:
@@ -97,6 +99,7 @@ class NodeAlarm:
     def _start_sender(self) -> None:
         plan = self._plan
         request = {**plan.request, "failure": self._failure, "state_file": plan.state_file}
+        request["audiences"] = self.audiences
         with posix.scratch_file(json.dumps(request).encode()) as file:
             self.sender = posix.Child(
                 plan.sender.arguments,

@@ -1,7 +1,8 @@
-"""The process that reports a node that cannot start, or its recovery, to ``NOTIFY``.
+"""The process that reports a node that cannot start, or its recovery.
 
-It repeats the node's command, which then sends the messages without checks or queries. If the
+It repeats the node's command, which then sends the messages without system checks. If the
 project does not load, it sends them itself, with the settings that the parent started with.
+The parent may be of another release, so new keys of its request are optional.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Channel, Config
 from distcron_app.conf.config import get_valid_config
+from distcron_app.database.deadline import response_deadline
+from distcron_app.database.limits import limit_connections
 from distcron_app.db import database_name
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
@@ -62,6 +65,7 @@ def plan_alarm(config: Config, node: Invocation, log: ParentLog) -> AlarmPlan:
         "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
         "channels": [dataclasses.asdict(channel) for channel in config.notify_channels],
         "settings": {key: own[key] for key in own if "MAIL" in key or key == "LANGUAGE_CODE"},
+        "queues": config.queues,
         "secrets": _secrets(),
     }
     return AlarmPlan(
@@ -99,13 +103,21 @@ def main() -> None:
 
 def send_from_project() -> int:
     """Run in the project that ``main`` has started, and return the exit code."""
-    _send(json.load(sys.stdin.buffer), get_valid_config(), load_error="")
+    request = json.load(sys.stdin.buffer)
+    # Whatever keeps the node from starting, such as the project's router, must not stop its alert.
+    with contextlib.suppress(Exception), response_deadline():
+        limit_connections()
+        request["audiences"] = node_alerts.find_audiences(request.get("queues", ()))
+    _send(request, get_valid_config(), load_error="")
     return _EXIT_HANDLED
 
 
 def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
     log, failure = ParentLog(**request["log"]), request["failure"]
-    alert = node_alerts.NodeAlert(key=request["key"], node=log.node_name, config=config)
+    audiences = [node_alerts.Audience(*each) for each in request.get("audiences", ())]
+    alert = node_alerts.NodeAlert(
+        key=request["key"], node=log.node_name, config=config, audiences=audiences
+    )
     state_file = request["state_file"]
     notified: dict[str, str] = {}
     with contextlib.suppress(ValueError):

@@ -85,7 +85,7 @@ def run_site(
         server=Invocation(server, _server_environment()) if server else None,
         drain_seconds=config.drain_seconds,
         log=log,
-        alarm=plan_alarm(config, node, log) if is_slim and config.notify else None,
+        alarm=plan_alarm(config, node, log) if is_slim else None,
         sleeps=sleeps,
         # A node on Windows never reports readiness. Under --reload, it may be in a debugger.
         load_limit_seconds=START_SECONDS if is_slim else None,

@@ -103,6 +103,8 @@ class NodeSupervisor:
 
     def _on_exit(self, child: ChildRecord, code: int) -> None:
         self.code = 0
+        if self._alarm and "audiences" in child.report:
+            self._alarm.audiences = child.report["audiences"]
         if child.state == "recording":
             self._forget_sleeper(keeps_path=code != 0)
             return

@@ -142,10 +142,10 @@ class Server(Child):
 
 
 def report_to_parent(pipe: int | None, **fields: object) -> None:
-    """Tell this node's parent, if it has one, that it is ``ready``, or its ``error``."""
+    """Send this node's parent, if any, ``ready``, its ``audiences`` or its ``error``."""
     if pipe is not None:
-        with contextlib.suppress(OSError):
-            os.write(pipe, json.dumps(fields).encode() + b"\n")
+        with contextlib.suppress(OSError), open(pipe, "wb", closefd=False) as link:
+            link.write(json.dumps(fields).encode() + b"\n")
 
 
 def report_sleep(link: int, report: dict[str, Any], pipe: int) -> None:

@@ -219,3 +219,12 @@ def test_recording_a_stop_has_the_drain_period_and_leaves_the_pipe_if_it_fails(
     assert site.after(limit - 1) is None
     assert site.after(1) == 0
     assert (site.node.code, pipe.exists()) == (137, True)
+
+
+def test_the_alert_has_the_recipients_of_the_last_node_that_worked(alarm, tmp_path):
+    site, audiences = Family(alarm=alarm), [[0, "siti@example.com", ""]]
+    site.report(ready=True, audiences=audiences)
+    for _attempt in range(2):
+        site.exit(site.node, 1)
+        site.after(60)
+    assert json.loads((tmp_path / "request").read_text())["audiences"] == audiences

@@ -1,0 +1,85 @@
+"""Who hears of a node that cannot start, and what the sender keeps between its runs."""
+
+import io
+import json
+import os
+from datetime import timedelta
+
+import pytest
+from django.db import OperationalError, connection
+
+from distcron_app.clock import utc_now
+from distcron_app.conf import get_config
+from distcron_app.management.parent import alert_sender
+from distcron_app.management.parent.log import ParentLog
+from distcron_app.models import Schedule
+from distcron_app.platforms.origin import Invocation
+from tests.factories import make_run, make_schedule
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def start_parent(request, settings, tmp_path, monkeypatch, mailoutbox):
+    """Each parent is a function that sends an error or the recovery, and returns the recipients."""
+    settings.DISTCRON = {**settings.DISTCRON, "LOCK_DIRECTORY": str(tmp_path / "locks")}
+    # It would change the connections of all later tests.
+    monkeypatch.setattr(alert_sender, "limit_connections", lambda: None)
+
+    def start():
+        log = ParentLog(messages={}, as_json=True, node_name="web")
+        plan = alert_sender.plan_alarm(get_config(), Invocation(["python"], {}), log)
+        request.addfinalizer(lambda: os.close(plan.state_file))
+
+        def send(error=None, *, without=(), **fields):
+            failure = error and {"error": error, "code": 1, "since": "2090-01-01T00:00:00Z"}
+            fields = {**plan.request, "failure": failure, "state_file": plan.state_file, **fields}
+            text = json.dumps({key: fields[key] for key in fields if key not in without})
+            monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+            mailoutbox.clear()
+            alert_sender.send_from_project()
+            return sorted(message.to[0].partition("@")[0] for message in mailoutbox)
+
+        return send
+
+    return start
+
+
+def owned(key, hours=-1, **values):
+    schedule = make_schedule(key, notify=f"{key}@example.com")
+    at = None if hours is None else utc_now() + timedelta(hours=hours)
+    Schedule.objects.filter(pk=schedule.pk).update(next_run_at=at, **values)
+    return schedule
+
+
+@pytest.mark.every_database
+def test_it_tells_those_who_would_have_heard_of_a_failed_run(start_parent):
+    past = utc_now() - timedelta(minutes=1)
+    owned("due")
+    owned("terse", notify_on="failed")
+    owned("resumed", None, state="paused", paused_until=past)
+    make_run(owned("queued", 1), "queued", trigger="timetable", scheduled_at=past, due_at=past)
+    make_run(owned("manual", 1), "queued", trigger="manual", due_at=past)
+    owned("later", 1)
+    owned("paused", None, state="paused")
+    owned("uninterested", notify_on="late")
+    owned("unserved", queue="reports")
+    owned("elsewhere", environments="staging")
+
+    send = start_parent()
+    assert send("boom", queues=["default"]) == ["due", "queued", "resumed", "terse"]
+    Schedule.objects.filter(key="due").delete()
+    assert send() == ["due", "queued", "resumed"]
+
+
+def test_without_the_database_it_uses_the_list_of_the_parent(start_parent):
+    def refuse(*_arguments):
+        raise OperationalError("refused")
+
+    with connection.execute_wrapper(refuse):
+        assert start_parent()("boom", audiences=[[0, "siti@example.com", ""]]) == ["siti"]
+
+
+def test_it_accepts_the_request_of_a_parent_of_0_6_0(start_parent):
+    owned("due")
+    assert start_parent()("boom", without=("queues", "state_directory")) == ["due"]

@@ -56,7 +56,7 @@ def post(
     url: str, body: bytes, *, headers: Mapping[str, str], secrets: Iterable[str] = ()
 ) -> Response:
     """Send a POST request. Network errors are returned, not raised."""
-    hidden = [*_url_secrets(url), *secrets]
+    hidden = [*url_secrets(url), *secrets]
     try:
         # The settings accept only http and https.
         request = urllib.request.Request(url, body, {"User-Agent": "distcron", **headers})  # noqa: S310
@@ -102,7 +102,8 @@ def _read(response: Any) -> str:
     return body.decode(json.detect_encoding(body), errors="replace")
 
 
-def _url_secrets(url: str) -> list[str]:
+def url_secrets(url: str) -> list[str]:
+    """Return the URL, and the parts of it that an error may quote separately."""
     parts = urlsplit(url)
     # Telegram's path has the token after "bot".
     pieces = [each.removeprefix("bot") for each in parts.path.split("/")]

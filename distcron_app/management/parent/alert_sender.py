@@ -39,9 +39,10 @@ from distcron_app.scheduler.workers.forkserver import python_command
 
 if TYPE_CHECKING:
     from distcron_app.locks import lock_directory
-    from distcron_app.notifications import node_alerts
+    from distcron_app.notifications import http, node_alerts
 else:  # These need the settings.
     lock_directory = deferred("distcron_app.locks.lock_directory")
+    http = deferred("distcron_app.notifications.http")
     node_alerts = deferred("distcron_app.notifications.node_alerts")
 
 _TIMEOUT_SECONDS = 120
@@ -65,8 +66,9 @@ def plan_alarm(config: Config, node: Invocation, log: ParentLog) -> AlarmPlan:
         "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
         "channels": [dataclasses.asdict(channel) for channel in config.notify_channels],
         "settings": {key: own[key] for key in own if "MAIL" in key or key == "LANGUAGE_CODE"},
+        "state_directory": str(config.lock_path),
         "queues": config.queues,
-        "secrets": _secrets(),
+        "secrets": _secrets(config),
     }
     return AlarmPlan(
         sender=node._replace(arguments=python_command(__name__, "main")),
@@ -124,21 +126,29 @@ def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
         notified = json.loads(os.pread(state_file, os.fstat(state_file).st_size, 0))
     if failure:
         cause = failure["error"] or load_error or _("exit code %s") % failure["code"]
-        cause = hide_credentials(mask(cause, {"secrets": [*request["secrets"], *_secrets()]}))
+        cause = hide_credentials(mask(cause, {"secrets": [*request["secrets"], *_secrets(config)]}))
         results = alert.report_failure(notified, cause=cause, since=failure["since"])
     else:
         results = alert.report_recovery(notified)
     for recipient, error in results:
-        _store(state_file, notified)
+        _store(request, notified)
         if error:
             log("error", "alert_not_sent", recipient=recipient, cause=error)
-    _store(state_file, notified)
+    _store(request, notified)
 
 
-def _store(state_file: int, notified: dict[str, str]) -> None:
+def _store(request: dict[str, Any], notified: dict[str, str]) -> None:
     data = json.dumps(notified).encode() if notified else b""
-    os.pwrite(state_file, data, 0)
-    os.ftruncate(state_file, len(data))
+    _overwrite(request["state_file"], data)
+    # The next command opens the path, and a cleanup of temporary files may have removed it.
+    if directory := request.get("state_directory"):
+        with contextlib.suppress(OSError), open(_open_state(directory, request["key"])) as file:
+            _overwrite(file.fileno(), data)
+
+
+def _overwrite(descriptor: int, data: bytes) -> None:
+    os.pwrite(descriptor, data, 0)
+    os.ftruncate(descriptor, len(data))
 
 
 def _open_state(directory: str, name: str) -> int:
@@ -177,7 +187,10 @@ def _plain(value: Any, depth: int) -> Any:
     return value if issubclass(kind, str | int | float) else None
 
 
-def _secrets() -> list[str]:
+def _secrets(config: Config) -> list[str]:
     """Return the values that an error may quote without the name that marks them as secret."""
     sources = (_project_settings(), original_environment(), os.environ)
-    return sorted({secret for each in sources for secret in find_secrets(each, _NOT_SECRET)})
+    found = {secret for each in sources for secret in find_secrets(each, _NOT_SECRET)}
+    for channel in config.notify_channels:
+        found.update(http.url_secrets(channel.webhook), (channel.secret, channel.routing_key))
+    return sorted(found - {""})

@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import shutil
 from datetime import timedelta
 
 import pytest
@@ -83,3 +84,22 @@ def test_without_the_database_it_uses_the_list_of_the_parent(start_parent):
 def test_it_accepts_the_request_of_a_parent_of_0_6_0(start_parent):
     owned("due")
     assert start_parent()("boom", without=("queues", "state_directory")) == ["due"]
+
+
+def test_the_next_command_sends_the_recovery_after_a_cleanup_of_temporary_files(start_parent):
+    owned("due")
+    send = start_parent()
+    shutil.rmtree(get_config().lock_path)
+    assert send("boom") == ["due"]
+    assert start_parent()() == ["due"]
+    assert start_parent()() == []
+
+
+def test_a_webhook_url_in_the_error_is_masked(start_parent, settings, mailoutbox):
+    path = "/services/Zq81LmXw02PvTr55"
+    url = f"https://hooks.example.com{path}"
+    settings.DISTCRON = {**settings.DISTCRON, "NOTIFY_CHANNELS": {"unused": {"webhook": url}}}
+    owned("due")
+    start_parent()(f"cannot reach {url}, too many retries for {path}")
+    assert "cannot reach" in mailoutbox[0].body
+    assert "Zq81" not in mailoutbox[0].body

@@ -31,6 +31,10 @@ _SYSTEMD_PATHS = (
 _SUPERVISOR_DEFAULT_SECONDS = 10.0
 _SYSTEMD_DEFAULT_SECONDS = 90.0
 _DRAIN_FLAG = re.compile(r"""--drain-seconds[= ]\s*("[^"]*"|'[^']*'|[\w.,:]+)""")
+_WITH_FLAG = re.compile(rf"{_COMMAND}\b.*\s--w(?:i|it|ith)?[=\s]", re.DOTALL)
+# gunicorn's and uvicorn's flags, and gunicorn's default.
+_GRACEFUL_FLAG = re.compile(r"--(?:graceful-timeout|timeout-graceful-shutdown)[=\s]+(\d+)")
+_SERVER_DEFAULT_SECONDS = 30.0
 # Both send TERM by default. INT also starts a drain.
 _DRAINING_SIGNALS = ("TERM", "INT")
 _SPAN = re.compile(r"([\d.]+)\s*([a-zA-Z]*)")
@@ -49,7 +53,8 @@ class Service:
     """A Supervisor program or systemd unit that runs a node.
 
     ``stop_seconds`` is its stop timeout: infinite if disabled, None if it cannot be parsed.
-    ``drain_seconds`` is the value of ``--drain-seconds``, if any.
+    ``drain_seconds`` is the value of ``--drain-seconds``, if any. ``server_seconds`` is the time
+    that the server of ``--with`` needs after the drain.
     """
 
     name: str
@@ -57,6 +62,7 @@ class Service:
     stop_seconds: float | None
     stop_signal: str = "TERM"
     drain_seconds: float | None = None
+    server_seconds: float = 0.0
 
 
 def check_shutdown(config: Config, supervisor_conf: str = "") -> list[Finding]:
@@ -89,6 +95,7 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
     """Evaluate whether the stop timeout exceeds the drain period."""
     drain = drain_seconds if service.drain_seconds is None else service.drain_seconds
     needed = drain + CANCEL_GRACE_SECONDS
+    advised = max(needed, drain + service.server_seconds)
     if service.stop_signal not in _DRAINING_SIGNALS:
         return _wrong_signal(service)
     if service.stop_seconds is None:
@@ -98,10 +105,23 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
             subject=service.name,
             text=_("%s is not a valid number of seconds") % service.setting,
             consequence=_("Cannot verify that jobs have time to finish on shutdown."),
-            fix=_("Make sure that it is more than %g s.") % needed,
+            fix=_("Make sure that it is more than %g s.") % advised,
         )
     params = {"setting": service.setting, "wait": service.stop_seconds, "drain": drain}
     text = _("%(setting)s is %(wait)g s, a node drains for up to %(drain)g s") % params
+    fix = _("Set %(setting)s to more than %(needed)g, or lower DRAIN_SECONDS.") % {
+        "setting": service.setting,
+        "needed": advised,
+    }
+    if needed < service.stop_seconds < advised:
+        return Finding(
+            code="stopping.wait",
+            level=WARNING,
+            subject=service.name,
+            text=text,
+            consequence=_("The server stops after the drain, so its requests can be cut off."),
+            fix=fix,
+        )
     if service.stop_seconds > needed:
         return Finding(code="stopping.wait", level=OK, subject=service.name, text=text)
     return Finding(
@@ -112,9 +132,14 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
         consequence=_(
             "Running jobs can be killed and marked as lost on every shutdown or deployment."
         ),
-        fix=_("Set %(setting)s to more than %(needed)g, or lower DRAIN_SECONDS.")
-        % {"setting": service.setting, "needed": needed},
+        fix=fix,
     )
+
+
+def server_stop_seconds(command: str) -> float:
+    """Estimate how long the server in a command may take to finish its requests."""
+    match = _GRACEFUL_FLAG.search(command)
+    return float(match[1]) if match else _SERVER_DEFAULT_SECONDS
 
 
 def supervisor_services(text: str) -> list[Service]:
@@ -133,6 +158,7 @@ def supervisor_services(text: str) -> list[Service]:
             stop_seconds=_parse_seconds(section.get("stopwaitsecs"), _SUPERVISOR_DEFAULT_SECONDS),
             stop_signal=section.get("stopsignal", "TERM").upper().removeprefix("SIG"),
             drain_seconds=_drain_flag(section.get("command", "")),
+            server_seconds=_server_seconds(section.get("command", "")),
         )
         for name, section in parser.items()
         if name.startswith("program:") and _COMMAND in section.get("command", "")
@@ -154,6 +180,7 @@ def systemd_service(name: str, texts: Iterable[str]) -> Service | None:
         stop_seconds=_SYSTEMD_DEFAULT_SECONDS if timeout is None else _parse_time_span(timeout),
         stop_signal=values.get("KillSignal", "TERM").upper().removeprefix("SIG"),
         drain_seconds=_drain_flag(command),
+        server_seconds=_server_seconds(command),
     )
 
 
@@ -236,6 +263,10 @@ def _drain_flag(command: str) -> float | None:
         return parse_duration(text, point_is_decimal=True).total_seconds()
     except ValueError:
         return None
+
+
+def _server_seconds(command: str) -> float:
+    return server_stop_seconds(command) if _WITH_FLAG.search(command) else 0.0
 
 
 def _wrong_signal(service: Service) -> Finding:

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.environments import check_environment
 from distcron_app.checks.doctor.finding import OK
+from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.failures import describe_failure, unapplied_migrations
@@ -40,6 +41,7 @@ def print_banner(
     backend: LockBackend,
     *,
     reloads: bool = False,
+    server: str = "",
 ) -> None:
     """Print the startup banner. Raise CommandError if migrations are missing."""
     clock = Clock()
@@ -58,6 +60,7 @@ def print_banner(
     findings = check_celery(config)
     celery = " · ".join(finding.text for finding in findings if finding.level == OK)
     warnings = [finding for finding in findings if finding.level != OK]
+    stop_seconds = config.drain_seconds + server_stop_seconds(server)
     if isinstance(console, JsonConsole):
         console(
             "ready",
@@ -68,6 +71,7 @@ def print_banner(
             queues=list(config.queues),
             **({"fresh": True} if config.worker_start_method == "fresh" else {}),
             **({"celery": celery} if celery else {}),
+            **({"stop_seconds": stop_seconds} if server else {}),
         )
         for warning in warnings:
             console("celery_problem", code=warning.code, cause=f"{warning.text}. {warning.fix}")
@@ -99,6 +103,9 @@ def print_banner(
     if reloads:
         hint = _("Job output is stored with each run. Read it with: %s")
         console.write_line("  " + hint % "python manage.py schedulerctl tail")
+    elif server:
+        hint = _("Set a stop timeout of more than %g s, for the drain and then the server.")
+        console.write_line("  " + hint % stop_seconds)
     console.write_line(
         "  "
         + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")

@@ -193,7 +193,8 @@ def _introduce(config: Config, console: TextConsole | JsonConsole, options: Node
     if options.reload:
         sync_after_migrate(using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler")
     banner = JsonConsole(io.StringIO()) if options.is_quiet else console
-    print_banner(banner, config, get_backend(config), reloads=options.reload)
+    server = options.servers[0] if options.servers else ""
+    print_banner(banner, config, get_backend(config), reloads=options.reload, server=server)
     if options.once and not config.trigger_interval_seconds:
         console("no_trigger_interval")
     if options.why_awake:

@@ -76,6 +76,8 @@ def run_site(
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
     if settings.DEBUG and server and not sources:
         log("warning", "debug_enabled", settings=settings.SETTINGS_MODULE)
+    if server and (names := _reverted_variables()):
+        log("warning", "variables_reverted", names=", ".join(names))
     node = original_invocation()
     for name in SERVER_ONLY_VARIABLES:
         node.environment.pop(name, None)
@@ -113,6 +115,12 @@ def _server_environment() -> dict[str, str]:
     return environment
 
 
+def _reverted_variables() -> list[str]:
+    """Return the names whose new values the server does not get. Django sets TZ there too."""
+    server = _server_environment()
+    return sorted(name for name in os.environ if name != "TZ" and server[name] != os.environ[name])
+
+
 def _messages() -> dict[str, str]:
     return {
         "alert_not_sent": _("cannot send the node's alert to %(recipient)s: %(cause)s"),
@@ -136,5 +144,9 @@ def _messages() -> dict[str, str]:
         "sleep_ended": _("stopping the sleeping node"),
         "upgrade_refused": _(
             "ignored SIGUSR2, because the server cannot be replaced in place; restart this command"
+        ),
+        "variables_reverted": _(
+            "the server gets the original values of %(names)s; "
+            "if manage.py changes them, do the same in wsgi.py or asgi.py"
         ),
     }

@@ -22,8 +22,9 @@ SERVER_ONLY_VARIABLES = (
 )
 # Most servers never report that they are ready. gunicorn and uWSGI do so sooner.
 _SILENT_SECONDS = 5.0
-# The parent remains the main process, and may start the server again.
-_DROPPED = ("MAINPID", "STOPPING=")
+# The parent remains the main process, and may start the server again. systemd discards a
+# message that has a barrier beside other lines; receiving the barrier here has released its sender.
+_DROPPED = ("MAINPID", "STOPPING=", "BARRIER=")
 _CREDENTIALS = struct.Struct("iII")
 
 

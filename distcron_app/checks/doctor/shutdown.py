@@ -121,6 +121,7 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
             text=text,
             consequence=_("The server stops after the drain, so its requests can be cut off."),
             fix=fix,
+            is_advice=True,  # The server's time is an estimate.
         )
     if service.stop_seconds > needed:
         return Finding(code="stopping.wait", level=OK, subject=service.name, text=text)

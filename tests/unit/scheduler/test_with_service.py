@@ -32,7 +32,7 @@ def test_the_stop_timeout_includes_the_time_of_the_server(command, seconds, leve
     unit = systemd_service("web", [f"ExecStart={command}\nTimeoutStopSec={seconds}"])
     for service in (program, unit):
         finding = evaluate_service(service, 25.0)
-        assert finding.level == level
+        assert (finding.level, finding.is_advice) == (level, level == WARNING)
         assert advised in finding.fix
 
 

@@ -58,6 +58,18 @@ def test_only_the_start_checks_and_warns_and_a_wake_knows_every_job(make_host):
     assert (host.path / "checks").read_text() == "x"
 
 
+@pytest.mark.tier("ci")
+def test_a_wake_refuses_settings_that_would_stop_every_schedule(make_host):
+    host = make_host()
+    host.env.update(TMPDIR=str(host.path))
+    parent = host.spawn(*SLEEP)
+    host.wait_for(lambda: parent.events("sleeping"), "the sleep")
+    host.add_settings('DISTCRON["DEFAULT_ENVIRONMENTS"] = ["production"]')
+    host.shell("from distcron_app.locks.wakeup_pipes import wake_host; wake_host()")
+    host.wait_for(lambda: parent.events("node_restarting") or parent.events("started")[1:])
+    assert "distcron.E070" in parent.output
+
+
 @pytest.mark.parametrize(
     ("fault", "error"),
     [("import missing_module", "missing_module"), (HANG_ONCE, "not ready after")],

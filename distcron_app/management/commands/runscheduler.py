@@ -148,7 +148,7 @@ class Command(BaseCommand):
             # SIGHUP is meant for the server, even if every process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
-        self._is_quiet = options.is_quiet
+        self._is_quiet = options.is_repeated
         with contextlib.ExitStack() as stack:
             if IS_POSIX and self._writes_to_standard_streams(parsed):
                 stack.enter_context(self._relayed_log(options))
@@ -158,11 +158,12 @@ class Command(BaseCommand):
     def check(self, *args: Any, **options: Any) -> None:
         """Run the system checks. An invalid schedule defined in code is only a warning."""
         if self._role.sleeper_id:
-            import_urlconf()  # The command's first node has run the checks.
-            return
+            import_urlconf()
+            # The settings may have changed during the sleep, and these checks are cheap.
+            options["tags"] = ["distcron"]
         stderr = self.stderr
         if self._is_quiet:
-            # The same warnings would follow every trigger. Errors are raised.
+            # The same warnings would follow every trigger or wake. Errors are raised.
             self.stderr = OutputWrapper(io.StringIO())
         try:
             with definitions_tolerated():

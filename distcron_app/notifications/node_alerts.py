@@ -37,8 +37,11 @@ class Audience(NamedTuple):
     notify_on: str
 
 
-def find_audiences(queues: Sequence[str]) -> list[Audience]:
-    """Return the schedules' own recipients for a node with these queues, the earliest first."""
+def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> list[Audience]:
+    """Return the schedules' own recipients for a node with these queues, the earliest first.
+
+    ``failed_at`` is given while the node's failure is being reported.
+    """
     schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
     if queues:
         schedules = schedules.filter(queue__in=queues)
@@ -50,6 +53,12 @@ def find_audiences(queues: Sequence[str]) -> list[Audience]:
         (schedules.timed_pauses().values_list("notify", "notify_on"), "paused_until"),
         (queued.not_held().values_list("schedule__notify", "schedule__notify_on"), "due_at"),
     ]
+    if failed_at:
+        # The next node may have started, and skipped the run, while the sender was loading.
+        missed = Run.objects.filter(
+            schedule__in=schedules, reason=Run.Reason.MISFIRE, scheduled_at__gte=failed_at
+        )
+        sources.append((missed.values_list("schedule__notify", "schedule__notify_on"), "due_at"))
     found = []
     for rows, field in sources:
         for notify, notify_on, at in rows.annotate(at=Min(field)).order_by("at")[:_MAX_AUDIENCES]:

@@ -14,6 +14,7 @@ import json
 import os
 import subprocess
 import sys
+from datetime import datetime
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
@@ -109,7 +110,9 @@ def send_from_project() -> int:
     # Whatever keeps the node from starting, such as the project's router, must not stop its alert.
     with contextlib.suppress(Exception), response_deadline():
         limit_connections()
-        request["audiences"] = node_alerts.find_audiences(request.get("queues", ()))
+        failure = request["failure"]
+        failed_at = datetime.fromisoformat(failure["since"]) if failure else None
+        request["audiences"] = node_alerts.find_audiences(request.get("queues", ()), failed_at)
     _send(request, get_valid_config(), load_error="")
     return _EXIT_HANDLED
 

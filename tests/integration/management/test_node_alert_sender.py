@@ -103,3 +103,13 @@ def test_a_webhook_url_in_the_error_is_masked(start_parent, settings, mailoutbox
     start_parent()(f"cannot reach {url}, too many retries for {path}")
     assert "cannot reach" in mailoutbox[0].body
     assert "Zq81" not in mailoutbox[0].body
+
+
+def test_it_tells_of_a_run_that_the_next_node_has_already_skipped(start_parent):
+    since = utc_now() - timedelta(minutes=2)
+    for key, seconds in (("missed", 10), ("earlier", -3600)):
+        at = since + timedelta(seconds=seconds)
+        values = {"trigger": "timetable", "reason": "misfire", "scheduled_at": at, "due_at": at}
+        make_run(owned(key, 1), "skipped", **values)
+    failure = {"error": "hung", "code": 137, "since": since.isoformat()}
+    assert start_parent()(failure=failure) == ["missed"]

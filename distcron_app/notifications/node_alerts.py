@@ -17,7 +17,7 @@ from django.db.models import Min, Q
 from distcron_app.clock import utc_now
 from distcron_app.conf import NOBODY, Config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.notifications.messages import compose_node_message
 from distcron_app.notifications.sending import NotSent, send
 
@@ -42,6 +42,9 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
 
     ``failed_at`` is given while the node's failure is being reported.
     """
+    # Not for the list that the parent keeps, which outlasts the maintenance.
+    if failed_at and Maintenance.objects.on().exists():
+        return []
     schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
     if queues:
         schedules = schedules.filter(queue__in=queues)

@@ -25,6 +25,7 @@ from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
 from distcron_app.scheduler.workers.pool import START_SECONDS
+from distcron_app.scheduler.workers.processes import own_age_seconds
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
@@ -91,6 +92,7 @@ def run_site(
         sleeps=sleeps,
         # A node on Windows never reports readiness. Under --reload, it may be in a debugger.
         load_limit_seconds=START_SECONDS if is_slim else None,
+        launch_seconds=own_age_seconds() if is_slim else 0.0,
     )
     if not is_slim:
         return Parent(plan, sources).run()

@@ -17,6 +17,8 @@ class Plan(NamedTuple):
     alarm: AlarmPlan | None = None
     sleeps: bool = False
     load_limit_seconds: float | None = None
+    # How long the command took to load the project, before it became the parent.
+    launch_seconds: float = 0.0
 
     @property
     def is_service(self) -> bool:

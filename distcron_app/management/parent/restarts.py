@@ -30,6 +30,8 @@ class RestartPolicy:
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.has_worked = False
         self.load_limit_seconds = plan.load_limit_seconds
+        # A node loads the project, and may then wait for spawned workers to do the same.
+        self.note_load(2 * plan.launch_seconds)
 
     def note_load(self, seconds: float) -> None:
         """Allow the next load twice the time of this one, so that a slow project still starts."""

@@ -192,6 +192,15 @@ def kill_all(find: Callable[[], set[int]]) -> bool:
     return found
 
 
+def own_age_seconds() -> float:
+    """Return the time since this process was created, or 0 if the system does not tell."""
+    try:
+        ticks = int(_stat_fields(os.getpid())[19])
+    except OSError:
+        return 0.0
+    return Clock().monotonic() - ticks / os.sysconf("SC_CLK_TCK") if ticks else 0.0
+
+
 @functools.cache
 def _libc() -> ctypes.CDLL:
     """Load the C library once, so that workers inherit it from the fork server."""

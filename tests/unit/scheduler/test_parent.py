@@ -203,6 +203,14 @@ def test_a_slow_project_gets_more_time_until_it_loads_quickly_again():
     assert limits == [120, 240, 480, 960, 960, 120]
 
 
+def test_the_first_node_of_a_command_that_loaded_slowly_has_more_time():
+    site = Family(load_limit_seconds=120, launch_seconds=65)
+    site.after(259)
+    assert site.node.code is None
+    site.after(1)
+    assert site.node.code == 137
+
+
 def test_a_hung_load_cannot_block_a_stop_for_ever():
     site = Family(server=False, sleeps=True, load_limit_seconds=120)
     site.send("SIGTERM")

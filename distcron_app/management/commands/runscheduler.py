@@ -141,6 +141,8 @@ class Command(BaseCommand):
         options = self._read_options(parsed)
         if options.conflict:
             raise CommandError(options.conflict, returncode=EXIT_USAGE)
+        if options.sleep:
+            parsed["fresh"] = True  # A subclass may read it in handle().
         if options.is_parent:
             # The node runs the checks, and is restarted until they pass.
             return super().execute(*args, **(parsed | {"skip_checks": True}))

@@ -1,9 +1,11 @@
 """What ``runscheduler --with`` needs from a process manager, and what it tells one."""
 
+import io
 import os
 import socket
 
 import pytest
+from django.core.management import call_command
 
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING
 from distcron_app.checks.doctor.shutdown import (
@@ -11,6 +13,7 @@ from distcron_app.checks.doctor.shutdown import (
     supervisor_services,
     systemd_service,
 )
+from distcron_app.management.commands import runscheduler
 from distcron_app.management.parent.service import ServiceRelay
 from distcron_app.scheduler.liveness.systemd import NOTIFY_VARIABLE, notify
 from tests.clock import ManualClock
@@ -47,3 +50,11 @@ def test_readiness_is_relayed_without_the_barrier_of_systemd_notify():
                 notify(relay.variables[NOTIFY_VARIABLE], line)
             relay.poll(os.getsid(0), is_stopping=False)
         assert manager.recv(4096).split() == [b"READY=1", b"WATCHDOG=1"]
+
+
+def test_a_subclass_sees_that_sleep_implies_fresh():
+    class Command(runscheduler.Command):
+        def handle(self, *args, **options):
+            return str(options["fresh"])
+
+    assert call_command(Command(), sleep=True, stdout=io.StringIO()) == "True"

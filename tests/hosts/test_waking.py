@@ -59,7 +59,7 @@ def test_only_the_start_checks_and_warns_and_a_wake_knows_every_job(make_host):
 
 
 @pytest.mark.tier("ci")
-def test_a_wake_refuses_settings_that_would_stop_every_schedule(make_host):
+def test_a_wake_refuses_bad_settings_and_missing_migrations(make_host):
     host = make_host()
     host.env.update(TMPDIR=str(host.path))
     parent = host.spawn(*SLEEP)
@@ -68,6 +68,15 @@ def test_a_wake_refuses_settings_that_would_stop_every_schedule(make_host):
     host.shell("from distcron_app.locks.wakeup_pipes import wake_host; wake_host()")
     host.wait_for(lambda: parent.events("node_restarting") or parent.events("started")[1:])
     assert "distcron.E070" in parent.output
+
+    host.shell("""
+        from django.db.migrations.recorder import MigrationRecorder
+
+        MigrationRecorder.Migration.objects.filter(app="distcron").latest("name").delete()
+    """)
+    host.add_settings('DISTCRON["ENVIRONMENT"] = "production"')
+    host.wait_for(lambda: "unapplied" in parent.output or parent.events("started")[1:])
+    assert len(parent.events("started")) == 1
 
 
 @pytest.mark.parametrize(

@@ -154,6 +154,14 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
                 added[_outgoing(key, form.instance)] = form
         return added, removed
 
+    def load_ids(self) -> None:
+        """Give ``new_objects`` the ids of their stored rows, for a subclass that reads them."""
+        stored = self.instance.links.all() if self.new_objects else ()
+        ids = {(link.event, link.follower_id): link.pk for link in stored}
+        for link in self.new_objects:
+            link.pk = ids.get((link.event, link.follower_id))
+            link._state.adding = link.pk is None
+
     @functools.cached_property
     def _fixed(self) -> set[Link]:
         """Return the links that would remain if the user removed all that they can."""
@@ -184,6 +192,8 @@ class LinkInline(_Inline):
         # Django creates the inline for each request.
         self.classes = () if obj and obj.links.exists() else ("collapse",)
         formset = super().get_formset(request, obj, **options)
+        if not issubclass(formset, LinkFormSet):  # A project's own formset needs the checks too.
+            formset = type(formset.__name__, (LinkFormSet, formset), {})
         form = cast("type[LinkForm]", formset.form)
         # Django builds this class for each request.
         cast("type[LinkFormSet]", formset).request = request

@@ -415,24 +415,33 @@ class ScheduleAdmin(ScheduleListAdmin):
     def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:
         if isinstance(formset, LinkFormSet):
             formset.save(commit=False)  # Lists the objects for Django's change message.
-            form.link_formset = formset
+            self._save_links(request, form, formset, change)
+            formset.load_ids()
         else:
             super().save_formset(request, form, formset, change)
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        schedule, author = form.instance, _author(request)
-        # A subclass may save links with its own inline or save_formset().
-        before = operations.links_text(schedule)
+        form.audited_links, form.has_saved_links = operations.links_text(form.instance), False
         super().save_related(request, form, formsets, change)
-        after = operations.links_text(schedule)
-        if before != after:
-            author.record("change", schedule, before={"links": before}, after={"links": after})
+        if form.has_saved_links:
+            _audit_own_links(request, form)
+        else:
+            self._save_links(request, form, None, change)
+
+    def _save_links(
+        self, request: HttpRequest, form: Any, formset: LinkFormSet | None, change: bool
+    ) -> None:
+        """Save "Runs after" and the inline as one change."""
+        schedule, edit = form.instance, getattr(form, "link_edit", None)
         is_renamed = change and form.before["key"] != schedule.key
         if is_renamed and (warning := renamed_parent_warning(schedule)):
             self.message_user(request, warning, messages.WARNING)
-        edit, formset = getattr(form, "link_edit", None), getattr(form, "link_formset", None)
+        _audit_own_links(request, form)
         wanted = link_request(schedule.key, edit, formset, is_new_key=is_renamed or not change)
-        plan = links.change_links(wanted, author)
+        plan = links.change_links(wanted, _author(request))
+        form.has_saved_links = True
+        if plan.changed:
+            form.audited_links = operations.links_text(schedule)
         # The form has checked the links, but not with those that after() adds for a new key.
         if plan.refused:
             text = _("The links were not saved, because they conflict with others. Check them.")
@@ -577,6 +586,15 @@ class ScheduleAdmin(ScheduleListAdmin):
         if not schedule.may_view_runs:
             return state
         return display.link(run, state, site=self.admin_site.name)
+
+
+def _audit_own_links(request: HttpRequest, form: Any) -> None:
+    """Audit the links that a subclass has saved with its own inline or ``save_formset()``."""
+    links = operations.links_text(form.instance)
+    if links != getattr(form, "audited_links", links):
+        before, after = {"links": form.audited_links}, {"links": links}
+        _author(request).record("change", form.instance, before=before, after=after)
+    form.audited_links = links
 
 
 def _layout_of(form: object) -> layouts.Layout:

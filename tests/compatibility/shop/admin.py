@@ -177,6 +177,18 @@ class FixedBillingChains(ScheduleAdmin):
     inlines = (BillingLinks,)
 
 
+class PlainLinks(ScheduleAdmin.inlines[0]):
+    formset = forms.BaseInlineFormSet
+
+
+class OwnFormSet(ScheduleAdmin):
+    inlines = (PlainLinks,)
+
+    def save_formset(self, request, form, formset, change):
+        super().save_formset(request, form, formset, change)
+        request.saved_links = [form.instance.links.get(pk=each.pk) for each in formset.new_objects]
+
+
 class OwnParents(ScheduleAdmin):
     """Uses two names that distcron did not use before 0.6.0."""
 
@@ -206,7 +218,7 @@ SITES = {
     each.__name__: make_site(each.__name__, Schedule=each)
     for each in (
         *(Trimmed, OwnSection, CronOnly, Locked, FixedOnceAdded),
-        *(Disabled, Guarded, Ruled, OneTeam),
+        *(Disabled, Guarded, Ruled, OneTeam, OwnFormSet),
         *(NoChains, NoInlineInstances, ReadOnlyChains, FixedBillingChains, OwnParents),
     )
 }

@@ -223,6 +223,16 @@ class TestChanging:
             text = admin_client.get(f"/OwnParents/distcron/schedule/{page}").text
             assert text.count("Parents: 1.") == 1
 
+    @ON_SHOP
+    def test_a_projects_formset_is_checked_and_its_hook_sees_the_saved_links(self, client):
+        page = f"/OwnFormSet/distcron/schedule/{manual('a').pk}/change/"
+        manual("b", job="tests.call_api", arguments={"api_key": "x"})
+        for more, status in (((), 200), (["auth.view_group"], 302)):
+            client.force_login(make_user("change_schedule", "run_schedule", *more))
+            answer = submit(client, page, **{"links-0-follower": "b"})
+            assert (answer.status_code, len(links())) == (status, len(more))
+        assert answer.wsgi_request.saved_links == [ChainLink.objects.get()]
+
     def test_a_chain_is_reversed_from_its_follower_during_a_rename(self, admin_client):
         follower = manual("export")
         link(make_schedule("import"), follower)

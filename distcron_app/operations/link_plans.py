@@ -68,6 +68,8 @@ class LinkRequest:
     removes: Callable[[Link], bool] | None = None
     # Selects the removals that the user may not have meant. Their followers have lost a parent.
     is_implicit: Callable[[Link], bool] | None = None
+    # The keys of schedules that the user has declared to need no parent.
+    settled: Collection[str] = ()
     # The stored link that a wanted one is an edit of, so that its row keeps its id.
     edits: Mapping[Link, Link] = dataclasses.field(default_factory=dict)
     # For a sync: the ``after()`` of each schedule, or None if it has none.
@@ -116,11 +118,11 @@ def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
     Takes no query for an empty request, and otherwise up to three.
     """
     in_code = _waiting_for(request.new_keys) if request.in_code is None else request.in_code
-    if not (request.wanted or request.removes or in_code):
+    if not (request.wanted or request.removes or request.settled or in_code):
         return LinkPlan()
     plan = _apply(request, in_code)
     keys = {key for link in (*plan.changed, *plan.from_code) for key in link.ends}
-    plan.schedules = Schedule.objects.in_bulk(keys, field_name="key")
+    plan.schedules = Schedule.objects.in_bulk(keys.union(request.settled), field_name="key")
     if user is not None:
         plan.refused = dict(_forbidden(plan, user))
     # The search for cycles starts only after this loop has removed the invalid links.
@@ -219,6 +221,7 @@ def _lost_parents(plan: LinkPlan, request: LinkRequest) -> Iterator[tuple[str, s
     implicit = filter(request.is_implicit, plan.removed) if request.is_implicit else ()
     lost = {link.follower: "" for link in (*plan.changed, *plan.from_code)}
     lost |= {link.follower: link.parent[:100] for link in (*implicit, *plan.left_out)}
+    lost |= dict.fromkeys(request.settled, "")
     for key, parent in lost.items():
         row = plan.schedules.get(key)
         if row and not row.has_timetable and row.lost_parent != parent:

@@ -184,6 +184,7 @@ class _ScheduleBuilder:
                     columns=columns,
                     paused="" if index else self._paused,
                     starts=links[index] if is_chain else None,
+                    starts_among={row.key for row in stored.values()},
                     notes=tuple(notes),
                     imported_from=record,
                     group=origin,

@@ -136,9 +136,9 @@ def parse_edited(schedule: Schedule, text: str) -> ImportEntry:
         row = {}  # Deleting every line resets the overrides.
     if not isinstance(row, Mapping):
         raise ValueError(_("write one field per line, for example: cron: 30 2 * * *"))
-    # The text had ``starts`` if there are links, so the user has deleted it on purpose.
-    entry = _read_entry(1, {"key": schedule.key, "starts": None, **row})
-    return dataclasses.replace(entry, key=schedule.key, version=schedule.version)
+    entry = _read_entry(1, {"key": schedule.key, **row})
+    # Unlike a file, the text began with the stored links, so each removal is deliberate.
+    return dataclasses.replace(entry, key=schedule.key, version=schedule.version, link_keys=None)
 
 
 def _export_calendar(calendar: Calendar) -> dict[str, Any]:
@@ -287,7 +287,7 @@ def _read_entry(
         columns.setdefault("kind", KIND_BY_FIELD[timing[0]])
     elif parts["after"] and not KIND_BY_FIELD.keys() & columns.keys():
         columns.setdefault("kind", Schedule.Kind.MANUAL.value)
-    parts["omits_starts"] = "starts" not in row
+    parts["link_keys"] = {"starts", "after"}.intersection(row)
     kind = str(columns.get("kind", "cron")).strip().lower()
     notes = tuple(
         _("%(name)s has no effect, because kind is %(kind).20r.") % {"name": name, "kind": kind}

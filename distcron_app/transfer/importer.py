@@ -96,7 +96,8 @@ class ImportEntry:
     ``is_exported`` marks an entry of an export, whose key need not be a slug. ``checked``
     holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip. With
     ``if_missing``, a stored schedule stays as it is, and gains only its links with new schedules.
-    ``omits_starts`` marks a ``starts`` that is empty only because the source does not have it.
+    For an entry of a file, ``link_keys`` holds those of "starts" and "after" that it spells out.
+    If ``starts_among`` is set, ``starts`` replaces only the links to those keys.
     """
 
     key: str
@@ -116,7 +117,8 @@ class ImportEntry:
     is_unneeded: bool = False
     if_missing: bool = False
     after: Links = ()
-    omits_starts: bool = dataclasses.field(default=False, compare=False)
+    link_keys: Collection[str] | None = dataclasses.field(default=None, compare=False)
+    starts_among: Collection[str] | None = dataclasses.field(default=None, compare=False)
 
 
 @compat.old_members

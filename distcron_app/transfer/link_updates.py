@@ -74,7 +74,8 @@ class _Listing:
             wanted=self.wanted,
             optional=self._optional,
             removes=self._removes if self._replacing else None,
-            is_implicit=lambda link: self._omits_starts(link) and link.follower not in self._listed,
+            is_implicit=self._is_implicit,
+            settled=[key for key in self._complete if self._has_empty_after(key)],
             new_keys=self._created,
         )
 
@@ -117,12 +118,27 @@ class _Listing:
     def _removes(self, link: Link) -> bool:
         if link.parent not in self._replacing:
             return False
+        among = self._entries[self._replacing[link.parent]].starts_among
+        if among is not None and link.follower not in among:
+            return False
         # A skipped entry may list the link, even if its ``after`` could not be read.
         after = self._skipped.get(link.follower)
         return after is None or not (self._omits_starts(link) or (link.event, link.parent) in after)
 
     def _omits_starts(self, link: Link) -> bool:
-        return self._entries[self._replacing[link.parent]].omits_starts
+        given = self._entries[self._replacing[link.parent]].link_keys
+        return given is not None and "starts" not in given
+
+    def _has_empty_after(self, key: str) -> bool:
+        entry = self._entries[self._complete[key]]
+        return "after" in (entry.link_keys or ()) and not entry.after
+
+    def _is_implicit(self, link: Link) -> bool:
+        """Return whether the file's author may not know of a link, which was made elsewhere."""
+        parent = self._entries[self._replacing[link.parent]]
+        if parent.link_keys is None:
+            return False
+        return self._omits_starts(link) or bool(parent.starts and link.follower not in self._listed)
 
 
 def _with_links(

@@ -37,10 +37,23 @@ def test_a_file_with_only_the_parent_names_the_link_and_leaves_a_report(load):
     assert lost() == {}
 
 
-@pytest.mark.parametrize("rows", [[entry("fetch", 2, starts=[])], [FETCH, entry("report")]])
+@pytest.mark.parametrize(
+    "rows", [[entry("fetch", 2, starts=[])], [FETCH, entry("report", after=[])]]
+)
 def test_a_deliberate_removal_is_named_but_is_no_fault(load, rows):
     load(FETCH, REPORT)
     assert (reported(load(*rows)), links(), lost()) == ({"fetch>report": "removed"}, set(), {})
+
+
+@pytest.mark.parametrize(
+    "rows", [[FETCH, entry("report")], [entry("fetch", 2, starts=["mail"]), entry("mail")]]
+)
+def test_dropping_a_link_that_was_made_elsewhere_is_reported_until_it_is_accepted(load, rows):
+    load(FETCH, REPORT)
+    load(*rows), load(*rows)
+    assert lost() == {"report": "fetch"}
+    load(entry("report", after=[]))
+    assert lost() == {}
 
 
 def test_a_deleted_parent_returns_with_its_link(load):

@@ -53,9 +53,10 @@ class Project:
             if result["outcome"] != "refused" and "--if-missing" not in flags:
                 assert links() >= {f"{each['key']}>{row['key']}" for each in row.get("after", ())}
                 assert links() >= {f"{row['key']}>{each['key']}" for each in row.get("starts", ())}
-        explicit, listed = {r["key"] for r in rows if "starts" in r}, {r["key"] for r in rows}
+        starts, listed = {r["key"]: r.get("starts") for r in rows}, {r["key"] for r in rows}
         removed = (name.split(">") for name, did in reported(answer).items() if did == "removed")
-        return {key for parent, key in removed if parent in explicit or key in listed}
+        meant = {key for p, key in removed if starts[p] == [] or (starts[p] and key in listed)}
+        return meant | {row["key"] for row in rows if row.get("after") == []}
 
     def sync(self):
         old, new = self.random.sample(IN_CODE, 2)

@@ -155,6 +155,15 @@ class TestManagementCommands:
         }
         assert Schedule.objects.get(key="check").kind == "manual"
 
+    def test_importing_again_replaces_only_the_links_within_the_line(self, load):
+        load(f"@daily {MANAGE} && python manage.py check")
+        first = Schedule.objects.get(key="clearsessions")
+        ChainLink.objects.create(schedule=first, follower=make_invoice_schedule("ours"))
+
+        load(f"@daily {MANAGE}")
+
+        assert str(ChainLink.objects.get()) == "clearsessions succeeded → ours"
+
     def test_a_chain_is_imported_whole_or_not_at_all(self, load):
         answer = load(f"@daily timeout 999999999d {MANAGE} && ./manage.py check")
 

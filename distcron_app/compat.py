@@ -38,10 +38,16 @@ MOVED_MODULES = {
     "wakeup": "distcron_app.locks.wakeup",
     "wording": "distcron_app.timetable.text",
 }
+# An old path exports every name of its module, except these later, internal ones.
+_NOT_ALIASED = {"audit": {"wake_host_on_commit"}, "nodes": {"presume_dead", "wakeup_pipes"}}
 
 # By old module: the new name, or "module:name" if the name has also left the module.
 RENAMED = {
-    "audit": {"shown": "format_changes"},
+    "audit": {
+        "deferred": "distcron_app.lazy:deferred",
+        "shown": "format_changes",
+        "wakeup_pipes": "distcron_app.locks.wakeup_pipes:",
+    },
     "conf": {
         "checked_queues": "clean_queues",
         "contradictions": "consistency_errors",
@@ -262,15 +268,16 @@ def add_aliases(module_name: str) -> None:
     if target != module_name:
         moved = vars(import_module(target))
         public = moved.get("__all__") or [name for name in moved if not name.startswith("_")]
-        aliases = {name: name for name in public} | aliases
+        aliases = {name: name for name in public if name not in _NOT_ALIASED.get(key, ())} | aliases
 
     def resolve(name: str) -> Any:
         if name not in aliases:
             raise AttributeError(f"module {module_name!r} has no attribute {name!r}")
         path = aliases[name] if ":" in aliases[name] else f"{target}:{aliases[name]}"
         if not isinstance(name, _Listed):
+            new_name = path.rstrip(":").replace(":", ".")
             warnings.warn(
-                f"{module_name}.{name} is deprecated. Use {path.replace(':', '.')} instead.",
+                f"{module_name}.{name} is deprecated. Use {new_name} instead.",
                 DeprecationWarning,
                 stacklevel=2,
             )

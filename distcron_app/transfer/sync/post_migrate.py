@@ -71,7 +71,8 @@ def sync_after_migrate(
         # The test runner migrates an empty database, with verbosity 0.
         warnings += _deploy_warnings(compares=not syncs and verbosity >= 1)
     if has_changes and (until := wakeups.read_delay()):
-        warnings.append(f"{wakeups.OUT_OF_REACH} {timezone.localtime(until):%Y-%m-%d %H:%M:%S %Z}")
+        local = until.astimezone(timezone.get_current_timezone())
+        warnings.append(f"{wakeups.OUT_OF_REACH} {local:%Y-%m-%d %H:%M:%S %Z}")
     for warning in warnings:
         sys.stderr.write(f"warning: {warning}\n")
 

@@ -39,7 +39,10 @@ MOVED_MODULES = {
     "wording": "distcron_app.timetable.text",
 }
 # An old path exports every name of its module, except these later, internal ones.
-_NOT_ALIASED = {"audit": {"wake_host_on_commit"}, "nodes": {"presume_dead", "wakeup_pipes"}}
+_NOT_ALIASED = {
+    "audit": {"wake_host_on_commit"},
+    "nodes": {"current_environment", "presume_dead", "wakeup_pipes"},
+}
 
 # By old module: the new name, or "module:name" if the name has also left the module.
 RENAMED = {

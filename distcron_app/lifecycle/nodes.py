@@ -19,7 +19,7 @@ from django.db.models import Case, F, Q, QuerySet, Value, When
 from django.utils.translation import pgettext_lazy
 
 import distcron_app
-from distcron_app.conf import Config, get_config
+from distcron_app.conf import Config, current_environment, get_config
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
@@ -179,6 +179,7 @@ def _this_process(config: Config, *, is_celery: bool = False) -> Node:
         pid=os.getpid(),
         version=distcron_app.__version__,
         release=config.release,
+        environment=current_environment().stamp,
         zone_data=tzdata_version(),
         started_at=DatabaseNow(),
         heartbeat_at=DatabaseNow(),

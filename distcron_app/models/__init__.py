@@ -6,8 +6,8 @@
 * The scheduler writes a schedule's ``next_run_at``, ``fencing_token`` and ``runs_planned``, and
   its ``state`` and ``state_reason`` if it can no longer run. It pauses and resumes schedules
   like a user, under the name "distcron".
-* Only ``lifecycle`` writes ``Run.state``, ``ChainStart``, ``Node``, ``Deployment`` and
-  ``RunTotal``. Only ``notifications`` writes ``Notification`` and ``Incident``.
+* Only ``lifecycle`` writes ``Run.state``, ``ChainStart``, ``Node``, ``NodeRestart``, ``Deployment``
+  and ``RunTotal``. Only ``notifications`` writes ``Notification`` and ``Incident``.
 
 Foreign keys of history rows have no database constraint, so deleting a schedule with a million runs
 takes no longer than any other, and its history keeps the names it had.
@@ -34,6 +34,7 @@ from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.nodes import Deployment, Node, served_queues
 from distcron_app.models.notifications import Notification, NotificationLook
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
+from distcron_app.models.restarts import NodeRestart as NodeRestart
 from distcron_app.models.runs import Attempt, Run, RunDay, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.models.schedule_fields import (
     DEFINED_FIELDS,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
@@ -42,6 +43,11 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def accepting(self) -> NodeQuerySet:
         """Return the nodes that may take new runs, now or when they wake."""
         return self.leased().scheduling().exclude(state=Node.State.DRAINING)
+
+    def here(self) -> NodeQuerySet:
+        """Return the nodes of this process's environment, and those that do not report theirs."""
+        name = current_environment().stamp
+        return self.filter(models.Q(environment=name) | models.Q(environment=None))
 
     def scheduling(self) -> NodeQuerySet:
         """Exclude Celery worker processes, which do not claim runs."""
@@ -107,6 +113,16 @@ class Node(PrimaryModel):
     drain_until = InstantField(_("drain deadline"), null=True, blank=True)
     wakes_at = InstantField(_("asleep until"), null=True, blank=True)
     alert = models.CharField(_("alert"), max_length=300, blank=True)
+    # None for a node of a release that does not report it.
+    environment = models.CharField(max_length=100, null=True, editable=False)  # noqa: DJ001
+    # The real path of the directory that has the settings module.
+    directory = models.CharField(max_length=500, default="", db_default="", editable=False)
+    # Set under --hot-restart. The nodes that replace each other share it.
+    parent_id = models.UUIDField(null=True, editable=False)
+    # When it was replaced. It then drains, usually without a deadline.
+    retired_at = InstantField(null=True, editable=False)
+    # When it noticed that its host has other code than it has loaded.
+    code_changed_at = InstantField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
 

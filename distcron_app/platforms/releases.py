@@ -1,0 +1,113 @@
+"""The symbolic links that select a project's release, such as ``current -> releases/42``.
+
+The parent uses this module, so it imports no Django.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from distcron_app.platforms.origin import Invocation
+
+_PATH_VARIABLES = ("PATH", "PYTHONPATH", "VIRTUAL_ENV", "PWD")
+_PATH_OPTION = "--pythonpath"
+
+
+class ReleaseLink(NamedTuple):
+    """A link to a directory, and its real path at one time."""
+
+    path: str
+    target: str
+
+    def read_again(self) -> ReleaseLink:
+        return ReleaseLink(self.path, os.path.realpath(self.path))
+
+    @property
+    def has_moved(self) -> bool:
+        return os.path.isdir(self.path) and self.read_again() != self
+
+
+class ReleaseLinks(NamedTuple):
+    """A command's paths pass through the ``followed`` links.
+
+    The ``bypassed`` ones lead to its code too, but the command would not notice if they moved. The
+    usual cause is a relative path, because the system resolves the working directory only once.
+    """
+
+    followed: tuple[ReleaseLink, ...] = ()
+    bypassed: tuple[ReleaseLink, ...] = ()
+
+    def read_again(self) -> tuple[ReleaseLink, ...]:
+        return tuple(link.read_again() for link in self.followed)
+
+    def pin(self, command: Invocation, release: Iterable[ReleaseLink]) -> Invocation:
+        """Return ``command`` with the real paths of ``release``, a result of ``read_again()``.
+
+        Its processes then keep importing from that release after the links have moved on.
+        """
+        moves = {}
+        for first, chosen in zip(self.followed, release, strict=True):
+            moves[first.path] = moves[first.target] = chosen.target
+        arguments = []
+        for argument in command.arguments:
+            option = f"{_PATH_OPTION}=" if argument.startswith(f"{_PATH_OPTION}=") else ""
+            arguments.append(option + _move(argument.removeprefix(option), moves))
+        environment = dict(command.environment)
+        for name in environment.keys() & _PATH_VARIABLES:
+            paths = environment[name].split(os.pathsep)
+            environment[name] = os.pathsep.join(_move(path, moves) for path in paths)
+        directory = command.directory and _move(command.directory, moves)
+        return Invocation(arguments, environment, directory)
+
+
+def find_release_links(command: Invocation) -> ReleaseLinks:
+    """Return the links to the code of a Python command, with their present targets."""
+    paths = list(_code_paths(command))
+    followed = _links_among(parent for path in paths for parent in (path, *path.parents))
+    real = {parent for path in paths for parent in (path.resolve(), *path.resolve().parents)}
+    targets = set(map(str, real)) - {link.target for link in followed}
+    nearby = _links_among(entry for directory in real for entry in _list_links(directory))
+    return ReleaseLinks(followed, tuple(link for link in nearby if link.target in targets))
+
+
+def _code_paths(command: Invocation) -> Iterator[Path]:
+    """Yield the directories that the command takes code from, without resolving links."""
+    directory = Path(command.directory or os.getcwd())
+    with contextlib.suppress(KeyError, OSError):
+        # A shell records the path that was given to "cd".
+        if directory.samefile(command.environment["PWD"]):
+            directory = directory / command.environment["PWD"]
+    python, *arguments = command.arguments
+    if (Path(python).parent.parent / "pyvenv.cfg").exists():
+        yield Path(python).parent
+    if "-m" in arguments:
+        yield directory
+    for previous, argument in zip(command.arguments, arguments, strict=False):
+        if previous == _PATH_OPTION or argument.startswith(f"{_PATH_OPTION}="):
+            yield directory / argument.removeprefix(f"{_PATH_OPTION}=")
+        elif os.path.isfile(directory / argument):
+            yield (directory / argument).parent
+    for path in filter(None, command.environment.get("PYTHONPATH", "").split(os.pathsep)):
+        yield directory / path
+
+
+def _links_among(paths: Iterable[Path]) -> tuple[ReleaseLink, ...]:
+    links = sorted(set(filter(os.path.islink, paths)))
+    return tuple(ReleaseLink(str(link), os.path.realpath(link)) for link in links)
+
+
+def _list_links(directory: Path) -> list[Path]:
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
+        return [Path(entry.path) for entry in entries if entry.is_symlink()]
+    return []
+
+
+def _move(path: str, moves: dict[str, str]) -> str:
+    for old in sorted(moves, key=len, reverse=True):
+        if path == old or path.startswith(old + os.sep):
+            return moves[old] + path.removeprefix(old)
+    return path

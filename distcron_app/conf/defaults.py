@@ -75,6 +75,7 @@ class Config:
     reserved_priority: int = 50
     # Replace a worker process after this many runs or above this memory use; 0 disables it.
     worker_max_runs: int = 10_000
+    max_retired_nodes: int = 4
     worker_max_memory_mb: int = 0
     # How long a worker keeps an unused database connection for later runs; 0 disables reuse.
     connection_idle_seconds: float = 10.0

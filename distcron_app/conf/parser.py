@@ -45,6 +45,7 @@ _RANGES: dict[str, tuple[float, float]] = {
     "TASK_RESULT_SECONDS": (10, 2_592_000),
     "RESERVED_SLOTS": (0, 65_535),
     "RESERVED_PRIORITY": (-100, 100),
+    "MAX_RETIRED_NODES": (1, 100),
     "WORKER_MAX_RUNS": (0, 1_000_000_000),
     "WORKER_MAX_MEMORY_MB": (0, 1_048_576),
     "CONNECTION_IDLE_SECONDS": (0, 60),

@@ -25,6 +25,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
+from distcron_app.lifecycle.restarts import project_directory
 from distcron_app.locks import wakeup_pipes
 from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.models.relations import unprotected
@@ -68,9 +69,9 @@ class NodeStats:
     alert: str = ""
 
 
-def register(config: Config, *, is_celery: bool = False) -> UUID:
+def register(config: Config, *, is_celery: bool = False, parent_id: UUID | None = None) -> UUID:
     """Insert this process as an active node under a fresh id and return the id."""
-    node = _this_process(config, is_celery=is_celery)
+    node = _this_process(config, is_celery=is_celery, parent_id=parent_id)
     _record_release(node.software)
     node.save(force_insert=True)
     return node.pk
@@ -118,9 +119,9 @@ def fall_asleep(config: Config, node_id: UUID, *, until: datetime) -> bool:
     return changed == 1
 
 
-def wake_up(config: Config, node_id: UUID) -> bool:
+def wake_up(config: Config, node_id: UUID, *, parent_id: UUID | None = None) -> bool:
     """Continue a sleeping node in this process. Return False if this needs a new id."""
-    node = _this_process(config)
+    node = _this_process(config, parent_id=parent_id)
     values = {name: getattr(node, name) for name in _PROCESS_FIELDS}
     if _asleep(node_id).filter(version=node.version, release=node.release).update(**values):
         return True
@@ -171,7 +172,9 @@ def seen_since_last_trigger(config: Config) -> Q:
     return Q(heartbeat_at__gt=DatabaseNow(-timedelta(seconds=config.allowed_delay_seconds())))
 
 
-def _this_process(config: Config, *, is_celery: bool = False) -> Node:
+def _this_process(
+    config: Config, *, is_celery: bool = False, parent_id: UUID | None = None
+) -> Node:
     return Node(
         id=uuid4(),
         name=config.label,
@@ -188,6 +191,8 @@ def _this_process(config: Config, *, is_celery: bool = False) -> Node:
         queues=list(config.queues),
         jobs=registry.names(),
         is_celery=is_celery,
+        parent_id=parent_id,
+        directory=project_directory(),
     )
 
 

@@ -43,6 +43,7 @@ class AuditEntry(PrimaryModel):
         BACKFILL = "backfill", _("backfill")
         CANCEL_BACKFILL = "cancel_backfill", _("cancel backfill")
         PRUNE = "prune", pgettext_lazy("verb", "prune")
+        RESTART_NODE = "restart_node", _("restart node")
         DRAIN_NODE = "drain_node", _("drain node")
         MAINTENANCE_ON = "maintenance_on", _("start maintenance")
         MAINTENANCE_OFF = "maintenance_off", _("end maintenance")

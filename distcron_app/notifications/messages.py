@@ -148,13 +148,16 @@ def compose_test_message(recipient: str, config: Config) -> Message:
 
 
 def compose_node_message(message_id: str, event: dict[str, Any], config: Config) -> Message:
-    """Return the message for a ``node_failed`` or ``node_recovered`` event."""
+    """Return the message for the failure or recovery of a node, or of its hot restart."""
     with translation.override(settings.LANGUAGE_CODE):
         template, details = _("Node %(name)s recovered"), []
-        if event["event"] == "node_failed":
+        if "error" in event:
             template = _("Node %(name)s cannot start")
             error = "\n".join(map(escape_control_characters, event["error"].splitlines()))
             advice = _("It runs no jobs, and is restarted until it works. Check its log.")
+            if event["event"] == "restart_failed":
+                template = _("Node %(name)s was not restarted")
+                advice = _("The old node keeps running. Fix the cause, and restart it again.")
             details = [error, advice, _reminder_text(config)]
         name = _one_line(event["node"])[:_MAX_NAME_LENGTH]
         line = ChatLine(template=template, name=name, cause=_one_line(event.get("error", "")))

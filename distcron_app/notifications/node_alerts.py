@@ -77,12 +77,15 @@ class NodeAlert:
     node: str
     config: Config
     audiences: Sequence[Audience] = ()
+    # "restart" if only the new node of a hot restart has failed, so that no run is missed.
+    topic: str = "node"
 
     def report_failure(self, notified: dict[str, str], *, cause: str, since: str) -> Results:
         """Send the alert, or a reminder, to the recipients for whom it is due."""
         now = utc_now()
         remind_before = now - timedelta(hours=self.config.notify_remind_hours)
-        facts = {"event": "node_failed", "since": since, "error": cause[:_MAX_CAUSE_LENGTH]}
+        cause = cause[:_MAX_CAUSE_LENGTH]
+        facts = {"event": f"{self.topic}_failed", "since": since, "error": cause}
         for recipient in self._recipients(now):
             last = notified.get(recipient)
             if last and datetime.fromisoformat(last) > remind_before:
@@ -97,7 +100,7 @@ class NodeAlert:
         for recipient, last in list(notified.items()):
             error = ""
             if self._wants_recovery(recipient):
-                error = self._send(recipient, {"event": "node_recovered"}, after=last)
+                error = self._send(recipient, {"event": f"{self.topic}_recovered"}, after=last)
             if not error:
                 del notified[recipient]
             yield recipient, error
@@ -105,7 +108,7 @@ class NodeAlert:
     def _recipients(self, now: datetime) -> list[str]:
         """Return ``NOTIFY``, and those who would have heard by now if their run had failed."""
         names = list(self.config.notify)
-        for audience in self.audiences:
+        for audience in self.audiences if self.topic == "node" else ():
             is_due = audience.due_timestamp <= now.timestamp()
             if is_due and "failed" in resolve_events(audience.notify_on, self.config):
                 names += resolve_recipients(audience.notify, self.config)

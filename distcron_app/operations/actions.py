@@ -34,6 +34,7 @@ from distcron_app.operations import (
     permissions,
     pruning,
     replanning,
+    restarts,
     reverts,
     runs,
     steps,
@@ -415,6 +416,11 @@ SEND_TEST_ALERT = Action(
 )
 
 # Nodes and locks
+RESTART_NODE = Action(
+    label=_("Restart node"),
+    operation=restarts.restart_node,
+    permission=permissions.DRAIN_NODE,
+)
 DRAIN_NODE = Action(
     label=_("Drain node"),
     operation=nodes.drain_node,

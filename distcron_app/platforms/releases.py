@@ -63,6 +63,18 @@ class ReleaseLinks(NamedTuple):
         directory = command.directory and _move(command.directory, moves)
         return Invocation(arguments, environment, directory)
 
+    def unpin(self, command: Invocation) -> Invocation:
+        """Return ``command`` with paths through the links, so that it outlives its release."""
+        return self.pin(command, [ReleaseLink(link.path, link.path) for link in self.followed])
+
+    def missed_by(self, command: Invocation) -> ReleaseLink | None:
+        """Return a link that has moved on while ``command`` would still load its former target."""
+        paths = [Path(os.path.realpath(path)) for path in _code_paths(command)]
+        for link in self.bypassed:
+            if link.has_moved and any(path.is_relative_to(link.target) for path in paths):
+                return link
+        return None
+
 
 def find_release_links(command: Invocation) -> ReleaseLinks:
     """Return the links to the code of a Python command, with their present targets."""
@@ -82,14 +94,14 @@ def _code_paths(command: Invocation) -> Iterator[Path]:
         if directory.samefile(command.environment["PWD"]):
             directory = directory / command.environment["PWD"]
     python, *arguments = command.arguments
-    if (Path(python).parent.parent / "pyvenv.cfg").exists():
+    if os.path.exists(Path(python).parent.parent / "pyvenv.cfg"):
         yield Path(python).parent
     if "-m" in arguments:
         yield directory
     for previous, argument in zip(command.arguments, arguments, strict=False):
         if previous == _PATH_OPTION or argument.startswith(f"{_PATH_OPTION}="):
             yield directory / argument.removeprefix(f"{_PATH_OPTION}=")
-        elif os.path.isfile(directory / argument):
+        elif argument.endswith(".py") or os.path.isfile(directory / argument):
             yield (directory / argument).parent
     for path in filter(None, command.environment.get("PYTHONPATH", "").split(os.pathsep)):
         yield directory / path

@@ -144,6 +144,7 @@ RUN_DETAILS = record(
     attempts=array(ATTEMPT),
     traceback=STRING,
 )
+FINISHING = array(record(id=INTEGER, schedule=STRING))
 NODE = record(
     id=STRING,
     name=STRING,
@@ -158,6 +159,9 @@ NODE = record(
     heartbeat_age_seconds=NUMBER,
     wakes_at=nullable(DATETIME),
     expires_at=DATETIME,
+    hot_restart=BOOLEAN,
+    retired_at=nullable(DATETIME),
+    finishing=FINISHING,
     tick_lag_ms=COUNT,
     running=COUNT,
     slots=COUNT,

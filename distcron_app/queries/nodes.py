@@ -76,8 +76,8 @@ class Membership:
 
     @property
     def has_scheduler(self) -> bool:
-        """Return whether a node is alive, or the next trigger is expected to start one."""
-        return bool(self.alive or self.waiting)
+        """Return whether a node is alive and not retired, or is expected to start or wake."""
+        return any(not node.retired_at for node in (*self.alive, *self.waiting))
 
     @property
     def asleep_until(self) -> datetime | None:

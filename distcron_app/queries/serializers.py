@@ -38,6 +38,7 @@ from distcron_app.queries.lost_parents import LostParent, lost_parents_of
 from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.parents import as_parents
+from distcron_app.queries.retired_nodes import finishing_runs
 from distcron_app.queries.run_explanations import Explanation, UpcomingRun
 from distcron_app.queries.runs import BriefRun, blocking_schedule, newest_runs, read_run
 from distcron_app.queries.schedules import next_effective_run, read_chains
@@ -351,6 +352,9 @@ def serialize_node(node: Node, now: datetime) -> dict[str, Any]:
         "heartbeat_age_seconds": round((now - node.heartbeat_at).total_seconds(), 3),
         "expires_at": iso(node.expires_at),
         "wakes_at": iso(node.wakes_at),
+        "hot_restart": node.parent_id is not None,
+        "retired_at": iso(node.retired_at),
+        "finishing": [run._asdict() for run in finishing_runs(node)],
         "tick_lag_ms": node.tick_lag_ms,
         "running": node.busy_slots,
         "slots": node.slots,

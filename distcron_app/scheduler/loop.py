@@ -32,8 +32,9 @@ from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
+from distcron_app.scheduler.hot_restart import ParentLink, RestartRelay
 from distcron_app.scheduler.housekeeping.pruner import Pruner
-from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper
+from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper, SweepResult
 from distcron_app.scheduler.housekeeping.time_slice import SLICE_SECONDS
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.liveness.leases import FindLevel
@@ -52,7 +53,7 @@ from distcron_app.scheduler.workers.events import describe_fault
 
 
 class Scheduler:
-    """One node. ``pool`` must already be started."""
+    """One node. ``pool`` must already be started. ``parent`` is given under ``--hot-restart``."""
 
     def __init__(
         self,
@@ -62,8 +63,16 @@ class Scheduler:
         find_level: FindLevel,
         log: EventLog,
         clock: Clock,
+        parent: ParentLink | None = None,
     ) -> None:
-        session = NodeSession(config=config, clock=clock, log=log, executor=pool, wake=pool.wake)
+        session = NodeSession(
+            config=config,
+            clock=clock,
+            log=log,
+            executor=pool,
+            wake=pool.wake,
+            parent_id=parent.parent_id if parent else None,
+        )
         self._session = session
         self._heartbeat = session.heartbeat
         self._pool = pool
@@ -83,6 +92,7 @@ class Scheduler:
         self._shutdown = Shutdown(
             session, pool, supervisor=self._supervisor, health=self._health, on_drain=self._on_drain
         )
+        self._restarts = RestartRelay(parent, session, self._shutdown) if parent else None
         self._publisher = CeleryPublisher(
             config=config, clock=clock, find_level=find_level, heartbeat=session.heartbeat, log=log
         )
@@ -149,7 +159,7 @@ class Scheduler:
 
     def _should_drain(self) -> bool:
         # Once a stalled node has left, others recover its runs, and it is restarted.
-        return self._health.is_stalled
+        return self._health.is_stalled and not (self._shutdown.is_retired and self._pool.in_flight)
 
     def _create_claimer(self, lane: Lane, find_level: FindLevel) -> Claimer:
         session, supervisor = self._session, self._supervisor
@@ -184,7 +194,7 @@ class Scheduler:
                 timeout = self._health.database_failed(error)
             if self._has_left:
                 return 0
-            if not self._shutdown.is_draining and self._should_drain():
+            if not self._shutdown.is_stopping and self._should_drain():
                 # Otherwise, a time limit below the load time would let no run start, ever.
                 self._shutdown.begin_drain(keeps_loading=not self._health.is_stalled)
             if (exit_code := self._shutdown.finish_drain()) is not None:
@@ -201,11 +211,15 @@ class Scheduler:
         self._heartbeat.mark_loop_alive()
         self._flush()
         self._reconcile()
+        if self._restarts:
+            self._restarts.read_messages()
         if self._woken.is_set():
             self._woken.clear()
             for claimer in self._claimers:
                 claimer.wake()
             self._sweeper.request_sweep()
+        if self._shutdown.is_retired:
+            return self._finish_jobs()
         if not self._is_claim_near():
             self._sweep_if_due()
         if self._in_maintenance:
@@ -225,6 +239,13 @@ class Scheduler:
         timeout = self._claim()
         return min(timeout, SLICE_SECONDS) if self._has_backlog else timeout
 
+    def _finish_jobs(self) -> float:
+        """Take a retired node's step. Workers may return unstarted runs at any time."""
+        self._supervisor.requeue_waiting()
+        self._pool.release_idle_workers()
+        self._sweep_if_due()
+        return FLUSH_SECONDS if self._session.outcomes.pending_count else SWEEP_SECONDS / 4
+
     def _wait_for_events(self, timeout: float) -> None:
         # During an outage, unwritten progress must not shorten the backoff.
         if not self._health.database_error:
@@ -237,7 +258,8 @@ class Scheduler:
         """Update the process manager and the heartbeat. Must work without the database."""
         running = self._pool.in_flight - len(self._supervisor.loading)
         claimed = len(self._supervisor.waiting)
-        if not self._health.is_stalled:
+        # A retired node must not hide that its successor has stopped.
+        if not (self._health.is_stalled or self._shutdown.is_retired):
             self._liveness.alive(f"{running} running, {claimed} claimed")
         self._health.update_sharing(self._gate.refused.sharing, self._publisher.lock_sharing)
         alert = self._health.alert(
@@ -246,10 +268,12 @@ class Scheduler:
             connection_error=self._sweeper.connection_error,
         )
         faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
-        if self._heartbeat.has_failed:
+        if self._heartbeat.has_failed or self._shutdown.is_retired:
             self._sweeper.notifier.forget_errors()
         # The notifier's comes first, because the stored line may be cut off.
         problems = [self._sweeper.notifier.problem(), *faults, alert]
+        if self._restarts:
+            problems.append(self._restarts.problem)
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
         self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
         if self._status_requested:
@@ -305,7 +329,11 @@ class Scheduler:
         self._supervisor.reconcile_starts()
         if self._heartbeat.fenced:
             dropped = self._supervisor.requeue_waiting()
-            self._session.reregister(dropped=dropped, drain_seconds=self._shutdown.seconds_left)
+            self._session.reregister(
+                dropped=dropped,
+                drain_seconds=self._shutdown.seconds_left,
+                is_retired=self._shutdown.is_retired,
+            )
 
     def _sweep(self) -> bool:
         """Sweep, and return whether work is left for the next sweep."""
@@ -318,7 +346,13 @@ class Scheduler:
             "isolation", lambda: self._supervisor.isolation.sync(heartbeat.database_time()), None
         )
         known_runs = session.runs.ids | self._publisher.in_flight
-        result = self._sweeper.sweep(session.node_id, known_runs, heartbeat.database_up_seconds)
+        if self._shutdown.is_retired:
+            # Its settings and jobs are outdated, so it leaves housekeeping and alerts to others.
+            result = SweepResult(
+                recovered=self._sweeper.recover_strays(session.node_id, known_runs)
+            )
+        else:
+            result = self._sweeper.sweep(session.node_id, known_runs, heartbeat.database_up_seconds)
         result.log_to(self._log)
         self._tasks.sweep()
         now = heartbeat.database_time()
@@ -326,10 +360,14 @@ class Scheduler:
         session.totals.ended(Run.State.CANCELLED, now, result.cancelled)
         session.outcomes.count_skipped(result.expired + self._publisher.take_skipped_count())
         heartbeat.update_stats(claimed_last_hour=session.totals.claimed_last_hour(now))
+        if self._shutdown.is_retired:
+            return False
         self._apply_maintenance_mode(result.maintenance)
         if result.is_draining and not self._shutdown.is_draining:
             self._log("drain_asked")
             self._shutdown.begin_drain()
+        if self._restarts:
+            self._restarts.check_requests()
         return result.has_backlog
 
     def _apply_maintenance_mode(self, mode: Maintenance | None) -> None:

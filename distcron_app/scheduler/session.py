@@ -16,7 +16,7 @@ from distcron_app.conf import Config
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL
-from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle import ClaimedRun, nodes, restarts
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run
@@ -61,7 +61,9 @@ class NodeSession:
         executor: Executor,
         wake: Callable[[], None] = lambda: None,
         is_celery: bool = False,
+        parent_id: UUID | None = None,
     ) -> None:
+        self.parent_id = parent_id
         self.config = config
         self.clock = clock
         self.log = log
@@ -105,7 +107,7 @@ class NodeSession:
             self._use_id(continued_id)
             self.totals.load(self.heartbeat.database_time())
         else:
-            self._use_id(nodes.register(self.config, is_celery=self._is_celery))
+            self._use_id(self._register())
         self._guard.start()
 
     def stop(self) -> None:
@@ -114,7 +116,11 @@ class NodeSession:
         self.heartbeat.stop()
 
     def reregister(
-        self, *, dropped: Sequence[int] = (), drain_seconds: float | None = None
+        self,
+        *,
+        dropped: Sequence[int] = (),
+        drain_seconds: float | None = None,
+        is_retired: bool = False,
     ) -> None:
         """Continue under a new id after other nodes have declared this one dead.
 
@@ -122,7 +128,9 @@ class NodeSession:
         adopts the runs that were not recovered.
         """
         with atomic():
-            node_id = nodes.register(self.config, is_celery=self._is_celery)
+            node_id = self._register()
+            if is_retired:
+                restarts.retire(node_id)
             if drain_seconds is not None:
                 nodes.drain(node_id, drain_seconds)
             lifecycle.adopt(self.runs.claims(), node_id)
@@ -210,6 +218,9 @@ class NodeSession:
         self.blocked.write(
             list(changed), lambda ids: record_executions(changed, self.runs.tokens(ids)), key=int
         )
+
+    def _register(self) -> UUID:
+        return nodes.register(self.config, is_celery=self._is_celery, parent_id=self.parent_id)
 
     def _use_id(self, node_id: UUID) -> None:
         self.totals.begin(node_id)

@@ -1,8 +1,9 @@
-"""Stop a node: drain it, or kill its workers and record the interrupted runs."""
+"""Stop a node: drain or retire it, or kill its workers and record the interrupted runs."""
 
 from __future__ import annotations
 
 import functools
+import math
 import threading
 from collections.abc import Callable, Sequence
 
@@ -11,7 +12,7 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
 from distcron_app.database.failures import is_outage
-from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle import ClaimedRun, nodes, restarts
 from distcron_app.models import Run
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.runs.attempts import killed_after_timeout, log_failure
@@ -44,7 +45,8 @@ class Shutdown:
         self._supervisor = supervisor
         self._health = health
         self._on_drain = on_drain
-        self._deadline: float | None = None
+        self._deadline = math.inf
+        self.is_stopping = self.is_retired = False
         self._signalled_at: float | None = None
 
     @property
@@ -54,12 +56,12 @@ class Shutdown:
 
     @property
     def is_draining(self) -> bool:
-        return self._deadline is not None
+        return self.is_stopping or self.is_retired
 
     @property
     def seconds_left(self) -> float | None:
-        """Return the rest of the drain period, or None if the node is not draining."""
-        return None if self._deadline is None else self._deadline - self._clock.monotonic()
+        """Return the rest of the drain period, or None if the node's jobs have no limit."""
+        return None if self._deadline == math.inf else self._deadline - self._clock.monotonic()
 
     def time_drain(self) -> None:
         """Start the drain period at a stop signal, and cancel the jobs at its end.
@@ -76,7 +78,7 @@ class Shutdown:
         if count >= 2:
             self.abort(Run.Reason.SHUTDOWN, Run.State.LOST, "killed after a second stop signal")
             return EXIT_INTERRUPTED
-        if count and not self.is_draining:
+        if count and not self.is_stopping:
             self.begin_drain()
         elif count:
             self._requeue(self._supervisor.loading)
@@ -89,7 +91,8 @@ class Shutdown:
         """
         session, seconds = self._session, self._session.config.drain_seconds
         now = self._clock.monotonic()
-        self._deadline = (self._signalled_at or now) + seconds
+        self.is_stopping = True
+        self._deadline = min(self._deadline, (self._signalled_at or now) + seconds)
         loading = self._supervisor.loading
         session.log("draining", running=self._pool.in_flight - len(loading), seconds=seconds)
         self._on_drain()
@@ -104,9 +107,24 @@ class Shutdown:
             self._health.database_failed(error)
             self._supervisor.drop_waiting(session.runs.ids)
 
+    def retire(self, *, within_seconds: float | None) -> None:
+        """Drain, because another node has taken over. A later call or a stop can shorten the time.
+
+        Raise DatabaseError, and change nothing, if it cannot be recorded.
+        """
+        session, now = self._session, self._clock.monotonic()
+        restarts.retire(session.node_id)
+        if within_seconds is not None and now + within_seconds < self._deadline:
+            nodes.drain(session.node_id, within_seconds)
+            self._deadline = now + within_seconds
+        if not self.is_retired:
+            self.is_retired = True
+            session.log("retired", running=self._pool.in_flight - len(self._supervisor.loading))
+            self._on_drain()
+
     def finish_drain(self) -> int | None:
         """Deregister and return the exit code if the drain is over; otherwise return None."""
-        if self._deadline is None:
+        if not self.is_draining:
             return None
         if not self._has_work():
             self._pool.kill(flush=True)

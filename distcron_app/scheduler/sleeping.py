@@ -81,7 +81,9 @@ class SleepingScheduler(Scheduler):
 
     def _register(self) -> None:
         node_id = self._sleeper_id
-        is_awake = node_id is not None and nodes.wake_up(self._config, node_id)
+        is_awake = node_id is not None and nodes.wake_up(
+            self._config, node_id, parent_id=self._session.parent_id
+        )
         self._session.start(continued_id=node_id if is_awake else None)
         self._tasks.expect_leftovers()
 
@@ -121,6 +123,8 @@ class SleepingScheduler(Scheduler):
         return timeout if self._stage is _Stage.WORKING else min(timeout, _POLL_SECONDS)
 
     def _is_busy(self) -> bool:
+        if self._restarts and self._restarts.is_waiting:
+            return True
         return bool(self._session.runs or self._session.outcomes.pending_count or self._has_backlog)
 
     def _note_activity(self) -> bool:

@@ -12,6 +12,7 @@ from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.queries import run_explanations
 from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
 from distcron_app.views.page import Page
 
 
@@ -24,6 +25,10 @@ class _NodeRow:
     is_alive: bool
     is_lapsed: bool
     has_other_version: bool
+
+    @property
+    def finishing(self) -> list[FinishingRun]:
+        return finishing_runs(self.node)[:SHOWN_RUNS]
 
 
 class NodesPage(Page):

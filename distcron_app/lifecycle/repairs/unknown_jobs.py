@@ -72,7 +72,7 @@ def _queued() -> RunQuerySet:
 
 def _abandoned(runs: RunQuerySet, job: str, queue: str, nodes: Collection[Node]) -> RunQuerySet:
     able = [node for node in nodes if node.may_run(job, queue)]
-    if any(node.is_registered for node in able):
+    if any(node.is_registered and not node.retired_at for node in able):
         return runs.none()
     runs = runs.filter(job=job, queue=queue)
     return runs.filter(_IS_REPLACED) if able else runs

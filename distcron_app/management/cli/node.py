@@ -11,7 +11,7 @@ import os
 import platform
 import sys
 from collections.abc import Callable, Iterator
-from typing import TextIO, cast
+from typing import Any, TextIO, cast
 from uuid import UUID
 
 import django
@@ -23,6 +23,7 @@ from django.utils.translation import gettext as _
 import distcron_app
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.conf.config import get_valid_config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failures import describe_failure
 from distcron_app.database.limits import limit_connections
@@ -41,10 +42,12 @@ from distcron_app.management.cli.banner import print_banner, require_migrations
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.node_options import NodeOptions
 from distcron_app.management.cli.width import encodable
-from distcron_app.management.parent import system
+from distcron_app.management.parent import alert_sender, system
+from distcron_app.management.parent.lifeline import Role
 from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
 from distcron_app.notifications.node_alerts import find_audiences
+from distcron_app.scheduler.hot_restart import ParentLink
 from distcron_app.scheduler.liveness.database_wait import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
@@ -111,7 +114,7 @@ def run(
 
 
 @contextlib.contextmanager
-def errors_reported(parent_pipe: int | None) -> Iterator[None]:
+def errors_reported(role: Role) -> Iterator[None]:
     """Pass the error that ends the node to its parent, which may have to send an alert."""
     try:
         yield
@@ -119,8 +122,10 @@ def errors_reported(parent_pipe: int | None) -> Iterator[None]:
         text = str(error)
         if not isinstance(error, CommandError | SystemExit):
             text = f"{type(error).__name__}: {text}"
+        if role.restart_id:  # The old node does not know the secrets that are new.
+            text = alert_sender.hide_secrets(get_valid_config(), text)
         if not text.isdigit():
-            system.report_to_parent(parent_pipe, error=text[:_MAX_ERROR_LENGTH])
+            system.report_to_parent(role.link, error=text[:_MAX_ERROR_LENGTH])
         raise
 
 
@@ -165,8 +170,7 @@ def _run_loop(
 ) -> int:
     try:
         limit_connections()
-        if options.role.link is not None:
-            system.stop_with_parent(options.role.link)
+        parent = _listen_to_parent(config, options.role, pool.wake)
         if sleeper_id := options.role.sleeper_id:
             wait_for_database(UUID(sleeper_id), Clock(), log=console, on_poll=watchdog.reset)
             require_migrations()
@@ -181,11 +185,35 @@ def _run_loop(
             find_level=lambda name: get_level(name, config=config),
             log=console,
             clock=Clock(),
+            parent=parent,
         ).run(watchdog, lambda: _report_ready(config, options))
     except (DatabaseError, InterfaceError) as error:
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
+
+
+def _listen_to_parent(config: Config, role: Role, wake: Callable[[], None]) -> ParentLink | None:
+    """Stop with the parent, if any. Under ``--hot-restart``, return the link for its messages."""
+    if role.link is None:
+        return None
+    if not role.parent_id:
+        system.stop_with_parent(role.link)
+        return None
+    parent = ParentLink(
+        parent_id=UUID(role.parent_id),
+        restart_id=role.restart_id,
+        report=functools.partial(system.report_to_parent, role.link),
+        hide_secrets=functools.partial(alert_sender.hide_secrets, config),
+    )
+
+    def receive(message: dict[str, Any]) -> None:
+        parent.inbox.append(message)
+        wake()
+
+    system.stop_with_parent(role.link, receive)
+    parent.report(project=alert_sender.describe_project(config))
+    return parent
 
 
 def _introduce(config: Config, console: TextConsole | JsonConsole, options: NodeOptions) -> None:

@@ -25,6 +25,7 @@ class NodeOptions:
 
     fresh: bool = False
     sleep: bool = False
+    hot_restart: bool = False
     reload: bool = False
     once: bool = False
     servers: Sequence[str] = ()
@@ -56,7 +57,16 @@ class NodeOptions:
             return _("--once and --sleep cannot be used together.")
         if self.time_limit and not self.once:
             return _("--time-limit requires --once.")
-        return ""
+        return self._hot_restart_conflict if self.hot_restart else ""
+
+    @property
+    def _hot_restart_conflict(self) -> str:
+        if self.once or self.reload:
+            message = _("%s loads new code by itself, and cannot be used with --hot-restart.")
+            return message % ("--once" if self.once else "--reload")
+        if not IS_POSIX:
+            return _("--hot-restart is not available on Windows.")
+        return "" if self.owns_process else _("--hot-restart only works from the command line.")
 
     @property
     def why_awake(self) -> str:
@@ -76,7 +86,7 @@ class NodeOptions:
     @property
     def is_service(self) -> bool:
         """Return whether the command has a parent that does more than reload the node."""
-        return bool(self.servers) or self.sleeps
+        return bool(self.servers) or self.sleeps or self.hot_restart
 
     @property
     def is_parent(self) -> bool:

@@ -28,7 +28,7 @@ GROUPS = (
         gettext_lazy("Health and alerts"),
         ("status", "doctor", "silence", "end-silence", "test-notify"),
     ),
-    (gettext_lazy("Nodes and locks"), ("nodes", "drain", "maintenance", "locks")),
+    (gettext_lazy("Nodes and locks"), ("nodes", "restart", "drain", "maintenance", "locks")),
     (
         gettext_lazy("Import and export"),
         (

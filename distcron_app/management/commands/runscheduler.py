@@ -44,6 +44,7 @@ EXIT_USAGE = 2
 
 EXAMPLES = """
   python manage.py runscheduler
+  python manage.py runscheduler --hot-restart
   python manage.py runscheduler --fresh
   python manage.py runscheduler --processes 4 --threads 8 --log json
   python manage.py runscheduler --queues default,reports
@@ -65,6 +66,8 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Choose the role, because workers and a parent's children repeat this command line."""
         run_if_worker()
+        if self._role.is_probe:
+            return
         if self._role.sends_alert:
             raise SystemExit(alert_sender.send_from_project())
         if self._role.stopped_id:
@@ -79,6 +82,11 @@ class Command(BaseCommand):
         parser.formatter_class = argparse.RawDescriptionHelpFormatter
         parser.description = _(
             "Start a scheduler node, which claims due runs and executes their jobs."
+        )
+        parser.add_argument(
+            "--hot-restart",
+            action="store_true",
+            help=_("on SIGHUP or schedulerctl restart, load new code and let running jobs finish"),
         )
         parser.add_argument(
             "--fresh",
@@ -147,14 +155,14 @@ class Command(BaseCommand):
             # The node runs the checks, and is restarted until they pass.
             return super().execute(*args, **(parsed | {"skip_checks": True}))
         if options.is_service:
-            # SIGHUP is meant for the server, even if every process gets it.
+            # SIGHUP is meant for the parent and the server, even if every process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
         self._is_quiet = options.is_repeated
         with contextlib.ExitStack() as stack:
             if IS_POSIX and self._writes_to_standard_streams(parsed):
                 stack.enter_context(self._relayed_log(options))
-            stack.enter_context(node.errors_reported(options.role.link))
+            stack.enter_context(node.errors_reported(options.role))
             return super().execute(*args, **parsed)
 
     def check(self, *args: Any, **options: Any) -> None:
@@ -218,7 +226,14 @@ class Command(BaseCommand):
         config = options.override(get_valid_config())
         watcher = self._watch_sources() if options.reload else None
         as_json = options.log == "json"
-        return launch.run_site(server, config, watcher, as_json=as_json, sleeps=options.sleeps)
+        return launch.run_site(
+            server,
+            config,
+            watcher,
+            as_json=as_json,
+            sleeps=options.sleeps,
+            restarts_hot=options.hot_restart,
+        )
 
     def _watch_sources(self) -> sources.SourceWatcher:
         return sources.SourceWatcher(lambda text: self.stderr.write(text, str))

@@ -1,4 +1,4 @@
-"""The node's parent process, under ``runscheduler --reload``, ``--sleep`` and ``--with``.
+"""The node's parent process, under ``--hot-restart``, ``--reload``, ``--sleep`` and ``--with``.
 
 Only ``launch``, ``sources`` and ``alert_sender`` may import Django; see ``slim``. ``system`` has
 the calls that differ between POSIX and Windows.

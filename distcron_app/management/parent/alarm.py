@@ -32,6 +32,7 @@ class AlarmPlan:
     sender: Invocation
     request: dict[str, Any]
     state_file: int
+    failing_seconds: float = _FAILING_SECONDS
 
 
 class NodeAlarm:
@@ -51,12 +52,18 @@ class NodeAlarm:
         self.audiences: list[object] = []
         os.set_inheritable(plan.state_file, False)
 
+    def use_project(self, node: Invocation, project: dict[str, Any]) -> None:
+        """Follow a deploy, which may delete the first release. See ``describe_project()``."""
+        request = {**self._plan.request, **project, "command": node.arguments}
+        sender = node._replace(arguments=project["sender"])
+        self._plan = dataclasses.replace(self._plan, sender=sender, request=request)
+
     def note_failure(self, *, error: str, code: int | None, loading_seconds: float = 0.0) -> None:
         """Record that a node has failed. The time that it has spent loading in vain counts too."""
         if not self._failure:
             since = self._clock.now() - timedelta(seconds=loading_seconds)
             self._failure = {"since": since.isoformat()}
-            self._plan_sending(_FAILING_SECONDS - loading_seconds)
+            self._plan_sending(self._plan.failing_seconds - loading_seconds)
         self._failure |= {"error": error, "code": code}
         self._has_recovered = False
         self._ready_at = math.inf

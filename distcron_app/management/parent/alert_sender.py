@@ -14,9 +14,11 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from datetime import datetime
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 import django
 from django.conf import global_settings, settings
@@ -39,9 +41,11 @@ from distcron_app.platforms.origin import Invocation, original_environment
 from distcron_app.scheduler.workers.forkserver import python_command
 
 if TYPE_CHECKING:
+    from distcron_app.lifecycle import restarts
     from distcron_app.locks import lock_directory
     from distcron_app.notifications import http, node_alerts
 else:  # These need the settings.
+    restarts = deferred("distcron_app.lifecycle.restarts")
     lock_directory = deferred("distcron_app.locks.lock_directory")
     http = deferred("distcron_app.notifications.http")
     node_alerts = deferred("distcron_app.notifications.node_alerts")
@@ -54,29 +58,46 @@ _MAX_DEPTH = 6  # settings may refer to themselves
 _NOT_SECRET = {"AUTH_USER_MODEL": False, "PWD": False}
 
 
-def plan_alarm(config: Config, node: Invocation, log: ParentLog) -> AlarmPlan:
-    """Collect what the sender needs, while the project is loaded."""
+def plan_alarm(
+    config: Config, node: Invocation, log: ParentLog, *, topic: str = "node", parent_id: str = ""
+) -> AlarmPlan:
+    """Collect what the sender needs, while the project is loaded. See ``NodeAlert.topic``."""
     project = (config.namespace, config.environment, settings.SETTINGS_MODULE, database_name())
     identity = repr((*project, log.node_name))
-    name = f"distcron-node-{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
-    own = _project_settings()
+    name = f"distcron-{topic}-{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
     request = {
+        **describe_project(config),
         "key": name,
+        "topic": topic,
+        "parent_id": parent_id,
         "command": node.arguments,
         "log": dataclasses.asdict(log),
-        "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
-        "channels": [dataclasses.asdict(channel) for channel in config.notify_channels],
-        "settings": {key: own[key] for key in own if "MAIL" in key or key == "LANGUAGE_CODE"},
         "state_directory": str(config.lock_path),
-        "queues": config.queues,
-        "secrets": _secrets(config),
     }
     return AlarmPlan(
-        sender=node._replace(arguments=python_command(__name__, "main")),
+        sender=node._replace(arguments=request["sender"]),
         # Without the project's own types, which the parent could not unpickle.
         request=json.loads(json.dumps(request)),
         state_file=_open_state(config.lock_path, name),
     )
+
+
+def describe_project(config: Config) -> dict[str, Any]:
+    """Return the part of the sender's request that a deploy can change."""
+    own = _project_settings()
+    return {
+        "sender": python_command(__name__, "main"),
+        "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
+        "channels": [dataclasses.asdict(channel) for channel in config.notify_channels],
+        "settings": {key: own[key] for key in own if "MAIL" in key or key == "LANGUAGE_CODE"},
+        "queues": config.queues,
+        "secrets": _secrets(config),
+    }
+
+
+def hide_secrets(config: Config, error: str, others: Sequence[str] = ()) -> str:
+    """Mask the project's secrets, and ``others``, in the error of a node that has failed."""
+    return hide_credentials(mask(error, {"secrets": [*others, *_secrets(config)]}))
 
 
 def main() -> None:
@@ -113,6 +134,8 @@ def send_from_project() -> int:
         failure = request["failure"]
         failed_at = datetime.fromisoformat(failure["since"]) if failure else None
         request["audiences"] = node_alerts.find_audiences(request.get("queues", ()), failed_at)
+        if failure and request.get("parent_id"):
+            _fail_restarts(request)
     _send(request, get_valid_config(), load_error="")
     return _EXIT_HANDLED
 
@@ -121,15 +144,18 @@ def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
     log, failure = ParentLog(**request["log"]), request["failure"]
     audiences = [node_alerts.Audience(*each) for each in request.get("audiences", ())]
     alert = node_alerts.NodeAlert(
-        key=request["key"], node=log.node_name, config=config, audiences=audiences
+        key=request["key"],
+        node=log.node_name,
+        config=config,
+        audiences=audiences,
+        topic=request.get("topic", "node"),
     )
     state_file = request["state_file"]
     notified: dict[str, str] = {}
     with contextlib.suppress(ValueError):
         notified = json.loads(os.pread(state_file, os.fstat(state_file).st_size, 0))
     if failure:
-        cause = failure["error"] or load_error or _("exit code %s") % failure["code"]
-        cause = hide_credentials(mask(cause, {"secrets": [*request["secrets"], *_secrets(config)]}))
+        cause = _cause(request, config, load_error)
         results = alert.report_failure(notified, cause=cause, since=failure["since"])
     else:
         results = alert.report_recovery(notified)
@@ -138,6 +164,19 @@ def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
         if error:
             log("error", "alert_not_sent", recipient=recipient, cause=error)
     _store(request, notified)
+
+
+def _cause(request: dict[str, Any], config: Config, load_error: str) -> str:
+    failure = request["failure"]
+    cause = failure["error"] or load_error or _("exit code %s") % failure["code"]
+    return hide_secrets(config, cause, request["secrets"])
+
+
+def _fail_restarts(request: dict[str, Any]) -> None:
+    """Answer the requests that wait for a node, as when a sleeper wakes to broken code."""
+    parent_id = UUID(request["parent_id"])
+    for each in restarts.pending_restarts(parent_id):
+        restarts.end_restarts(parent_id, each.pk, error=_cause(request, get_valid_config(), ""))
 
 
 def _store(request: dict[str, Any], notified: dict[str, str]) -> None:

@@ -10,6 +10,8 @@ if TYPE_CHECKING:
 
 # A node goes through the first three. A "recording" process only marks a sleeping node as stopped.
 State = Literal["loading", "ready", "draining", "recording"]
+# Without --hot-restart, every child is "current". A "probe" finds out why a candidate has failed.
+Part = Literal["current", "candidate", "retired", "probe"]
 
 
 class ChildRecord:
@@ -20,10 +22,12 @@ class ChildRecord:
     ) -> None:
         self.process = process
         self.state = state
+        self.part: Part = "current"
         self.started_at = now
         self.deadline = None if limit_seconds is None else now + limit_seconds
         # A deploy changes the node but not its parent, so any field may be missing or unknown.
         self.report: dict[str, Any] = {}
+        self._taken: dict[str, Any] = {}
         self.load_seconds: float | None = None
         self.has_timed_out = False
 
@@ -41,6 +45,11 @@ class ChildRecord:
         if self.process.code is None and self.deadline is not None and now >= self.deadline:
             self.has_timed_out = True
             self.process.kill_group()
+
+    def take_new(self, field: str) -> Any:
+        """Return a field of the report if it has changed since the last call, or else None."""
+        before, self._taken[field] = self._taken.get(field), self.report.get(field)
+        return None if self._taken[field] == before else self._taken[field]
 
     def drain(self) -> None:
         """Signal a node only once, because a second signal would cut off its jobs."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import pickle
 import re
 import shutil
 import sysconfig
+import uuid
 from collections.abc import Sequence
+from typing import NoReturn
 
 from django.conf import settings
 from django.db import connections
@@ -19,11 +22,12 @@ from distcron_app.management.parent import posix, slim
 from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
-from distcron_app.management.parent.plan import Plan
+from distcron_app.management.parent.plan import HotRestartPlan, Plan
 from distcron_app.management.parent.service import SERVER_ONLY_VARIABLES
 from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
+from distcron_app.platforms.releases import find_release_links
 from distcron_app.scheduler.workers.pool import START_SECONDS
 from distcron_app.scheduler.workers.processes import own_age_seconds
 
@@ -69,6 +73,7 @@ def run_site(
     *,
     as_json: bool,
     sleeps: bool = False,
+    restarts_hot: bool = False,
 ) -> int:
     """Be the parent of a node and any server. Without ``sources``, this replaces the process."""
     connections.close_all()
@@ -83,12 +88,13 @@ def run_site(
     for name in SERVER_ONLY_VARIABLES:
         node.environment.pop(name, None)
     is_slim = IS_POSIX and not sources  # Windows cannot replace a process
+    parent_id = str(uuid.uuid4()) if restarts_hot else ""
     plan = Plan(
         node=node,
         server=Invocation(server, _server_environment()) if server else None,
         drain_seconds=config.drain_seconds,
         log=log,
-        alarm=plan_alarm(config, node, log) if is_slim else None,
+        alarm=plan_alarm(config, node, log, parent_id=parent_id) if is_slim else None,
         sleeps=sleeps,
         # A node on Windows never reports readiness. Under --reload, it may be in a debugger.
         load_limit_seconds=START_SECONDS if is_slim else None,
@@ -96,11 +102,34 @@ def run_site(
     )
     if not is_slim:
         return Parent(plan, sources).run()
+    _become_parent(_add_hot_restart(plan, config, parent_id) if restarts_hot else plan)
+
+
+def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:
+    # The children need a directory by name, because the parent's own may be deleted.
+    node = plan.node._replace(directory=os.path.realpath(plan.node.directory or os.curdir))
+    links = find_release_links(node)
+    for link in links.bypassed:
+        if os.path.basename(link.path) == "current":  # Other links may be only shortcuts.
+            plan.log("warning", "release_pinned", link=link.path, release=link.target)
+    server = plan.server
+    if server:
+        # On SIGHUP, gunicorn changes to the directory that PWD named at its start.
+        environment = {**server.environment, "PWD": os.getcwd()}
+        server = links.unpin(Invocation(server.arguments, environment, os.getcwd()))
+    alarm = plan_alarm(config, node, plan.log, topic="restart")
+    hot = HotRestartPlan(parent_id, links, dataclasses.replace(alarm, failing_seconds=0))
+    return plan._replace(node=node, server=server, hot_restart=hot)
+
+
+def _become_parent(plan: Plan) -> NoReturn:
     request = posix.scratch_file(pickle.dumps(plan))
     os.set_inheritable(request.fileno(), True)
-    python, *arguments = node.arguments
+    python, *arguments = plan.node.arguments
     # -S leaves out what sitecustomize and .pth files load, such as a tracing agent.
     command = [python, "-S", "-P", slim.__file__, *arguments]
+    if plan.hot_restart:
+        command = plan.hot_restart.links.unpin(Invocation(command, {})).arguments
     posix.replace_process(command, {**os.environ, slim.VARIABLE: str(request.fileno())})
 
 
@@ -126,6 +155,10 @@ def _reverted_variables() -> list[str]:
 def _messages() -> dict[str, str]:
     return {
         "alert_not_sent": _("cannot send the node's alert to %(recipient)s: %(cause)s"),
+        "awaiting_retired_nodes": _(
+            "the node was drained; this command ends when its retired nodes have finished, "
+            "unless SIGHUP starts a new node"
+        ),
         "debug_enabled": _(
             "the site runs with DEBUG on, from %(settings)s; "
             "in production, set DJANGO_SETTINGS_MODULE or pass --settings"
@@ -135,6 +168,13 @@ def _messages() -> dict[str, str]:
         "node_restarting": _("the node exited with code %(code)d; restarting it in %(seconds)d s"),
         "node_not_started": _("cannot start the node: %(cause)s; retrying in %(seconds)d s"),
         "node_stopped": _("the node was drained, and stays stopped until this command restarts"),
+        "node_replacing": _("starting a new node beside the running one"),
+        "release_pinned": _(
+            "the command line stays on %(release)s when %(link)s moves; "
+            "give manage.py and any virtualenv by their full paths through that link, "
+            "and restart the service"
+        ),
+        "retired_node_exited": _("a retired node exited with code %(code)d"),
         "server_exited": _("the server exited with code %(code)d; draining the node"),
         "server_not_started": _("cannot start the server: %(cause)s; check the program's #! line"),
         "server_not_stopping": _(

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from typing import NamedTuple
 
 from distcron_app.platforms.origin import take_variable
+from distcron_app.platforms.releases import ReleaseLink
 
 # For a node: the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
 VARIABLE = "DISTCRON_RELOADER_PIPE"
@@ -14,6 +16,10 @@ ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
 SLEEPER_VARIABLE = "DISTCRON_SLEEPING_NODE"
 # For the process that only marks a sleeping node as stopped: its id.
 STOP_VARIABLE = "DISTCRON_STOPPED_NODE"
+# For a node under --hot-restart: JSON with its parent's id, its request and its release.
+HOT_RESTART_VARIABLE = "DISTCRON_HOT_RESTART_ROLE"
+# For the process that only shows why the project does not load.
+PROBE_VARIABLE = "DISTCRON_LOAD_PROBE"
 
 
 class Role(NamedTuple):
@@ -23,14 +29,23 @@ class Role(NamedTuple):
     sends_alert: bool = False
     sleeper_id: str = ""
     stopped_id: str = ""
+    is_probe: bool = False
+    parent_id: str = ""
+    restart_id: int | None = None
+    release: tuple[ReleaseLink, ...] = ()
 
 
 def take_role() -> Role:
     """Read the variables, and hide them from the node's jobs."""
     link = take_variable(VARIABLE)
+    hot = json.loads(take_variable(HOT_RESTART_VARIABLE) or "{}")
     return Role(
         link=int(link) if link else None,
         sends_alert=bool(take_variable(ALERT_VARIABLE)),
         sleeper_id=take_variable(SLEEPER_VARIABLE),
         stopped_id=take_variable(STOP_VARIABLE),
+        is_probe=bool(take_variable(PROBE_VARIABLE)),
+        parent_id=hot.get("parent", ""),
+        restart_id=hot.get("restart"),
+        release=tuple(ReleaseLink(*link) for link in hot.get("release", ())),
     )

@@ -52,8 +52,16 @@ class Parent:
         self._stops = StopCounter(clock)
         self._terminal = _Terminal(system, clock)
         self._alarm = NodeAlarm(plan.alarm, clock, plan.log) if plan.alarm else None
+        restart_alarm = plan.hot_restart.alarm if plan.hot_restart else None
+        self._restart_alarm = NodeAlarm(restart_alarm, clock, plan.log) if restart_alarm else None
+        self._alarms = [alarm for alarm in (self._alarm, self._restart_alarm) if alarm]
         self._nodes = NodeSupervisor(
-            plan, clock, spawn=system.Node, sources=sources, alarm=self._alarm
+            plan,
+            clock,
+            spawn=system.Node,
+            sources=sources,
+            alarm=self._alarm,
+            restart_alarm=self._restart_alarm,
         )
         server = plan.server
         environment = server.environment if server else dict(os.environ)
@@ -71,8 +79,8 @@ class Parent:
             stack.enter_context(self._system.handling(self.handlers()))
             while self.step():
                 self._system.wait(self._wakeups, _POLL_SECONDS)
-        if self._alarm:
-            self._alarm.close()
+        for alarm in self._alarms:
+            alarm.close()
         return self.exit_code()
 
     def handlers(self) -> dict[str, Callable[[int, Any], None]]:
@@ -103,8 +111,8 @@ class Parent:
         is_running = nodes.poll()
         if nodes.is_stopping:
             server.poll_stop(has_node=nodes.has_node)
-        elif self._alarm:
-            self._alarm.poll(has_node=nodes.has_node, is_node_ready=nodes.is_working)
+        else:
+            self._poll_alarms()
         self._service.poll(
             server.process.process.pid if server.process else None,
             is_ready=None if self._plan.server else nodes.policy.has_worked,
@@ -122,10 +130,18 @@ class Parent:
         # A node that was still starting has died of the signal, or has failed with no job running.
         return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
 
+    def _poll_alarms(self) -> None:
+        nodes = self._nodes
+        if self._alarm:
+            self._alarm.poll(has_node=nodes.current is not None, is_node_ready=nodes.is_working)
+        if self._restart_alarm and nodes.replacer:
+            is_replaced = nodes.is_working and not nodes.replacer.has_failed
+            self._restart_alarm.poll(has_node=is_replaced, is_node_ready=is_replaced)
+
     def _reap(self) -> None:
         nodes = [child.process for child in self._nodes.children]
-        sender = self._alarm.sender if self._alarm else None
-        self._system.reap(filter(None, [*nodes, self._server.process, sender]))
+        senders = [alarm.sender for alarm in self._alarms]
+        self._system.reap(filter(None, [*nodes, self._server.process, *senders]))
 
     def _stop_if_terminal_closed(self) -> None:
         if not self._nodes.is_stopping and self._terminal.has_closed():
@@ -152,6 +168,9 @@ class Parent:
     def _on_hangup(self, signum: int, frame: object) -> None:
         self._terminal.note_hangup()
         self._stop_if_terminal_closed()
+        if self._nodes.replacer:
+            self._nodes.replacer.note_hangup()
+            self._wakeups.put(None)
         if self._server.process and not self._nodes.is_stopping:
             self._server.process.send(signum)
 

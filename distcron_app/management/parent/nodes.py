@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import lifeline
 from distcron_app.management.parent.alarm import NodeAlarm
-from distcron_app.management.parent.children import ChildRecord, State
+from distcron_app.management.parent.children import ChildRecord, Part
 from distcron_app.management.parent.plan import Plan
+from distcron_app.management.parent.replacement import Replacer
 from distcron_app.management.parent.restarts import RestartPolicy
 from distcron_app.management.parent.sleeper import Sleeper
 from distcron_app.platforms.origin import Invocation
+from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT
 
 if TYPE_CHECKING:
     from distcron_app.management.parent import system
@@ -34,9 +36,10 @@ class NodeSupervisor:
         plan: Plan,
         clock: Clock,
         *,
-        spawn: Callable[[Invocation], system.Node],
+        spawn: Callable[..., system.Node],
         sources: SourceWatcher | None,
         alarm: NodeAlarm | None,
+        restart_alarm: NodeAlarm | None,
     ) -> None:
         self._plan = plan
         self._clock = clock
@@ -49,7 +52,27 @@ class NodeSupervisor:
         self.policy = RestartPolicy(plan, reloads=sources is not None)
         self.children: list[ChildRecord] = []
         self.is_stopping = False
-        self.code = 0
+        self._is_ending = False
+        self._code = 0
+        self._has_cut_old_jobs = False
+        self.replacer: Replacer | None = None
+        if plan.hot_restart:
+            self.replacer = Replacer(
+                plan,
+                plan.hot_restart,
+                children=self.children,
+                start=self._load,
+                node_alarm=alarm,
+                restart_alarm=restart_alarm,
+            )
+
+    @property
+    def code(self) -> int:
+        return EXIT_DRAIN_TIMEOUT if self._has_cut_old_jobs else self._code
+
+    @property
+    def current(self) -> ChildRecord | None:
+        return next((child for child in self.children if child.part == "current"), None)
 
     @property
     def has_node(self) -> bool:
@@ -61,12 +84,14 @@ class NodeSupervisor:
 
     @property
     def is_working(self) -> bool:
-        return self.is_asleep or any(child.has_loaded for child in self.children)
+        return self.is_asleep or bool(self.current and self.current.has_loaded)
 
     def poll(self) -> bool:
         """Update each record, and start any process that is due. Return False after the stop."""
         for child in list(self.children):
             self._poll_child(child)
+        if self._is_ending and not self.children:
+            self.stop()
         if not self.is_stopping:
             self._start_if_needed()
             return True
@@ -92,8 +117,14 @@ class NodeSupervisor:
 
     def _poll_child(self, child: ChildRecord) -> None:
         child.poll(self._clock.monotonic())
-        if child.load_seconds is not None:
-            self.policy.note_load(child.load_seconds)
+        if child.has_timed_out and child.state != "recording":
+            self.policy.note_load(self._clock.monotonic() - child.started_at)
+        if self.replacer and not self.is_stopping:
+            self.replacer.poll(child)
+        if child.part == "current" and child.take_new("ready"):
+            if self.replacer:  # A candidate also takes the place of a node that has exited.
+                self._is_ending, self._start_at = False, None
+            self.policy.note_load(child.load_seconds or 0.0)
             self.policy.has_worked = True
             self._forget_sleeper()  # The node now has its own row and its own pipe.
         if child.process.code is not None:
@@ -102,7 +133,10 @@ class NodeSupervisor:
             child.process.close()
 
     def _on_exit(self, child: ChildRecord, code: int) -> None:
-        self.code = 0
+        if child.part != "current":
+            self._has_cut_old_jobs |= self.is_stopping and code == EXIT_DRAIN_TIMEOUT
+            return
+        self._code = 0
         if self._alarm and "audiences" in child.report:
             self._alarm.audiences = child.report["audiences"]
         if child.state == "recording":
@@ -113,7 +147,7 @@ class NodeSupervisor:
             self._sleeper = Sleeper(child.report["sleep"], pipe, self._clock, load_seconds=seconds)
             self.policy.reset_backoff()
         elif self.is_stopping or child.state == "draining":
-            self.code = code
+            self._code = code
         else:
             self._on_unexpected_exit(child, code)
 
@@ -122,9 +156,11 @@ class NodeSupervisor:
             self._forget_sleeper()  # It was drained while it slept.
         verdict = self.policy.judge_exit(node)
         if verdict == "end_command" or not self._plan.is_service:
-            self.code = code
+            self._code = code
         if verdict == "end_command":
-            self.stop()
+            self._is_ending = True  # Only this node was drained, so retired ones may finish.
+            if self.children:
+                self._plan.log("warning", "awaiting_retired_nodes")
         elif verdict == "stay_stopped":
             self._sources = None
             self._plan.log("warning", "node_stopped", code=code)
@@ -139,7 +175,6 @@ class NodeSupervisor:
         log, error = self._plan.log, node.report.get("error", "")
         age = self._clock.monotonic() - node.started_at
         if node.has_timed_out:
-            self.policy.note_load(age)
             log("error", "node_not_ready", seconds=int(age))
             error = error or log.describe("node_not_ready", seconds=int(age))
         log("error", "node_restarting", code=code, seconds=self._plan_restart(age))
@@ -155,6 +190,12 @@ class NodeSupervisor:
 
     def _start_if_needed(self) -> None:
         now = self._clock.monotonic()
+        has_room = all(child.part == "retired" for child in self.children)
+        if self.replacer and self.replacer.needs_node and has_room:
+            if self._sleeper:
+                self._sleeper.wake_now()
+            elif self._start_at is None:
+                self._is_ending, self._start_at = False, now
         if self._sleeper:
             self._sleeper.touch_alive_file()
             if self._sleeper.take_wakeup():
@@ -162,7 +203,7 @@ class NodeSupervisor:
         if self._sources and self._sources.report_change():
             self._drain()
             self._start_at = now
-        if not self.children and self._start_at is not None and now >= self._start_at:
+        if has_room and self._start_at is not None and now >= self._start_at:
             self._start_node()
 
     def _start_node(self) -> None:
@@ -171,7 +212,7 @@ class NodeSupervisor:
             self._sources.reset()
         variables = {lifeline.SLEEPER_VARIABLE: self._sleeper.node_id} if self._sleeper else {}
         try:
-            self._start("loading", variables, limit_seconds=self.policy.load_limit_seconds)
+            self._load(self._command(variables), "current")
         except OSError as error:  # The host may be out of memory or processes.
             if not self._plan.is_service:
                 raise
@@ -187,16 +228,23 @@ class NodeSupervisor:
             variables = {lifeline.STOP_VARIABLE: sleeper.node_id}
             seconds = max(_MIN_STOP_SECONDS, self._plan.drain_seconds)
             with contextlib.suppress(OSError):
-                self._start("recording", variables, limit_seconds=seconds)
+                process, now = self._spawn(self._command(variables)), self._clock.monotonic()
+                record = ChildRecord(process, "recording", now=now, limit_seconds=seconds)
+                self.children.append(record)
         if not self.children:
             self._forget_sleeper(keeps_path=True)
 
-    def _start(
-        self, state: State, variables: dict[str, str], *, limit_seconds: float | None
-    ) -> None:
-        command, now = self._plan.node, self._clock.monotonic()
-        process = self._spawn(command._replace(environment=command.environment | variables))
-        self.children.append(ChildRecord(process, state, now=now, limit_seconds=limit_seconds))
+    def _command(self, variables: dict[str, str]) -> Invocation:
+        command = self.replacer.next_command() if self.replacer else self._plan.node
+        return command._replace(environment=command.environment | variables)
+
+    def _load(self, command: Invocation, part: Part, **options: Any) -> None:
+        now, limit = self._clock.monotonic(), self.policy.load_limit_seconds
+        child = ChildRecord(
+            self._spawn(command, **options), "loading", now=now, limit_seconds=limit
+        )
+        child.part = part
+        self.children.append(child)
 
     def _forget_sleeper(self, *, keeps_path: bool = False) -> None:
         if self._sleeper:

@@ -7,6 +7,15 @@ from typing import NamedTuple
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.platforms.origin import Invocation
+from distcron_app.platforms.releases import ReleaseLinks
+
+
+class HotRestartPlan(NamedTuple):
+    """``alarm`` reports a failed restart. It is separate, so that it cannot hide a failed node."""
+
+    parent_id: str
+    links: ReleaseLinks
+    alarm: AlarmPlan | None = None
 
 
 class Plan(NamedTuple):
@@ -16,6 +25,7 @@ class Plan(NamedTuple):
     drain_seconds: float = 0.0
     alarm: AlarmPlan | None = None
     sleeps: bool = False
+    hot_restart: HotRestartPlan | None = None
     load_limit_seconds: float | None = None
     # How long the command took to load the project, before it became the parent.
     launch_seconds: float = 0.0
@@ -23,4 +33,4 @@ class Plan(NamedTuple):
     @property
     def is_service(self) -> bool:
         """Return False for ``--reload`` alone, which leaves signals and systemd to the node."""
-        return self.server is not None or self.sleeps
+        return self.server is not None or self.sleeps or self.hot_restart is not None

@@ -26,6 +26,7 @@ from distcron_app.scheduler.workers.worker_signals import stop_signals
 
 # For processes that outlive the server, such as the child of a shell. gunicorn waits as long.
 _LEFTOVER_SECONDS = 30.0
+_TELL_SECONDS = 2.0
 
 
 class Child:
@@ -68,7 +69,7 @@ class Child:
 class Node(Child):
     """Has a link to the parent, through which it reports and learns that the parent has died."""
 
-    def __init__(self, command: Invocation) -> None:
+    def __init__(self, command: Invocation, **options: Any) -> None:
         self._link, theirs = socket.socketpair()
         self._link.setblocking(False)
         self._received = b""
@@ -76,8 +77,15 @@ class Node(Child):
         with theirs:
             theirs.setblocking(True)  # whatever socket.setdefaulttimeout() says
             env = {**command.environment, lifeline.VARIABLE: str(theirs.fileno())}
-            fds = [theirs.fileno()]
-            super().__init__(command.arguments, env=env, cwd=command.directory, pass_fds=fds)
+            options |= {"env": env, "cwd": command.directory, "pass_fds": [theirs.fileno()]}
+            super().__init__(command.arguments, **options)
+
+    def tell(self, **fields: object) -> None:
+        """Send a message to a node under ``--hot-restart``. Any other would take it for a stop."""
+        data = json.dumps(fields).encode() + b"\n"
+        with contextlib.suppress(OSError):
+            while data and select.select([], [self._link], [], _TELL_SECONDS)[1]:
+                data = data[self._link.send(data) :]
 
     def report(self) -> dict[str, Any]:
         """Return the fields that the node has passed to ``report_to_parent()`` so far."""
@@ -110,7 +118,9 @@ class Server(Child):
         self._watchdog = CommandWatchdog(command.environment)
         set_up = functools.partial(_enter_environment, self._watchdog.environment, os.getpid())
         try:
-            super().__init__(command.arguments, close_fds=False, preexec_fn=set_up)
+            super().__init__(
+                command.arguments, cwd=command.directory, close_fds=False, preexec_fn=set_up
+            )
         except OSError:
             self._watchdog.close()
             raise
@@ -142,7 +152,7 @@ class Server(Child):
 
 
 def report_to_parent(pipe: int | None, **fields: object) -> None:
-    """Send this node's parent, if any, ``ready``, its ``audiences`` or its ``error``."""
+    """Send this node's parent, if any, fields such as ``ready`` or ``error``."""
     if pipe is not None:
         with contextlib.suppress(OSError), open(pipe, "wb", closefd=False) as link:
             link.write(json.dumps(fields).encode() + b"\n")
@@ -154,12 +164,17 @@ def report_sleep(link: int, report: dict[str, Any], pipe: int) -> None:
         socket.send_fds(channel, [json.dumps({"sleep": report}).encode() + b"\n"], [pipe])
 
 
-def stop_with_parent(pipe: int) -> None:
+def stop_with_parent(pipe: int, on_message: Callable[[Any], None] | None = None) -> None:
     """Drain this node when its parent ends. This starts a thread, so fork the workers first."""
 
     def watch() -> None:
+        rest = b""
         with contextlib.suppress(ConnectionResetError):  # it has left a report unread
-            os.read(pipe, 1)
+            while (data := os.read(pipe, 65536)) and on_message:
+                *lines, rest = (rest + data).split(b"\n")
+                for line in lines:
+                    with contextlib.suppress(ValueError):  # the parent has given up halfway
+                        on_message(json.loads(line))
         os.kill(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=watch, name="parent", daemon=True).start()

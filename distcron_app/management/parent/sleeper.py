@@ -49,6 +49,9 @@ class Sleeper:
         self._woken_at = self._clock.monotonic()
         return True
 
+    def wake_now(self) -> None:
+        self._wake_at_monotonic = -math.inf
+
     def touch_alive_file(self) -> None:
         path = os.environ.get(ALIVE_FILE_VARIABLE)
         if path and self._clock.monotonic() < self._woken_at + _LOADING_SECONDS:

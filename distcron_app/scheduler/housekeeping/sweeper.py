@@ -172,11 +172,7 @@ class Sweeper:
         recovered = step(
             "recover", lambda: lifecycle.recover(self._gate.still_executing), Recovered()
         )
-        strays = step(
-            "strays",
-            lambda: lifecycle.recover_untracked(node_id, known_runs, _STRAY_AFTER),
-            Recovered(),
-        )
+        strays = self.recover_strays(node_id, known_runs)
         cancelled = step("deleted", lifecycle.cancel_without_schedule, 0)
         expired = step("expire", lifecycle.expire, 0)
         step("unknown jobs", self._unknown_jobs.end, 0)
@@ -216,6 +212,14 @@ class Sweeper:
             # Just after an outage, schedules are overdue only until the nodes have caught up.
             self.notifier.poll(check_stalls=is_settled, ping=self._has_settled)
         return result
+
+    def recover_strays(self, node_id: UUID, known_runs: Collection[int]) -> Recovered:
+        """Recover the runs that the node owns but no longer tracks."""
+        return self._blocked.call(
+            "strays",
+            lambda: lifecycle.recover_untracked(node_id, known_runs, _STRAY_AFTER),
+            Recovered(),
+        )
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:
         """Replan future runs that were computed with older time zone data; return the invalid keys.

@@ -32,6 +32,8 @@ _INFO, _SUCCESS = ("info", "·"), ("info", "✔")
 _WARNING, _ERROR = ("warning", "⚠"), ("error", "✖")
 _STYLES = {
     "stood_back": ("debug", "·"),
+    "retired": _INFO,
+    "restart_failed": _ERROR,
     "run_started": ("info", "▶"),
     "skipped": ("info", "⤼"),
     **dict.fromkeys(("ready", "workers_spawned", "status", "pruned", "handed_over"), _INFO),

@@ -214,6 +214,12 @@ class EventFormatter:
     def _on_maintenance_off(self, fields: Fields) -> str:
         return _("maintenance mode off, scheduling resumed")
 
+    def _on_retired(self, fields: Fields) -> str:
+        return _("retired: a new node has taken over; runs left to finish: %(running)d") % fields
+
+    def _on_restart_failed(self, fields: Fields) -> str:
+        return _("the restart failed, so this node keeps running: %(error)s") % fields
+
     def _on_drain_asked(self, fields: Fields) -> str:
         return _("drain requested; see the audit log for details")
 

@@ -307,6 +307,14 @@ class ProcessPool:
         return withdrawn
 
     @_synchronized
+    def release_idle_workers(self) -> None:
+        """Let the workers without runs exit, and replace none. Submit no more runs after this."""
+        self._processes = 0
+        for worker in self._workers:
+            if not (worker.running or self._waiting):
+                worker.retire()
+
+    @_synchronized
     def announce_stop_signal(self) -> None:
         """Tell the workers that a SIGTERM which they or their programs get means a drain."""
         self._has_stop_signal = True

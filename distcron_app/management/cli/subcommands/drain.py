@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import difflib
 import threading
-from collections.abc import Iterable
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -21,8 +19,9 @@ from distcron_app.management.cli.arguments import (
 )
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT, USAGE, Exit
+from distcron_app.management.cli.exits import TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.node_lookup import find_node
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
@@ -67,7 +66,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.DRAIN_NODE)
-    node = _find_node(options["node"])
+    node = find_node(options["node"])
     dry_run = options["dry_run"]
     question = ngettext(
         "Drain node %(node)s, which has %(count)d active run? This cannot be undone.",
@@ -99,30 +98,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(TIMED_OUT, message % {"node": node.name, "seconds": options["timeout"]})
     if has_ended:
         console.info(_("Node %s has stopped.") % node.name)
-
-
-def _find_node(query: str) -> Node:
-    """Find a node by name or ID prefix. Raise Exit unless exactly one matches."""
-    members = list(Node.objects.scheduling().registered().order_by("name"))
-    # A sleeper that was replaced may still be running on its own host.
-    matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
-    if len(matches) == 1:
-        return matches[0]
-    if matches:
-        message = _("node %(node)r: ambiguous. Use one of these IDs: %(ids)s")
-        ids = ", ".join(str(node.pk) for node in matches)
-        raise Exit(USAGE, message % {"node": query, "ids": ids})
-    names = sorted({node.name for node in members})
-    suggestions = difflib.get_close_matches(query, names, n=3, cutoff=0.5)
-    if suggestions:
-        message = _("node %(node)r: not found. Did you mean %(nearest)s?")
-        raise Exit(NOT_FOUND, message % {"node": query, "nearest": ", ".join(suggestions)})
-    raise Exit(NOT_FOUND, _("node %r: not found. See: python manage.py schedulerctl nodes") % query)
-
-
-def _matching(nodes: Iterable[Node], query: str) -> list[Node]:
-    named = [node for node in nodes if node.name == query]
-    return named or [node for node in nodes if query and str(node.pk).startswith(query.lower())]
 
 
 def _wait(node: Node, timeout: float | None) -> bool:

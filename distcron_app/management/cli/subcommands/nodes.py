@@ -22,6 +22,7 @@ from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
 from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.retired_nodes import finishing_runs, name_runs
 from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.serializers import serialize_node
 from distcron_app.queries.versions import group_by_version, serialize_versions, version_warning
@@ -77,11 +78,15 @@ def _show(console: Console, options: dict[str, Any]) -> None:
             _columns(differ=bool(warning)),
             [_row(node, now, console.options.zone) for node in listed],
         )
+        for node in alive:
+            if runs := finishing_runs(node):
+                message = _("Retired node %(node)s is finishing: %(runs)s")
+                console.line(message % {"node": node, "runs": name_runs(runs)})
         for text in filter(None, (version_warning(versions), warning)):
             console.info(_("warning: %s") % text, "yellow")
     if any(node.wakes_at for node in alive):
         warn_of_sleep(console, read_membership())
-    if all(node.is_celery for node in alive):
+    if all(node.is_celery or node.retired_at for node in alive):
         if not read_membership().waiting:
             raise Exit(FAILED, _("no node is alive. Start one: python manage.py runscheduler"))
         console.info(_("waiting for the next trigger"))
@@ -100,6 +105,8 @@ def _columns(*, differ: bool) -> list[Column]:
 def _row(node: Node, now: datetime, zone: str) -> list[Cell | str]:
     state = computed_state(node, now)
     label = states.node_label(state)
+    if state == "draining" and node.retired_at:
+        label = _("retired")
     if state == "sleeping":
         label = _("sleeping until %s") % times.format_short_datetime(
             node.wakes_at, zone or "UTC", now

@@ -1,0 +1,64 @@
+"""Store the requests for hot restarts, their results, and the retirement of a node."""
+
+from __future__ import annotations
+
+import os
+import sys
+from datetime import timedelta
+from uuid import UUID
+
+from django.conf import settings
+from django.db.models import QuerySet
+
+from distcron_app.database.compiled import compiled
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.rejections import escaped
+from distcron_app.models import Node, NodeRestart
+
+_KEPT = timedelta(days=7)
+_DIRECTORY_LENGTH = 500
+_ERROR_LENGTH = 2000
+
+
+def request_restart(parent_id: UUID, drain_seconds: float | None) -> NodeRestart:
+    old = NodeRestart.objects.filter(requested_at__lt=DatabaseNow(-_KEPT))
+    # By key, because MySQL would lock the gap into which another request is inserted.
+    NodeRestart.objects.filter(pk__in=list(old.values_list("pk", flat=True)[:100])).delete()
+    return NodeRestart.objects.create(
+        parent_id=parent_id, drain_seconds=drain_seconds, requested_at=DatabaseNow()
+    )
+
+
+def pending_restarts(parent_id: UUID) -> list[NodeRestart]:
+    """Return the parent's pending requests, oldest first. In a sweep, this adds no round trip."""
+    pending = _pending(parent_id)
+    return list(pending.queryset.order_by("pk")) if pending.exists() else []
+
+
+@compiled
+def _pending(parent_id: UUID) -> QuerySet[NodeRestart]:
+    return NodeRestart.objects.filter(parent_id=parent_id, ended_at=None)
+
+
+def end_restarts(parent_id: UUID, last_id: int, *, error: str = "") -> None:
+    """Store the result of a load that began after request ``last_id``, and so after all before."""
+    answered = _pending(parent_id).queryset.filter(pk__lte=last_id)
+    answered.update(ended_at=DatabaseNow(), error=escaped(error)[:_ERROR_LENGTH])
+
+
+def last_error(parent_id: UUID) -> str:
+    """Return why the parent's last restart failed, or ""."""
+    last = NodeRestart.objects.filter(parent_id=parent_id, ended_at__isnull=False).last()
+    return last.error if last else ""
+
+
+def retire(node_id: UUID) -> None:
+    """Mark a node as replaced. Older releases take it for a node that drains."""
+    node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
+    node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
+
+
+def project_directory() -> str:
+    """Return this process's value for ``Node.directory``."""
+    path = getattr(sys.modules.get(settings.SETTINGS_MODULE or ""), "__file__", None)
+    return escaped(os.path.realpath(os.path.dirname(path)))[:_DIRECTORY_LENGTH] if path else ""

@@ -1,0 +1,162 @@
+"""``schedulerctl restart``."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from django.core.management.base import CommandParser
+from django.db import InterfaceError, OperationalError
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from distcron_app.clock import Clock
+from distcron_app.database.deadline import response_deadline
+from distcron_app.db import atomic, connection
+from distcron_app.management.cli.arguments import add_reason, add_user, seconds
+from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
+from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.node_lookup import find_nodes
+from distcron_app.management.cli.standstill import warn_of_sleep
+from distcron_app.models import Node
+from distcron_app.operations import actions
+from distcron_app.queries.json_schema import (
+    FINISHING,
+    STRING,
+    Schemas,
+    array,
+    enum,
+    nullable,
+    record,
+)
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.restarts import RestartProgress, update_progress
+from distcron_app.queries.retired_nodes import name_runs
+
+HELP = gettext_lazy("Load new code on the nodes, and let running jobs finish.")
+EXAMPLES = ("", "web-1 --drain-seconds 1h --json")
+
+_NODE = record(
+    node=STRING,
+    id=STRING,
+    outcome=enum("replaced", "failed", "timed_out", "unsupported"),
+    error=STRING,
+    new_id=nullable(STRING),
+    finishing=FINISHING,
+)
+SCHEMAS: Schemas = {"restart": [record(nodes=array(_NODE))]}
+
+_POLL_SECONDS = 0.25
+_PROGRESS_SECONDS = 15
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument(
+        "nodes",
+        nargs="*",
+        metavar="NODE",
+        help=_("Node name or ID prefix. Default: all nodes of this environment."),
+    )
+    parser.add_argument(
+        "--drain-seconds",
+        type=seconds,
+        metavar="DURATION",
+        help=_("Stop the jobs that still run old code after this time. Default: no limit."),
+    )
+    parser.add_argument(
+        "--timeout",
+        type=seconds,
+        default=300.0,
+        metavar="DURATION",
+        help=_("Exit 7 if a node has not been replaced after this time. Default: 5m."),
+    )
+    add_reason(parser, required=False)
+    add_user(parser)
+
+
+def handle(console: Console, options: dict[str, Any]) -> None:
+    user = authorize(options, actions.RESTART_NODE)
+    nodes = _select_nodes(console, options["nodes"])
+    with atomic():
+        restarts = [_request(node, options, user) for node in nodes]
+    if any(node.wakes_at for node in nodes):
+        warn_of_sleep(console, read_membership())
+    _wait(console, restarts, options["timeout"])
+    if console.options.as_json:
+        console.json("restart", nodes=[_serialize(each) for each in restarts])
+    if not restarts:
+        message = _("no node is running. Start one: python manage.py runscheduler --hot-restart")
+        raise Exit(FAILED, message)
+    if left := [each for each in restarts if each.outcome != "replaced"]:
+        code = TIMED_OUT if all(each.outcome == "timed_out" for each in left) else FAILED
+        raise Exit(code, _("not replaced: %s") % ", ".join(each.node.name for each in left))
+
+
+def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
+    """Return one node of each parent. A name means another environment's node only if it must."""
+    running = Node.objects.registered().exclude(state=Node.State.DRAINING)
+    here = list(running.scheduling().here())
+    selected = [] if queries else here
+    for query in queries:
+        matches = find_nodes(query)
+        selected += [node for node in matches if node in here] or matches
+    if not queries and (others := {node.name for node in running if node not in here}):
+        message = _("Leaving out Celery workers and the nodes of other environments: %s")
+        console.info(message % ", ".join(sorted(others)))
+    return list({node.parent_id or node.pk: node for node in selected}.values())
+
+
+def _request(node: Node, options: dict[str, Any], user: Any) -> RestartProgress:
+    if node.parent_id is None:
+        error = _("It runs without --hot-restart. Restart it through its process manager.")
+        return RestartProgress(node=node, outcome="unsupported", error=error)
+    request = actions.RESTART_NODE.perform(
+        node, drain_seconds=options["drain_seconds"], reason=options["reason"], **actor_kwargs(user)
+    )
+    return RestartProgress(node=node, request_id=request.pk)
+
+
+def _wait(console: Console, restarts: list[RestartProgress], timeout: float) -> None:
+    """Print each node's result as it comes, until all have one."""
+    clock, never_set = Clock(), threading.Event()
+    progress_at = clock.monotonic()
+    deadline = progress_at + timeout
+    while restarts := _print_results(console, restarts):
+        if clock.monotonic() >= progress_at:
+            progress_at += _PROGRESS_SECONDS
+            console.info(_("Restarting: %s") % ", ".join(each.node.name for each in restarts))
+        clock.wait(never_set, _POLL_SECONDS)
+        try:
+            with response_deadline():
+                update_progress(restarts, clock.monotonic())
+        except (OperationalError, InterfaceError):
+            connection.close()  # The nodes outlast an outage, so wait for them.
+        for each in restarts:
+            if each.outcome is None and clock.monotonic() >= deadline:
+                message = _("It was not replaced within %g s, but still may be. Check its log.")
+                each.outcome, each.error = "timed_out", message % timeout
+
+
+def _print_results(console: Console, restarts: list[RestartProgress]) -> list[RestartProgress]:
+    """Print those that have ended, and return the others."""
+    for each in restarts:
+        if each.outcome == "replaced":
+            text = _("Node %s was replaced.") % each.node.name
+            if each.finishing:
+                text += " " + _("Finishing on the old code: %s") % name_runs(each.finishing)
+            console.info(text, "green")
+        elif each.outcome:
+            console.error(f"{each.node.name}: {' '.join(each.error.split())}")
+    return [each for each in restarts if each.outcome is None]
+
+
+def _serialize(restart: RestartProgress) -> dict[str, Any]:
+    return {
+        "node": restart.node.name,
+        "id": str(restart.node.pk),
+        "outcome": restart.outcome,
+        "error": restart.error,
+        "new_id": str(restart.successor.pk) if restart.successor else None,
+        "finishing": [run._asdict() for run in restart.finishing],
+    }

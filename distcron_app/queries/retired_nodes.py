@@ -1,0 +1,30 @@
+"""The runs that retired nodes are finishing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from distcron_app.models import Node, Run
+
+SHOWN_RUNS = 5
+
+
+class FinishingRun(NamedTuple):
+    id: int
+    schedule: str
+
+
+def finishing_runs(node: Node) -> list[FinishingRun]:
+    """Return the active runs of a retired node, oldest first. Any other node takes no query."""
+    if not (node.retired_at and node.is_registered):
+        return []
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node=node.pk).order_by()
+    return sorted(FinishingRun(*row) for row in active.values_list("pk", "schedule_key"))
+
+
+def name_runs(runs: Sequence[FinishingRun]) -> str:
+    names = [f"{run.schedule} #{run.id}" for run in runs[:SHOWN_RUNS]]
+    if len(runs) > SHOWN_RUNS:
+        names.append(f"+{len(runs) - SHOWN_RUNS}")
+    return ", ".join(names)

@@ -1,0 +1,123 @@
+"""The node's side of ``--hot-restart``. The parent has no database, so the node relays for it.
+
+1. The node finds a request in the database, and reports ``restart`` to its parent. After SIGHUP,
+   the parent sends ``hangup``, and the node first stores a request itself.
+2. The parent starts a new node, which ends the request once it is running.
+3. The parent sends ``retire`` to the old node. If the new one has failed, it sends ``failed``
+   instead. The old node then stores the error, and reports ``failed_restart`` for the alert.
+
+A request stays pending until then, so the next node takes it up if this one dies. The parent keeps
+its old code through every deploy, so a message may gain keys, but must not need them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+from uuid import UUID
+
+from django.utils.translation import gettext as _
+
+from distcron_app.jobs.execution.process_errors import exception_line
+from distcron_app.lifecycle import nodes, restarts
+from distcron_app.models import Node
+from distcron_app.operations.restarts import restart_node
+from distcron_app.queries.retired_nodes import finishing_runs, name_runs
+from distcron_app.scheduler.session import NodeSession
+from distcron_app.scheduler.shutdown import Shutdown
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ParentLink:
+    """``restart_id`` is the request for which this node was started. A thread fills ``inbox``."""
+
+    parent_id: UUID
+    restart_id: int | None
+    report: Callable[..., None]
+    hide_secrets: Callable[[str], str]
+    inbox: deque[dict[str, Any]] = dataclasses.field(default_factory=deque)
+
+
+class RestartRelay:
+    """Its methods may raise DatabaseError, and the next call then repeats the step."""
+
+    def __init__(self, link: ParentLink, session: NodeSession, shutdown: Shutdown) -> None:
+        self._link = link
+        self._session = session
+        self._shutdown = shutdown
+        self._has_begun = False
+        self._error = ""
+        # Whether the parent has been asked for a new node.
+        self.is_waiting = False
+
+    @property
+    def problem(self) -> str:
+        if not self._error or self._shutdown.is_draining:
+            return ""
+        return _("the last restart failed: %s") % " ".join(self._error.split())
+
+    def read_messages(self) -> None:
+        inbox = self._link.inbox
+        while inbox:
+            match inbox[0]:
+                case {"retire": seconds}:
+                    self._shutdown.retire(within_seconds=seconds)
+                case {"failed": restart_id}:
+                    self._fail(restart_id, _describe_failure(inbox[0]))
+                case {"hangup": _hangup}:
+                    self._store_request()
+            inbox.popleft()
+
+    def check_requests(self) -> None:
+        """Ask the parent for a new node if a request is pending."""
+        link = self._link
+        if not self._has_begun:
+            if link.restart_id is not None:
+                restarts.end_restarts(link.parent_id, link.restart_id)
+            self._show_last_error()
+            self._has_begun = True
+        if self.is_waiting or self._shutdown.is_draining:
+            return
+        if not (pending := restarts.pending_restarts(link.parent_id)):
+            return
+        if refusal := self._refusal():
+            self._fail(pending[-1].pk, refusal)
+            return
+        limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
+        link.report(restart={"id": pending[-1].pk, "drain_seconds": min(limits, default=None)})
+        self.is_waiting = True
+
+    def _store_request(self) -> None:
+        session = self._session
+        node = Node(id=session.node_id, name=session.config.label, parent_id=self._link.parent_id)
+        restart_node(node, reason="SIGHUP", actor="distcron", via="scheduler")
+
+    def _refusal(self) -> str:
+        family = Node.objects.leased().filter(parent_id=self._link.parent_id)
+        busy = [runs for node in family if (runs := finishing_runs(node))]
+        if len(busy) < self._session.config.max_retired_nodes:
+            return ""
+        message = _("MAX_RETIRED_NODES is reached. Wait for these runs, or cancel them: %s")
+        return message % "; ".join(map(name_runs, busy))
+
+    def _fail(self, restart_id: int, cause: str) -> None:
+        error = self._link.hide_secrets(cause)
+        restarts.end_restarts(self._link.parent_id, restart_id, error=error)
+        self._show_last_error()
+        self._link.report(failed_restart={"id": restart_id, "error": error})
+        self._session.log("restart_failed", error=error)
+        self.is_waiting = False
+
+    def _show_last_error(self) -> None:
+        self._error = restarts.last_error(self._link.parent_id)
+        if self.problem:  # The node may be asleep before its next heartbeat.
+            nodes.report_problem(self._session.node_id, self.problem)
+
+
+def _describe_failure(message: dict[str, Any]) -> str:
+    stderr = message.get("stderr", "")
+    last_line = stderr.strip().rpartition("\n")[2]
+    cause = message.get("error") or exception_line(stderr) or last_line
+    return cause or _("exit code %s") % message.get("code")

@@ -20,7 +20,8 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
     if not (node.retired_at and node.is_registered):
         return []
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node=node.pk).order_by()
-    return sorted(FinishingRun(*row) for row in active.values_list("pk", "schedule_key"))
+    rows = active.values_list("pk", "schedule__key", "schedule_name")
+    return sorted(FinishingRun(pk, key or name) for pk, key, name in rows)
 
 
 def name_runs(runs: Sequence[FinishingRun]) -> str:

@@ -20,11 +20,11 @@ def is_running(pid):
 
 
 def working_in(directory):
-    """Return the processes that work in a test's directory, orphans included."""
+    """Return the processes that work in or below a test's directory, orphans included."""
     found = set()
     for link in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (link / "cwd").readlink() == directory:
+            if (link / "cwd").readlink().is_relative_to(directory):
                 found.add(int(link.name))
     return found
 

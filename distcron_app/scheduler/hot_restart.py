@@ -21,6 +21,7 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.execution.process_errors import exception_line
+from distcron_app.jobs.output.capture import clean_text
 from distcron_app.lifecycle import nodes, restarts
 from distcron_app.models import Node
 from distcron_app.operations.restarts import restart_node
@@ -103,7 +104,7 @@ class RestartRelay:
         return message % "; ".join(map(name_runs, busy))
 
     def _fail(self, restart_id: int, cause: str) -> None:
-        error = self._link.hide_secrets(cause)
+        error = clean_text(self._link.hide_secrets(cause))
         restarts.end_restarts(self._link.parent_id, restart_id, error=error)
         self._show_last_error()
         self._link.report(failed_restart={"id": restart_id, "error": error})

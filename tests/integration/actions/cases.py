@@ -34,7 +34,7 @@ _ALLOWED_BY = {
         *(actions.SILENCE, actions.END_SILENCE),
         *(actions.SILENCE_JOB, actions.END_JOB_SILENCE),
     ),
-    "drain_node": (actions.DRAIN_NODE,),
+    "drain_node": (actions.DRAIN_NODE, actions.RESTART_NODE),
     "add_schedule": (actions.DUPLICATE,),
     "change_schedule": (
         *(actions.MOVE_TO_ZONE, actions.REVERT, actions.REPLAN),
@@ -56,10 +56,11 @@ WITHOUT_JOB_PERMISSION = {
     # These concern no job.
     *(actions.DRAIN_NODE, actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
     *(actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
-    *(actions.SEND_TEST_ALERT, actions.RELEASE_LOCK),
+    *(actions.SEND_TEST_ALERT, actions.RELEASE_LOCK, actions.RESTART_NODE),
 }
 # Actions without a case, and the tests that cover them instead.
 EXEMPT = {
+    actions.RESTART_NODE: "management/test_schedulerctl_restart.py",
     actions.PRUNE: "management/test_schedulerctl_prune.py",
     actions.PRUNE_ONE_OFFS: "management/test_schedulerctl_prune.py",
     actions.CHANGE_PARTITIONS: "management/test_schedulerctl_partitions.py",

@@ -26,6 +26,8 @@ class Pool:
 
     stuck = 0
     is_spawning = False
+    faults = ()
+    keeps_idle_workers = True
 
     def __init__(self, slots: int) -> None:
         self.slots = slots
@@ -53,6 +55,9 @@ class Pool:
     def cancel(self, causes: dict[int, str], *, reason: str) -> None:
         self.cancelled |= {run: cause for run, cause in causes.items() if run in self.runs}
 
+    def release_idle_workers(self) -> None:
+        self.keeps_idle_workers = False
+
     def placement(self, run_id: int) -> None: ...
 
     def wake(self) -> None: ...
@@ -61,7 +66,7 @@ class Pool:
 class Loop:
     """A scheduler without processes, whose jobs are finished by the test."""
 
-    def __init__(self, slots: int, pool: Any = None, **settings: Any) -> None:
+    def __init__(self, slots: int, pool: Any = None, parent: Any = None, **settings: Any) -> None:
         config = Config(lock_backend="memory", processes=1, threads=slots, **settings)
         self.clock = OffsetClock()
         self.pool = pool or Pool(slots)
@@ -72,8 +77,9 @@ class Loop:
             find_level=lambda name: Level(name=name, parts=("memory",), backend=backend),
             log=JsonConsole(io.StringIO()),
             clock=self.clock,
+            parent=parent,
         )
-        self.node_id = register(config)
+        self.node_id = register(config, parent_id=parent and parent.parent_id)
         self.scheduler._heartbeat.node_id = self.node_id
         self.set_heartbeat(is_late=False)
 

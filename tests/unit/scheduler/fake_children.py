@@ -14,7 +14,8 @@ from tests.clock import ManualClock
 class FakeChild:
     """A node or a server. Set ``code`` to let it exit, and ``fields`` to let it report."""
 
-    def __init__(self, command):
+    def __init__(self, command, stderr=None):
+        self.command, self.stderr, self.messages = command, stderr, []
         self.environment = command.environment
         self.process = SimpleNamespace(pid=None)
         self.code, self.pipe, self.fields, self.signals = None, None, {}, []
@@ -25,6 +26,9 @@ class FakeChild:
 
     def send(self, signum):
         self.signals.append(signal.Signals(signum).name)
+
+    def tell(self, **fields):
+        self.messages.append(fields)
 
     def send_if_handled(self, signum):
         return False
@@ -78,14 +82,14 @@ class Family:
         self.nodes, self.servers, self.events = [], [], FakeLog()
         self.has_terminal, self.spawn_error = False, None
         system = SimpleNamespace(
-            Node=lambda command: self._spawn(self.nodes, command),
+            Node=lambda command, **options: self._spawn(self.nodes, command, **options),
             Server=lambda command: self._spawn(self.servers, command),
             reap=_wait_for_real_children,
             is_under_nohup=lambda: False,
             has_terminal=lambda: self.has_terminal,
         )
         plan = Plan(
-            node=Invocation(["node"], {}),
+            node=plan.pop("node", Invocation(["node"], {})),
             server=Invocation(["server"], {}) if server else None,
             log=self.events,
             drain_seconds=drain_seconds,
@@ -129,10 +133,10 @@ class Family:
     def logged(self, event):
         return [fields for name, fields in self.events if name == event]
 
-    def _spawn(self, children, command):
+    def _spawn(self, children, command, **options):
         if self.spawn_error:
             raise self.spawn_error
-        children.append(FakeChild(command))
+        children.append(FakeChild(command, **options))
         return children[-1]
 
 

@@ -1,0 +1,122 @@
+"""``schedulerctl restart``, and how retired nodes are shown."""
+
+import socket
+import uuid
+from pathlib import Path
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db.models.signals import post_save
+from django.urls import reverse
+
+from distcron_app.lifecycle import restarts
+from distcron_app.models import AuditEntry, NodeRestart
+from distcron_app.queries.restarts import RestartProgress, update_progress
+from tests.factories import make_invoice_schedule, make_node, make_run, make_user
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+
+def make_hot_node(name="web-1", **values):
+    return make_node(name, parent_id=uuid.uuid4(), **{"environment": ""} | values)
+
+
+def restart(*words, answer=lambda request: None):
+    def receiver(instance, **_):
+        answer(instance)
+
+    post_save.connect(receiver, NodeRestart)
+    try:
+        return ctl("restart", "--json", "--timeout=0.1", *words)
+    finally:
+        post_save.disconnect(receiver, NodeRestart)
+
+
+def replacing(old, *, retires=True, **values):
+    def answer(request):
+        make_node(old.name, parent_id=old.parent_id, **values)
+        restarts.end_restarts(old.parent_id, request.pk)
+        if retires:
+            restarts.retire(old.pk)
+
+    return answer
+
+
+def outcomes(answer):
+    return {each["node"]: each["outcome"] for each in answer.data["nodes"]}
+
+
+def test_it_succeeds_once_the_node_is_replaced_and_all_show_what_it_finishes(admin_client):
+    old = make_hot_node()
+    run = make_run(make_invoice_schedule(), "running", node_id=old.pk)
+    answer = restart("--drain-seconds=1h", "--reason=v2", answer=replacing(old))
+    assert (answer.code, outcomes(answer)) == (0, {"web-1": "replaced"})
+    assert (NodeRestart.objects.get().drain_seconds, AuditEntry.objects.get().reason) == (
+        3600,
+        "v2",
+    )
+    for text in (answer.error, ctl("nodes").out):
+        assert f"invoice-close #{run.pk}" in text
+    finishing = {each["id"]: each["finishing"] for each in ctl("nodes", "--json").data["nodes"]}
+    assert finishing[str(old.pk)] == [{"id": run.pk, "schedule": "invoice-close"}]
+    page = admin_client.get(reverse("distcron:nodes"))
+    assert reverse("distcron:run", args=[run.pk]) in page.text
+
+
+def test_it_waits_while_the_old_node_can_still_claim():
+    answer = restart(answer=replacing(make_hot_node(), retires=False))
+    assert (answer.code, outcomes(answer)) == (7, {"web-1": "timed_out"})
+
+
+def test_it_names_each_node_that_was_not_replaced_and_leaves_out_others():
+    broken = make_hot_node("broken")
+    make_hot_node("slow")
+    make_node("plain")
+    make_hot_node("staging", environment="staging")
+    make_hot_node("leaving", state="draining")
+    make_node("worker", is_celery=True)
+    answer = restart(
+        answer=lambda each: restarts.end_restarts(broken.parent_id, each.pk, error="oh")
+    )
+    assert outcomes(answer) == {"broken": "failed", "slow": "timed_out", "plain": "unsupported"}
+    assert (answer.code, NodeRestart.objects.count()) == (1, 2)
+    assert "broken: oh" in answer.error
+    assert "staging, worker" in answer.error
+
+
+def test_a_name_selects_the_node_of_this_environment():
+    node = make_hot_node()
+    make_hot_node(environment="staging")
+    make_hot_node("web-2")
+    assert restart("web-1", "wbe-2").code == 4
+    restart("web-1", "web-1")
+    assert NodeRestart.objects.get().parent_id == node.parent_id
+
+
+def test_it_needs_a_node_and_the_permission():
+    assert restart().code == 1
+    make_hot_node()
+    make_user("view_node", username="ana", is_staff=False)
+    assert (restart("--user=ana").code, NodeRestart.objects.exists()) == (5, False)
+
+
+@pytest.mark.parametrize(("host", "code"), [(socket.gethostname(), 1), ("another", 0)])
+def test_a_node_that_stays_beside_the_callers_release_is_reported(host, code):
+    own = Path(restarts.project_directory())
+    place = {"host": host, "directory": str(own.parent.with_name("previous") / own.name)}
+    assert restart(answer=replacing(make_hot_node(**place), **place)).code == code
+
+
+def test_a_parent_without_a_node_fails_after_a_while():
+    progress = RestartProgress(node=make_hot_node(state="dead"), request_id=1)
+    for now, outcome in ((0, None), (29, None), (30, "failed")):
+        update_progress([progress], now)
+        assert progress.outcome == outcome
+
+
+@pytest.mark.parametrize("flag", ["--once", "--reload", "--fresh"])
+def test_the_flag_is_refused_where_it_cannot_work(flag):
+    with pytest.raises(CommandError, match="command line" if flag == "--fresh" else flag) as error:
+        call_command("runscheduler", "--hot-restart", flag)
+    assert error.value.returncode == 2

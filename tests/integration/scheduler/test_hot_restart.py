@@ -1,0 +1,136 @@
+"""A node's part in a hot restart, and its life as a retired node."""
+
+import uuid
+
+import pytest
+from django.db import OperationalError
+from django.test.utils import CaptureQueriesContext
+
+from distcron_app.db import connection
+from distcron_app.lifecycle.restarts import request_restart
+from distcron_app.models import AuditEntry, Node, NodeRestart, Run
+from distcron_app.queries.nodes import read_membership
+from distcron_app.scheduler.hot_restart import ParentLink
+from tests.factories import make_run
+from tests.integration.scheduler.loops import Loop
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+PARENT = uuid.UUID(int=1)
+
+
+class HotLoop(Loop):
+    def __init__(self, restart_id=None, **settings):
+        self.reports = []
+        self.link = ParentLink(
+            parent_id=PARENT,
+            restart_id=restart_id,
+            report=lambda **fields: self.reports.append(fields),
+            hide_secrets=lambda text: text.replace("hunter2", "***"),
+        )
+        super().__init__(1, parent=self.link, **settings)
+        self.shutdown = self.scheduler._shutdown
+        self.scheduler._session.totals.begin(self.node_id)
+
+    def step(self, **message):
+        self.link.inbox.append(message)
+        self.scheduler._sweeper.request_sweep()
+        self.scheduler._run_once()
+        self.scheduler._publish_status()
+
+    @property
+    def row(self):
+        return Node.objects.get(pk=self.node_id)
+
+
+def test_a_new_node_answers_only_the_requests_from_before_its_load():
+    old = HotLoop()
+    _first, second = request_restart(PARENT, 5), request_restart(PARENT, None)
+    foreign = request_restart(uuid.uuid4(), None)
+    old.step()
+    late = request_restart(PARENT, None)
+    old.step()
+    assert old.reports == [{"restart": {"id": second.pk, "drain_seconds": 5}}]
+    new = HotLoop(second.pk)
+    new.step()
+    assert new.reports == [{"restart": {"id": late.pk, "drain_seconds": None}}]
+    assert set(NodeRestart.objects.filter(ended_at=None)) == {foreign, late}
+
+
+def test_a_failure_is_masked_and_shown_until_a_restart_works():
+    loop = HotLoop()
+    loop.step(hangup=True)
+    assert AuditEntry.objects.get().verb == "restart_node"
+    stderr = "Traceback (most recent call last):\n  File x\nKeyError: hunter2\0\nbye\n"
+    loop.step(failed=loop.reports[0]["restart"]["id"], stderr=stderr)
+    assert loop.reports[1]["failed_restart"]["error"].startswith("KeyError: ***")
+    assert (loop.row.state, "KeyError: ***" in loop.row.alert) == ("active", True)
+    loop.step(hangup=True)
+    new = HotLoop(loop.reports[2]["restart"]["id"])
+    new.step()
+    assert new.row.alert == ""
+
+
+def test_a_retired_node_starts_nothing_and_has_no_deadline(monkeypatch, tmp_path):
+    monkeypatch.setenv("DISTCRON_ALIVE_FILE", str(tmp_path / "alive"))
+    loop = HotLoop()
+    running, waiting = loop.accept(0, 0)
+    loop.step(retire=None)
+    loop.pool.slots = 3
+    queued = make_run(state="queued")
+    loop.step()
+    assert {run.pk for run in Run.objects.filter(state="queued")} == {waiting, queued.pk}
+    assert (loop.in_flight, loop.pool.keeps_idle_workers) == ({running}, False)
+    assert (loop.row.state, loop.row.drain_until) == ("draining", None)
+    assert (loop.shutdown.seconds_left, loop.shutdown.finish_drain()) == (None, None)
+    assert not read_membership().has_scheduler
+    assert not (tmp_path / "alive").exists()
+
+
+def test_a_limit_or_a_stop_can_only_shorten_the_retirement():
+    loop = HotLoop()
+    loop.accept(0)
+    for seconds in (None, 600, 6000, None):
+        loop.step(retire=seconds)
+    assert 500 < loop.shutdown.seconds_left <= 600
+    assert loop.shutdown.handle_signals(1) is None
+    assert 0 < loop.shutdown.seconds_left <= 25
+
+
+def test_the_retirement_is_recorded_after_an_outage_and_under_a_new_id():
+    def refuse(execute, sql, *arguments):
+        if "retired_at" in sql:
+            raise OperationalError("the server has gone away")
+        return execute(sql, *arguments)
+
+    loop = HotLoop()
+    loop.accept(0)
+    with connection.execute_wrapper(refuse), pytest.raises(OperationalError):
+        loop.step(retire=None)
+    loop.step()
+    assert loop.row.retired_at
+    loop.scheduler._heartbeat.fenced = True
+    loop.scheduler._heartbeat.stop()  # so that the new id starts no heartbeat
+    loop.step()
+    node = Run.objects.get().node
+    assert (node != loop.row, node.parent_id, bool(node.retired_at)) == (True, PARENT, True)
+
+
+def test_a_restart_is_refused_with_the_runs_of_too_many_retired_nodes():
+    old, current = HotLoop(), HotLoop(max_retired_nodes=1)
+    (run_id,) = old.accept(0)
+    old.step(retire=None)
+    current.step(hangup=True)
+    assert [list(report) for report in current.reports] == [["failed_restart"]]
+    assert NodeRestart.objects.get().error.endswith(f"{Run.objects.get().schedule.key} #{run_id}")
+
+
+def test_looking_for_requests_adds_no_query_to_an_idle_sweep():
+    def count(loop):
+        for _ in range(4):
+            loop.scheduler._sweeper.request_sweep()
+            with CaptureQueriesContext(connection) as queries:
+                loop.scheduler._sweep_if_due()
+        return len(queries)
+
+    assert count(HotLoop()) == count(Loop(1)) > 0

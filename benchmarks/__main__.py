@@ -39,6 +39,7 @@ BENCHMARKS: Mapping[str, int] = {
     "memory": 4,
     "pages": 20,
     "failover": 6,
+    "deploy": 12,
     "latency": 8,
     "scale": 10,
 }

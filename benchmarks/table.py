@@ -62,6 +62,12 @@ _BACKLOG_ROWS = {
     "django-ox, four threads in each worker": "django-ox",
     "django-tasks-db": "django-tasks-db",
 }
+_DEPLOY_ROWS = {
+    "**distcron** with `--hot-restart`": "distcron --hot-restart",
+    "distcron, `supervisorctl restart`": "distcron",
+    "django-celery-beat": "django-celery-beat",
+    "django-ox": "django-ox",
+}
 OPTION_ROWS = {
     "One retry within 1 s": "retry",
     "Half chained to the other half": "chain",
@@ -342,6 +348,22 @@ def _longest_failover(result: Result) -> str:
     return str(math.ceil(result["seconds"]["after_kill_worst"]))
 
 
+def _deploy(result: Result) -> str:
+    header = ("Long runs killed", "Frequent runs missed", "Longest delay (s)", "New code after (s)")
+    rows = []
+    for label, system in _DEPLOY_ROWS.items():
+        figures = result["systems"][system]
+        killed = f"{figures['killed']} of {result['options']['rounds']}"
+        missed = f"{figures['missed']} of {figures['due']}"
+        rows.append([label, killed, missed, figures["delay_seconds"], figures["new_code_seconds"]])
+    return _table(["System", *header], rows)
+
+
+def _hot_restart_memory(result: Result) -> str:
+    hot, plain = (result["systems"][name] for name in ("distcron --hot-restart", "distcron"))
+    return str(round(hot["memory_mb"] - plain["memory_mb"]))
+
+
 def _pages(result: Result) -> str:
     columns = [each["seconds"] for each in result["databases"].values()]
     seconds = {page: [each[url] for each in columns] for page, url in MAIN_PAGES.items()}
@@ -426,6 +448,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},
     "failover": {"failover-times": _failover, "failover": _longest_failover},
+    "deploy": {"deploy": _deploy, "idle-hot-restart": _hot_restart_memory},
     "pages": {"pages": _pages},
 }
 

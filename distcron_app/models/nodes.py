@@ -157,6 +157,11 @@ class Node(PrimaryModel):
         return self.wakes_at is None or self.pk not in wakeup_pipes.read_pipes().abandoned
 
     @property
+    def is_here(self) -> bool:
+        """Return whether the node is among ``Node.objects.here()``."""
+        return self.environment in (None, current_environment().stamp)
+
+    @property
     def software(self) -> str:
         """Return the project's release, or the distcron version if none is set."""
         return self.release or f"distcron {self.version}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import os
 import sys
@@ -26,7 +27,8 @@ from distcron_app.checks.doctor import (
     serialize_finding,
 )
 from distcron_app.checks.doctor.host import evaluate_start_method
-from distcron_app.clock import utc_now
+from distcron_app.checks.doctor.waiting import wait_for_nodes
+from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.locks import close_backends
@@ -43,10 +45,11 @@ from distcron_app.queries.json_schema import (
 from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("Run health checks; exit 1 if any fail.")
-EXAMPLES = ("", "--redis-latency 1 --json")
+EXAMPLES = ("", "--deploy --wait", "--redis-latency 1 --json")
 
 SCHEMAS: Schemas = {"doctor": [DIAGNOSIS]}
 
+_WAIT_SECONDS = 60.0
 _CLEAR_LINE = "\r\x1b[K"
 _GAP = "  "
 # Text is never wrapped to fewer cells than this.
@@ -62,6 +65,18 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--strict", action="store_true", help=_("Also exit 1 on warnings."))
     parser.add_argument(
         "--deploy", action="store_true", help=_("Include Django's deployment checks.")
+    )
+    parser.add_argument(
+        "--wait",
+        type=seconds,
+        nargs="?",
+        const=_WAIT_SECONDS,
+        metavar="DURATION",
+        help=_("First wait for nodes that are starting, for at most this long (default: 60 s)."),
+    )
+    # A released abbreviation of --wide, which --wait would make ambiguous.
+    parser.add_argument(
+        "--w", dest="wide", action="store_true", default=argparse.SUPPRESS, help=argparse.SUPPRESS
     )
     parser.add_argument(
         "--fix-hints", action="store_true", help=_("Print only the suggested fixes.")
@@ -82,6 +97,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     start_method = _check_start_method()
+    not_ready = _wait(console, options["wait"]) if options["wait"] else []
     progress = _Progress(console)
     try:
         findings = diagnose(
@@ -94,7 +110,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(USAGE, text) from error
     finally:
         progress.clear()
-    findings += start_method
+    findings += start_method + not_ready
     if options["deploy"]:
         findings += run_deployment_checks()
     counts = {level: _count(findings, level) for level in _LEVEL_STYLES}
@@ -107,6 +123,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     else:
         _show_table(console, findings)
     _summarize(console, findings, counts, healthy=healthy)
+
+
+def _wait(console: Console, limit: float) -> list[Finding]:
+    limit = _WAIT_SECONDS if limit is True else limit  # from call_command(wait=True)
+    text = _("Waiting up to %g s for the nodes.") % limit
+    return wait_for_nodes(limit, Clock(), lambda: console.info(text))
 
 
 def _check_start_method() -> list[Finding]:

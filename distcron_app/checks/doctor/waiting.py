@@ -1,0 +1,61 @@
+"""Wait for the nodes of a deploy, which a process manager reports as started while they load."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from django.db import DatabaseError, InterfaceError
+from django.utils.translation import gettext as _
+
+from distcron_app.checks.doctor.finding import PROBLEM, Finding
+from distcron_app.clock import Clock
+from distcron_app.conf import get_config, setting_errors
+from distcron_app.models import Node, Schedule
+from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
+
+_POLL_SECONDS = 0.5
+
+
+def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) -> list[Finding]:
+    """Block until the nodes are at work, or for ``seconds``. ``on_wait`` is called at most once.
+
+    Return the problem that only a wait can show: all live nodes are stopping, or belong to other
+    environments. The other checks report the rest, including invalid settings and database errors.
+    """
+    if setting_errors():
+        return []
+    deadline = clock.monotonic() + seconds
+    try:
+        if _has_settled(members := read_membership()):
+            return []
+        on_wait()
+        while (left := deadline - clock.monotonic()) > 0:
+            clock.wait(threading.Event(), min(left, _POLL_SECONDS))
+            if _has_settled(members := read_membership()):
+                return []
+    except (DatabaseError, InterfaceError):
+        return []
+    if _has_node(members) or all(node.retired_at for node in members.alive):
+        return []
+    return [
+        Finding(
+            code="nodes.ready",
+            level=PROBLEM,
+            text=_("no node of this environment has started within %g s") % seconds,
+            consequence=_("No jobs can run."),
+            fix=_("Check the node's log."),
+        )
+    ]
+
+
+def _has_node(members: Membership) -> bool:
+    active = (node for node in members.alive if node.state != Node.State.DRAINING)
+    return any(node.is_here for node in (*active, *members.waiting))
+
+
+def _has_settled(members: Membership) -> bool:
+    if not _has_node(members) or unserved_queues(members.served):
+        return False
+    overdue = Schedule.objects.overdue(get_config().allowed_delay_seconds())
+    return members.maintenance is not None or not overdue.exists()

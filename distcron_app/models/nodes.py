@@ -14,6 +14,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
+from distcron_app.models.node_pauses import NodePause
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup_pipes
@@ -43,6 +44,14 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def accepting(self) -> NodeQuerySet:
         """Return the nodes that may take new runs, now or when they wake."""
         return self.leased().scheduling().exclude(state=Node.State.DRAINING)
+
+    def paused(self) -> NodeQuerySet:
+        """Return the nodes whose name is paused. Their stored state does not show it."""
+        return self.scheduling().filter(models.Exists(NodePause.objects.of_outer_node()))
+
+    def not_paused(self) -> NodeQuerySet:
+        """Exclude the nodes whose name is paused."""
+        return self.filter(~models.Exists(NodePause.objects.of_outer_node()))
 
     def here(self) -> NodeQuerySet:
         """Return the nodes of this process's environment, and those that do not report theirs."""
@@ -109,6 +118,8 @@ class Node(PrimaryModel):
     claimed_last_hour = models.PositiveIntegerField(_("claimed in the last hour"), default=0)
     # Counted since the process started.
     leases_lost = models.PositiveIntegerField(_("leases lost"), default=0, db_default=0)
+    # Its own drain period; None for a node of a release that does not report it.
+    drain_seconds = models.FloatField(null=True, editable=False)
     # When a draining node asks its remaining jobs to stop.
     drain_until = InstantField(_("drain deadline"), null=True, blank=True)
     wakes_at = InstantField(_("asleep until"), null=True, blank=True)

@@ -1,0 +1,49 @@
+"""Pauses of single nodes."""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import OuterRef, Q
+from django.utils.translation import gettext_lazy as _
+
+from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
+
+
+class NodePauseQuerySet(PrimaryQuerySet["NodePause"]):
+    """Node pause filters."""
+
+    def on(self) -> NodePauseQuerySet:
+        """Return the pauses that have not expired."""
+        return self.filter(Q(until=None) | Q(until__gt=DatabaseNow()))
+
+    def of_outer_node(self) -> NodePauseQuerySet:
+        """Return the pause that a node obeys, as a subquery.
+
+        A node of a release without pauses has no environment, and so matches none.
+        """
+        return self.on().filter(name=OuterRef("name"), environment=OuterRef("environment"))
+
+
+class NodePause(PrimaryModel):
+    """The nodes with this name and environment claim no runs, including those that start later."""
+
+    name = models.CharField(_("name"), max_length=100)
+    environment = models.CharField(_("environment"), max_length=100, blank=True)
+    until = InstantField(_("until"), null=True, blank=True)
+    reason = models.CharField(_("reason"), max_length=500)
+    by = models.CharField(_("by"), max_length=150)
+    at = InstantField(_("at"))
+
+    objects = NodePauseQuerySet.as_manager()  # type: ignore[misc]
+
+    class Meta:
+        verbose_name = _("node pause")
+        verbose_name_plural = _("node pauses")
+        default_permissions = ()
+        constraints = [
+            models.UniqueConstraint(fields=["name", "environment"], name="distcron_node_pause_name")
+        ]
+
+    def __str__(self) -> str:
+        return self.name

@@ -6,7 +6,9 @@ Other themes work with Django's.
 
 from __future__ import annotations
 
+import functools
 import re
+from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -17,16 +19,22 @@ from django.conf import settings
 from django.core.exceptions import TooManyFieldsSent
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
+from django.urls import URLPattern
 
 from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.tenants import PublicSchemaMixin
+from distcron_app.lazy import deferred
+from distcron_app.views.routing import decorated
 
 if TYPE_CHECKING:
     from django.contrib import admin
 
+    from distcron_app.views import pending_migration
+
     _AnyAdmin = admin.ModelAdmin[Any]
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
 else:
+    pending_migration = deferred("distcron_app.views.pending_migration")
     _AnyAdmin = object
     _FormSet = forms.BaseInlineFormSet
 
@@ -60,10 +68,35 @@ def _enable_validation(response: HttpResponse) -> None:
     response.content = _NO_VALIDATION.sub(rb"\1 data-distcron-validated", response.content, 1)
 
 
+class _PendingMigrationMixin(_AnyAdmin):
+    """Answers 503 instead of 500 until ``migrate`` has run."""
+
+    @property
+    def urls(self) -> list[Any]:
+        return [
+            decorated(each, _reporting_migration) if isinstance(each, URLPattern) else each
+            for each in super().urls
+        ]
+
+
+def _reporting_migration(view: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(view)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return pending_migration.call_admin_view(lambda: view(*args, **kwargs))
+
+    return wrapper
+
+
 # An en dash, as in the custom columns, instead of Django's hyphen.
 ModelAdmin: Any = type(
     "ModelAdmin",
-    (PublicSchemaMixin, OfferedLookupsMixin, _CompleteInputMixin, _options.ModelAdmin),
+    (
+        PublicSchemaMixin,
+        _PendingMigrationMixin,
+        OfferedLookupsMixin,
+        _CompleteInputMixin,
+        _options.ModelAdmin,
+    ),
     {"empty_value_display": "–"},
 )
 TabularInline: Any = _options.TabularInline

@@ -13,10 +13,12 @@ from distcron_app.database.tenants import has_tenant_permissions
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
+    from distcron_app.database import pending_migration
     from distcron_app.forms import admin_filters
     from distcron_app.forms.list_filters import ActiveFilter
     from distcron_app.queries import nodes, overview
 else:
+    pending_migration = deferred("distcron_app.database.pending_migration")
     admin_filters = deferred("distcron_app.forms.admin_filters")
     nodes = deferred("distcron_app.queries.nodes")
     overview = deferred("distcron_app.queries.overview")
@@ -61,7 +63,9 @@ def cron_tile(context: template.Context) -> str:
     except NoReverseMatch:
         return ""
     with in_site(getattr(context.get("request"), "current_app", "")):
-        return render_to_string("admin/distcron/tile.html", _tile_context(perms))
+        return pending_migration.render_or_advise(
+            lambda: render_to_string("admin/distcron/tile.html", _tile_context(perms))
+        )
 
 
 def _tile_context(perms: Any) -> dict[str, Any]:

@@ -12,8 +12,9 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from distcron_app.database.failures import is_outage
+from distcron_app.database.failures import is_missing_migration, is_outage
 from distcron_app.database.instants import database_now
+from distcron_app.database.pending_migration import migration_advice
 from distcron_app.models import Schedule
 from distcron_app.queries.badges import badge, feed, is_signed
 from distcron_app.queries.nodes import read_membership
@@ -36,6 +37,8 @@ def _report_outage(view: Callable[..., HttpResponse]) -> Callable[..., HttpRespo
         try:
             return view(request, key)
         except Error as error:
+            if is_missing_migration(error):
+                return _text(migration_advice(), 503)
             if not is_outage(error):
                 raise
             return _text(_("The database is unavailable. Try again later."), 503)

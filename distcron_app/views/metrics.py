@@ -16,7 +16,8 @@ from distcron_app.checks.doctor import OK, Finding
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
-from distcron_app.database.failures import is_outage
+from distcron_app.database.failures import is_missing_migration, is_outage
+from distcron_app.database.pending_migration import migration_advice
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import ConfigurationError
 from distcron_app.queries.health import read_health
@@ -55,8 +56,14 @@ def metrics(request: HttpRequest) -> HttpResponse:
         return _text(f"{error}\n", 503)
     if not (_has_token(request, config) or _is_allowed_client(request, config)):
         return _access_denied(config)
+    try:
+        families = [*_counters(config), *_gauges.get().value]
+    except Error as error:
+        if not is_missing_migration(error):
+            raise
+        return _text(f"{migration_advice()}\n", 503)
     return HttpResponse(
-        exposition([*_counters(config), *_gauges.get().value]),
+        exposition(families),
         content_type=CONTENT_TYPE,
         headers={"Cache-Control": "no-store"},
     )

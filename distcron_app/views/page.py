@@ -15,7 +15,7 @@ from datetime import datetime, timedelta, tzinfo
 from typing import Any, ClassVar
 
 from django.contrib import messages
-from django.db import InterfaceError, OperationalError
+from django.db import InterfaceError, OperationalError, ProgrammingError
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import render
 from django.template.loader import render_to_string
@@ -29,7 +29,12 @@ from django.views.decorators.csrf import csrf_protect
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.failures import is_contention, is_outage, lock_advice
+from distcron_app.database.failures import (
+    is_contention,
+    is_missing_migration,
+    is_outage,
+    lock_advice,
+)
 from distcron_app.errors import ConfigurationError
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.nodes import Membership, read_membership
@@ -37,6 +42,7 @@ from distcron_app.views import access, outage_cache
 from distcron_app.views.cache import CacheEntry, clear_caches
 from distcron_app.views.display import Display
 from distcron_app.views.navigation import navigation_context
+from distcron_app.views.pending_migration import migration_page
 
 __all__ = [
     "DATABASE_AWAY",
@@ -142,10 +148,10 @@ class Page(View):
         return view
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
-        """Handle the request, turning database outages and contention into 503 pages."""
+        """Handle the request, turning outages, contention and pending migrations into 503s."""
         try:
             response = self._authorize_and_dispatch(request, *args, **kwargs)
-        except DATABASE_AWAY as error:
+        except (*DATABASE_AWAY, ProgrammingError) as error:
             if is_outage(error):
                 logger.warning("page_without_database path=%s", request.path, exc_info=True)
                 response = self._outage_response()
@@ -154,6 +160,8 @@ class Page(View):
                 context = {"advice": lock_advice(error)}
                 html = render_to_string("distcron_app/database_busy.html", context)
                 response = HttpResponse(html, status=503)
+            elif is_missing_migration(error):
+                response = migration_page()
             else:
                 raise
         if request.method == "POST":

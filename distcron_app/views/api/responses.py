@@ -16,7 +16,13 @@ from django.http import Http404, HttpRequest, HttpResponse, UnreadablePostError
 from django.utils.log import log_response
 from django.utils.translation import gettext as _
 
-from distcron_app.database.failures import is_contention, is_outage, lock_advice
+from distcron_app.database.failures import (
+    is_contention,
+    is_missing_migration,
+    is_outage,
+    lock_advice,
+)
+from distcron_app.database.pending_migration import migration_advice
 from distcron_app.errors import (
     ConfigurationError,
     DistcronError,
@@ -171,6 +177,8 @@ def _database_error(error: Error) -> ApiError:
         message = _("A query timed out or could not get a lock.")
         return ApiError("database_busy", f"{message} {lock_advice(error)}".rstrip())
     logging.getLogger("distcron.views").error("database_error error=%s", error, exc_info=error)
+    if is_missing_migration(error):
+        return ApiError("database_error", migration_advice())
     return ApiError("database_error", _("A database query failed. See the server log."))
 
 

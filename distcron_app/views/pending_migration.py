@@ -1,0 +1,38 @@
+"""The answers of pages whose tables or columns ``migrate`` has yet to create."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from django.http import HttpResponse, HttpResponseBase
+from django.template.loader import render_to_string
+from django.template.response import SimpleTemplateResponse
+from django.utils.cache import add_never_cache_headers
+
+from distcron_app.database.pending_migration import attempt, is_pending, migrate_command
+
+logger = logging.getLogger("distcron.views")
+
+
+def migration_page() -> HttpResponse:
+    """Return the 503 page, without a query."""
+    logger.warning("migration_pending command=%r", migrate_command())
+    html = render_to_string("distcron_app/migration_pending.html", {"command": migrate_command()})
+    response = HttpResponse(html, status=503)
+    add_never_cache_headers(response)
+    return response
+
+
+def call_admin_view(view: Callable[[], HttpResponseBase]) -> HttpResponseBase:
+    """Return the view's response, or the 503 page if it fails for lack of a migration.
+
+    The admin's templates make queries after the view has returned. Rendering them here would hide
+    their context from middleware, so that happens only while a migration is pending.
+    """
+
+    def render() -> HttpResponseBase:
+        response = view()
+        return response.render() if isinstance(response, SimpleTemplateResponse) else response
+
+    return attempt(render, migration_page) if is_pending() else view()

@@ -67,6 +67,8 @@ class NodeStats:
     claimed_last_hour: int = 0
     leases_lost: int = 0
     alert: str = ""
+    code_changed_at: datetime | None = None
+    follows_code: bool = False
 
 
 def register(config: Config, *, is_celery: bool = False, parent_id: UUID | None = None) -> UUID:
@@ -217,6 +219,8 @@ def heartbeat(config: Config, node_id: UUID, vitals: NodeStats) -> bool:
         claimed_last_hour=vitals.claimed_last_hour,
         leases_lost=vitals.leases_lost,
         alert=vitals.alert[:_ALERT_LENGTH],
+        code_changed_at=vitals.code_changed_at,
+        follows_code=vitals.follows_code,
     )
     return changed == 1
 

@@ -45,6 +45,11 @@ class Migration(YieldingMigration):
         ),
         migrations.AddField(
             model_name='node',
+            name='follows_code',
+            field=models.BooleanField(db_default=False, default=False, editable=False),
+        ),
+        migrations.AddField(
+            model_name='node',
             name='parent_id',
             field=models.UUIDField(editable=False, null=True),
         ),

@@ -134,6 +134,8 @@ class Node(PrimaryModel):
     retired_at = InstantField(null=True, editable=False)
     # When it noticed that its host has other code than it has loaded.
     code_changed_at = InstantField(null=True, editable=False)
+    # Whether its runs load the host's current code without a restart, as under --fresh.
+    follows_code = models.BooleanField(default=False, db_default=False, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
 
@@ -171,6 +173,11 @@ class Node(PrimaryModel):
     def is_here(self) -> bool:
         """Return whether the node is among ``Node.objects.here()``."""
         return self.environment in (None, current_environment().stamp)
+
+    @property
+    def takes_runs(self) -> bool:
+        """Return whether the node, if it is alive, is among ``Node.objects.accepting()``."""
+        return not self.is_celery and self.state != self.State.DRAINING
 
     @property
     def software(self) -> str:

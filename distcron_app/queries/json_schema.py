@@ -173,6 +173,7 @@ NODE = record(
 NODE_LIST = record(
     nodes=array(NODE),
     warnings=array(STRING),
+    old_code=array(record(nodes=array(STRING), text=STRING, fix=STRING)),
     mixed_versions=BOOLEAN,
     versions=array(record(version=STRING, first_release=BOOLEAN, nodes=array(STRING))),
 )

@@ -36,9 +36,11 @@ class VersionGroup:
 
 
 def group_by_version(alive: Iterable[Node]) -> list[VersionGroup]:
-    """Group live nodes by their release of distcron, oldest first."""
+    """Group live nodes by their release of distcron, oldest first. Retired ones are left out."""
     names: dict[tuple[str, bool], set[str]] = {}
     for node in alive:
+        if node.retired_at:
+            continue
         is_first = node.version == _REUSED_VERSION and node.jobs is None
         names.setdefault((node.version, is_first), set()).add(node.name)
     groups = (
@@ -87,10 +89,10 @@ def old_node_warning(schedule: Schedule) -> str:
 
 
 def _listed(groups: Sequence[VersionGroup]) -> str:
-    return ", ".join(f"{group.label} ({_shorten(group.names)})" for group in groups)
+    return ", ".join(f"{group.label} ({shorten_names(group.names)})" for group in groups)
 
 
-def _shorten(names: Sequence[str]) -> str:
+def shorten_names(names: Sequence[str]) -> str:
     rest = [f"+{len(names) - _MAX_NAMES}"] if len(names) > _MAX_NAMES else []
     return ", ".join([*names[:_MAX_NAMES], *rest])
 

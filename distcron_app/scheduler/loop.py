@@ -37,6 +37,7 @@ from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper, SweepResult
 from distcron_app.scheduler.housekeeping.time_slice import SLICE_SECONDS
 from distcron_app.scheduler.liveness.health import NodeHealth
+from distcron_app.scheduler.liveness.heartbeat import CodeState
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
@@ -110,6 +111,10 @@ class Scheduler:
         self._has_swept = True
         self._has_backlog = False
         self._housekeeping_seconds = 0.0
+
+    def report_code(self, state: CodeState) -> None:
+        """Store ``state`` with the next heartbeat. Safe from any thread."""
+        self._heartbeat.code = state
 
     def run(self, watchdog: Watchdog, on_ready: Callable[[], None] = lambda: None) -> int:
         """Register, loop until stopped, and return the exit code.

@@ -12,6 +12,7 @@ from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.queries import run_explanations
 from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
 from distcron_app.views.page import Page
 
@@ -50,6 +51,7 @@ class NodesPage(Page):
                 )
             ],
             "version": distcron_app.__version__,
+            "old_code": find_old_code([*cluster.alive, *cluster.sleeping]),
             "zone_data_warning": run_explanations.zone_data_warning(cluster.alive),
         }
 

@@ -12,6 +12,7 @@ from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import overview
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
+from distcron_app.queries.old_code import find_old_code
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page
@@ -37,6 +38,7 @@ class OverviewPage(Page):
             "read_at": self.read_at(cached),
             "alive": len(members.alive) + len(members.sleeping),
             "known": len(members.alive) + len(members.sleeping) + len(members.silent),
+            "old_code": find_old_code([*members.alive, *members.sleeping]),
             "chart": last_hour.runs_chart(members, zone_or_default(self.display.zone)),
         }
 

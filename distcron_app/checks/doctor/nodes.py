@@ -15,6 +15,7 @@ from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.models import Node
 from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.old_code import OldCode, find_old_code
 from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.versions import group_by_version, version_warning
 
@@ -31,14 +32,15 @@ def check_nodes(
     config: Config, alive: Sequence[Node], now: datetime, *, vendor: str
 ) -> list[Finding]:
     """Check the live nodes. ``vendor`` is the database vendor."""
-    states = {node.name: computed_state(node, now) for node in alive}
-    suspect = [name for name in states if states[name] == "suspect"]
+    states = {node: computed_state(node, now) for node in alive}
+    suspect = sorted({node.name for node in alive if states[node] == "suspect"})
     celery_workers = list(Node.objects.alive().filter(is_celery=True))
     if config.trigger_interval_seconds and not alive:
         members = read_membership()
         return [evaluate_trigger(members, config), *map(_alert, members.unable_to_alert)]
     return [
         *evaluate_nodes(alive, suspect=suspect, celery_workers=celery_workers),
+        *map(_old_code, find_old_code(alive)),
         *([] if "sleeping" not in states.values() or can_wake_host() else [_out_of_reach(config)]),
         *evaluate_one_machine(
             {node.host for node in (*alive, *celery_workers)},
@@ -71,20 +73,24 @@ def evaluate_nodes(
     alive: Sequence[Node], *, suspect: Sequence[str] = (), celery_workers: Sequence[Node] = ()
 ) -> list[Finding]:
     """Evaluate whether nodes are running, healthy and on the same version."""
-    if not alive:
+    current = [node for node in alive if not node.retired_at]
+    if not current:
         return [
             Finding(
                 code="nodes.alive",
                 level=PROBLEM,
                 text=_("no nodes are running"),
                 consequence=_("No jobs can run."),
-                fix=_("Start a node: python manage.py runscheduler"),
+                # The parent of a retired node is already trying to start one.
+                fix=_("Check the node's log.")
+                if alive
+                else _("Start a node: python manage.py runscheduler"),
             )
         ]
-    text = _("%d alive") % len(alive)
+    text = _("%d alive") % len(current)
     findings = [Finding(code="nodes.alive", level=OK, text=text)]
     findings += [_late_heartbeat(name) for name in suspect]
-    findings += _mixed_versions(alive, celery_workers)
+    findings += _mixed_versions(current, celery_workers)
     findings += _mixed_tzdata(zone_data_warning(alive))
     findings += [_alert(node) for node in alive if node.alert]
     return findings
@@ -154,6 +160,17 @@ def _out_of_reach(config: Config) -> Finding:
             "DISTCRON['LOCK_DIRECTORY'] to a directory that both share. On several hosts, do not "
             "use --sleep."
         ),
+    )
+
+
+def _old_code(old: OldCode) -> Finding:
+    return Finding(
+        code="nodes.old_code",
+        level=WARNING,
+        text=old.text,
+        consequence=_("Jobs may run without the changes of the last deploy."),
+        fix=old.fix,
+        is_advice=True,
     )
 
 

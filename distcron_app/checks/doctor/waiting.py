@@ -11,8 +11,9 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
-from distcron_app.models import Node, Schedule
+from distcron_app.models import Schedule
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.old_code import find_old_code
 
 _POLL_SECONDS = 0.5
 
@@ -50,12 +51,14 @@ def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) ->
 
 
 def _has_node(members: Membership) -> bool:
-    active = (node for node in members.alive if node.state != Node.State.DRAINING)
+    active = (node for node in members.alive if node.takes_runs)
     return any(node.is_here for node in (*active, *members.waiting))
 
 
 def _has_settled(members: Membership) -> bool:
     if not _has_node(members) or unserved_queues(members.served):
+        return False
+    if find_old_code([*members.alive, *members.sleeping]):
         return False
     overdue = Schedule.objects.overdue(get_config().allowed_delay_seconds())
     return members.maintenance is not None or not overdue.exists()

@@ -39,6 +39,7 @@ from distcron_app.locks import (
     pooling_problem,
 )
 from distcron_app.management.cli.banner import print_banner, require_migrations
+from distcron_app.management.cli.code_watch import code_watched
 from distcron_app.management.cli.console import supports_utf8, wants_colour
 from distcron_app.management.cli.node_options import NodeOptions
 from distcron_app.management.cli.width import encodable
@@ -179,14 +180,16 @@ def _run_loop(
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
-        return _scheduler_class(config, options)(
+        scheduler = _scheduler_class(config, options)(
             config=config,
             pool=pool,
             find_level=lambda name: get_level(name, config=config),
             log=console,
             clock=Clock(),
             parent=parent,
-        ).run(watchdog, lambda: _report_ready(config, options))
+        )
+        with code_watched(config, options, scheduler.report_code):
+            return scheduler.run(watchdog, lambda: _report_ready(config, options))
     except (DatabaseError, InterfaceError) as error:
         # Only at startup, as on a read-only standby: the loop handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)

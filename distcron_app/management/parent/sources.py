@@ -8,6 +8,7 @@ draining, and watches only the modules that its own process has imported, which 
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import sys
 from collections.abc import Callable, Collection, Iterator
@@ -57,9 +58,10 @@ def source_roots() -> list[Path]:
     paths = [app.path for app in apps.get_app_configs()]
     paths.append(getattr(settings, "BASE_DIR", ""))
     for name, module in list(sys.modules.items()):
-        file = getattr(module, "__dict__", {}).get("__file__")
+        # An ordinary look-up would execute a lazily loaded module.
+        file = None if "." in name else inspect.getattr_static(module, "__file__", None)
         # The directory of a script such as django-admin holds no project code.
-        if "." not in name and isinstance(file, str) and file.endswith(".py"):
+        if isinstance(file, str) and file.endswith(".py"):
             paths.append(str(Path(file).parent))
     roots = {Path(path).resolve() for path in paths if path and not is_library(str(path))}
     roots.discard(Path(os.sep))
@@ -69,7 +71,7 @@ def source_roots() -> list[Path]:
 def _is_reached(directory: Path, roots: Collection[Path]) -> bool:
     """Return whether walking another of the roots leads to the directory."""
     parent = directory.parent
-    return _may_hold_code(directory) and (parent in roots or _is_reached(parent, roots))
+    return may_hold_code(directory) and (parent in roots or _is_reached(parent, roots))
 
 
 def snapshot(roots: Collection[Path]) -> Snapshot:
@@ -87,11 +89,11 @@ def _python_files(root: Path) -> Iterator[Path]:
     for parent, directories, names in os.walk(root):
         if "pyvenv.cfg" in names and parent != str(root):
             directories.clear()
-        directories[:] = [name for name in directories if _may_hold_code(Path(parent, name))]
+        directories[:] = [name for name in directories if may_hold_code(Path(parent, name))]
         yield from (Path(parent, name) for name in names if name.endswith(".py") and name[0] != ".")
 
 
-def _may_hold_code(directory: Path) -> bool:
+def may_hold_code(directory: Path) -> bool:
     if not directory.name.isidentifier() or directory.name in _IGNORED_DIRECTORIES:
         return False
     data_roots = (settings.MEDIA_ROOT, settings.STATIC_ROOT)

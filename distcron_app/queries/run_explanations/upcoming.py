@@ -47,7 +47,8 @@ def describe_pause(schedule: Schedule) -> str:
 
 def zone_data_warning(alive: Iterable[Node]) -> str:
     """Return a warning if the live nodes have different tzdata versions, otherwise ""."""
-    versions = sorted({node.zone_data for node in alive if node.zone_data}, reverse=True)
+    planning = (node for node in alive if not node.retired_at)
+    versions = sorted({node.zone_data for node in planning if node.zone_data}, reverse=True)
     if len(versions) < 2:
         return ""
     message = _("nodes use different time zone data: %s; update the tzdata package")

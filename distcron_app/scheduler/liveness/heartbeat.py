@@ -14,7 +14,7 @@ import random
 import threading
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import TypedDict, Unpack
+from typing import NamedTuple, TypedDict, Unpack
 from uuid import UUID
 
 from django.db import DatabaseError, InterfaceError
@@ -50,6 +50,13 @@ class LoopStats(TypedDict, total=False):
     alert: str
 
 
+class CodeState(NamedTuple):
+    """Whether the host's code has changed since the node loaded, and whether its runs follow it."""
+
+    has_changed: bool = False
+    is_followed: bool = False
+
+
 class Heartbeat:
     """Keeps one node alive. ``on_change`` is called when it is declared dead or loses a lease."""
 
@@ -77,6 +84,8 @@ class Heartbeat:
         self.fenced = False
         self._stats = LoopStats(running=0, tick_lag_ms=0, claimed_last_hour=0, alert="")
         self._leases_lost = 0
+        self.code = CodeState(is_followed=config.worker_start_method == "fresh")
+        self._code_changed_at: datetime | None = None
         self.shard = nodes.Shard()
         self.node_id: UUID
 
@@ -205,7 +214,9 @@ class Heartbeat:
                 self._hang_logged_for = self._loop_seen_at
                 logger.error("loop_hangs seconds=%.1f", sent_at - self._loop_seen_at)
             return False
-        node_id = self.node_id
+        node_id, code = self.node_id, self.code
+        changed_at = self._code_changed_at or self.database_time()
+        self._code_changed_at = changed_at if code.has_changed else None
         try:
             follow_primary()
             alive = nodes.heartbeat(
@@ -215,6 +226,8 @@ class Heartbeat:
                     clock_offset_ms=self.clock_offset_ms,
                     memory_mb=round(resident_mb(os.getpid()) or 0),
                     leases_lost=self._leases_lost,
+                    code_changed_at=self._code_changed_at,
+                    follows_code=code.is_followed,
                     **self._stats,
                 ),
             )

@@ -18,6 +18,7 @@ from distcron_app.queries.health import (
     read_scheduler_health,
 )
 from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.serializers import iso, serialize_job, serialize_locks, serialize_node
 from distcron_app.queries.versions import group_by_version, serialize_versions
 from distcron_app.views.api.endpoint import Endpoint
@@ -56,6 +57,7 @@ class NodeList(Endpoint):
             "nodes",
             nodes=[serialize_node(node, members.now) for node in nodes],
             warnings=[warning] if warning else [],
+            old_code=[each.as_json() for each in find_old_code(live)],
             **serialize_versions(group_by_version([*live, *celery_workers])),
         )
 

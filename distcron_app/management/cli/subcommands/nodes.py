@@ -22,6 +22,7 @@ from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
 from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.retired_nodes import finishing_runs, name_runs
 from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.serializers import serialize_node
@@ -69,10 +70,17 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     alive = [node for node in listed if computed_state(node, now) in ALIVE]
     warning = zone_data_warning(alive)
     versions = group_by_version(alive)
+    old_code = find_old_code(alive)
     if console.options.as_json:
         data = [serialize_node(node, now) for node in listed]
         warnings = [warning] if warning else []
-        console.json("nodes", nodes=data, warnings=warnings, **serialize_versions(versions))
+        console.json(
+            "nodes",
+            nodes=data,
+            warnings=warnings,
+            old_code=[each.as_json() for each in old_code],
+            **serialize_versions(versions),
+        )
     elif listed:
         console.table(
             _columns(differ=bool(warning)),
@@ -82,7 +90,7 @@ def _show(console: Console, options: dict[str, Any]) -> None:
             if runs := finishing_runs(node):
                 message = _("Retired node %(node)s is finishing: %(runs)s")
                 console.line(message % {"node": node, "runs": name_runs(runs)})
-        for text in filter(None, (version_warning(versions), warning)):
+        for text in filter(None, (version_warning(versions), warning, *map(str, old_code))):
             console.info(_("warning: %s") % text, "yellow")
     if any(node.wakes_at for node in alive):
         warn_of_sleep(console, read_membership())

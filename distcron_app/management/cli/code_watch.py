@@ -1,0 +1,77 @@
+"""Notice that the code on a node's host is no longer the code that the node has loaded.
+
+It has its own thread, so that a slow file system delays neither a claim nor a heartbeat.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Callable, Iterable, Iterator
+
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.management.cli.node_options import NodeOptions
+from distcron_app.management.cli.project_files import ProjectFiles, code_directories
+from distcron_app.platforms.origin import Invocation, original_invocation
+from distcron_app.platforms.releases import ReleaseLink, find_release_links
+from distcron_app.scheduler.liveness.heartbeat import CodeState
+
+logger = logging.getLogger("distcron.scheduler")
+
+SCAN_SECONDS = 20.0
+
+
+class CodeWatch:
+    """Remembers the command's release links. ``pinned`` has those that a parent has resolved."""
+
+    def __init__(
+        self, command: Invocation, *, is_fresh: bool, pinned: Iterable[ReleaseLink] = ()
+    ) -> None:
+        links = find_release_links(command)
+        self._links = {*links.followed, *links.bypassed, *pinned}
+        # A worker inherits the real working directory, not the path that a shell has recorded.
+        environment = {name: value for name, value in command.environment.items() if name != "PWD"}
+        self._followed = find_release_links(command._replace(environment=environment)).followed
+        self._is_fresh = is_fresh
+
+    def read(self, files: ProjectFiles | None = None) -> CodeState:
+        moved = {link for link in self._links if link.has_moved}
+        return CodeState(
+            has_changed=bool(moved or (files and files.have_changed())),
+            is_followed=self._is_fresh and moved.issubset(self._followed),
+        )
+
+
+@contextlib.contextmanager
+def code_watched(
+    config: Config, options: NodeOptions, report: Callable[[CodeState], None]
+) -> Iterator[None]:
+    """Call ``report`` at once, and then from a thread after each scan."""
+    if options.once or options.reload:
+        report(CodeState(is_followed=True))
+        yield
+        return
+    is_fresh = config.worker_start_method == "fresh"
+    watch = CodeWatch(original_invocation(), is_fresh=is_fresh, pinned=options.role.release)
+    # A woken node may send only one heartbeat.
+    report(watch.read())
+    # The files of a fresh node only explain why its RELEASE lags, which a sleep also ends.
+    reads_files = not is_fresh or (config.release and not options.sleeps)
+    stop = threading.Event()
+
+    def scan() -> None:
+        files = ProjectFiles(code_directories() if reads_files else ())
+        while not stop.is_set():
+            try:
+                report(watch.read(files))
+            except OSError as error:
+                logger.debug("code_scan_failed error=%s", error)
+            Clock().wait(stop, SCAN_SECONDS)
+
+    threading.Thread(target=scan, name="code", daemon=True).start()
+    try:
+        yield
+    finally:
+        stop.set()

@@ -1,0 +1,97 @@
+"""The contents of the project's Python files, cheap enough to compare again and again.
+
+Directories are walked because the node's own modules lack a new ``jobs.py`` and whatever only its
+workers import. Unlike the watcher of ``--reload``, this must cope with a production host's data.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from django.apps import apps
+from django.conf import settings
+
+from distcron_app.jobs import registry
+from distcron_app.management.parent.sources import may_hold_code, source_roots
+
+_NEVER_RUN = ("tests", "tests.py", "conftest.py", "migrations")
+_ASSETS = ("locale", "static", "templates")
+# A larger directory holds data, unless it is a package or has manage.py.
+_MAX_ENTRIES = 500
+_ABSENT = (FileNotFoundError, NotADirectoryError, PermissionError)
+
+
+def code_directories() -> set[str]:
+    """Return the real directories of the project and its apps, also inside site-packages."""
+    paths = [app.path for app in apps.get_app_configs() if not app.name.startswith("django.")]
+    modules = [job.source.partition(":")[0] for job in registry.all_jobs()]
+    for package in {name.partition(".")[0] for name in (*modules, settings.SETTINGS_MODULE or "")}:
+        paths += getattr(sys.modules.get(package), "__path__", ())
+    return {*map(os.path.realpath, paths), *map(str, source_roots())}
+
+
+class ProjectFiles:
+    """Reads a file again only if its size or times have changed."""
+
+    def __init__(self, directories: Iterable[str]) -> None:
+        self._roots = frozenset(directories)
+        # By path, the hashes of the file's status and of its content.
+        self._known: dict[str, tuple[int, int]] = {}
+        self._first: int | None = None
+
+    def have_changed(self) -> bool:
+        """Return whether any name or content differs from the first call's. Raise OSError."""
+        found = {}
+        for root in self._roots:
+            for path in self._walk(root):
+                with contextlib.suppress(*_ABSENT):
+                    found[path] = self._read(path)
+        self._known = found
+        fingerprint = sum(content for _status, content in found.values())
+        if self._first is None:
+            self._first = fingerprint
+        return fingerprint != self._first
+
+    def _read(self, path: str) -> tuple[int, int]:
+        stat = os.stat(path)
+        status = hash((stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns))
+        if (known := self._known.get(path)) and known[0] == status:
+            return known
+        with open(path, "rb") as file:
+            return status, hash((path, file.read()))
+
+    def _walk(self, directory: str, *, parent_has_code: bool = True) -> Iterator[str]:
+        files, children = _list(directory)
+        yield from files
+        # One level may lack files, as "management" does without an __init__.py.
+        if files or (parent_has_code and os.path.basename(directory) not in _ASSETS):
+            for child in children:
+                if child not in self._roots and may_hold_code(Path(child)):
+                    yield from self._walk(child, parent_has_code=bool(files))
+
+
+def _list(directory: str) -> tuple[list[str], list[str]]:
+    """Return the Python files and the subdirectories, except those of a virtualenv."""
+    files: list[str] = []
+    children: list[str] = []
+    is_virtualenv = False
+    with contextlib.suppress(*_ABSENT), os.scandir(directory) as entries:
+        for count, entry in enumerate(entries):
+            if count == _MAX_ENTRIES and not _has_marker(directory):
+                return [], []
+            is_virtualenv |= entry.name == "pyvenv.cfg"
+            if entry.name in _NEVER_RUN or entry.name.startswith("."):
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                children.append(entry.path)
+            elif entry.name.endswith(".py") and entry.is_file():
+                files.append(entry.path)
+    return files, [] if is_virtualenv else children
+
+
+def _has_marker(directory: str) -> bool:
+    return any(Path(directory, name).exists() for name in ("__init__.py", "manage.py"))

@@ -1,0 +1,114 @@
+"""Which changes on a node's host make its code old."""
+
+import os
+import shutil
+import sys
+import types
+
+import pytest
+
+from distcron_app.management.cli import project_files
+from distcron_app.management.cli.code_watch import CodeWatch
+from distcron_app.management.cli.project_files import ProjectFiles, code_directories
+from distcron_app.platforms.origin import Invocation
+from distcron_app.platforms.releases import ReleaseLink
+
+
+def write(path, text=""):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.fixture
+def files(tmp_path):
+    for name in ("manage.py", "shop/models.py", "env/pyvenv.cfg"):
+        write(tmp_path / name, "A = 1")
+    files = ProjectFiles([str(tmp_path)])
+    assert not files.have_changed()
+    return files
+
+
+@pytest.mark.parametrize(
+    ("name", "counts"),
+    [
+        ("shop/models.py", True),
+        ("shop/jobs.py", True),
+        ("shop/management/commands/bill.py", True),
+        ("shop/tests/test_bill.py", False),
+        ("db.sqlite3", False),
+        ("env/bin/tool.py", False),
+        ("uploads/a/b/script.py", False),
+    ],
+)
+def test_only_code_counts(files, tmp_path, name, counts):
+    write(tmp_path / name, "A = 22")
+    assert files.have_changed() is counts
+
+
+def test_touched_and_reverted_files_are_unchanged(files, tmp_path):
+    os.utime(tmp_path / "manage.py", (1, 1))
+    assert not files.have_changed()
+    write(tmp_path / "manage.py", "A = 22")
+    assert files.have_changed()
+    write(tmp_path / "manage.py", "A = 1")
+    assert not files.have_changed()
+
+
+def test_a_replacement_with_the_same_size_and_time_counts(files, tmp_path):
+    write(tmp_path / "draft", "A = 2")
+    shutil.copystat(tmp_path / "manage.py", tmp_path / "draft")
+    (tmp_path / "draft").replace(tmp_path / "manage.py")
+    assert files.have_changed()
+
+
+def test_a_deleted_release_counts(files, tmp_path):
+    shutil.rmtree(tmp_path)
+    assert files.have_changed()
+
+
+def test_a_large_directory_is_read_only_if_it_is_a_package(files, tmp_path, monkeypatch):
+    monkeypatch.setattr(project_files, "_MAX_ENTRIES", 2)
+    for name in "abc":
+        write(tmp_path / f"exports/{name}.py")
+    assert not files.have_changed()
+    write(tmp_path / "exports/__init__.py")
+    assert files.have_changed()
+
+
+def test_an_installed_project_is_watched(tmp_path, monkeypatch, settings):
+    package = types.ModuleType("installed")
+    package.__path__ = [str(tmp_path / "site-packages/installed")]
+    monkeypatch.setitem(sys.modules, "installed", package)
+    settings.SETTINGS_MODULE = "installed.settings"
+    assert package.__path__[0] in code_directories()
+
+
+@pytest.mark.parametrize(
+    ("script", "is_fresh", "is_followed"),
+    [
+        ("{}/current/manage.py", False, False),
+        ("{}/current/manage.py", True, True),
+        ("{}/1/manage.py", True, False),
+        ("manage.py", True, False),
+    ],
+)
+def test_a_moved_link_counts(tmp_path, script, is_fresh, is_followed):
+    write(tmp_path / "1/manage.py")
+    write(tmp_path / "2/manage.py")
+    current = tmp_path / "current"
+    current.symlink_to("1")
+    arguments = [sys.executable, script.format(tmp_path)]
+    command = Invocation(arguments, {"PWD": str(current)}, str(tmp_path / "1"))
+    watch = CodeWatch(command, is_fresh=is_fresh)
+    assert watch.read() == (False, is_fresh)
+    current.unlink()
+    current.symlink_to("2")
+    assert watch.read() == (True, is_followed)
+
+
+def test_a_pinned_sleeper_notices_a_move_from_before_it_woke(tmp_path):
+    (tmp_path / "2").mkdir()
+    (tmp_path / "current").symlink_to("2")
+    pinned = [ReleaseLink(str(tmp_path / "current"), str(tmp_path / "1"))]
+    watch = CodeWatch(Invocation([sys.executable], {}), is_fresh=True, pinned=pinned)
+    assert watch.read() == (True, False)

@@ -13,6 +13,7 @@ from django.core.validators import slug_re
 from django.db import models, router
 from django.db.models import Q
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import pgettext
 
 from distcron_app import compat
 from distcron_app import timetable as time_rules
@@ -522,6 +523,16 @@ class Schedule(Policies):
         """Return whether the state is unchanged since the schedule was removed from the code."""
         left, since = self.left_code_at, self.state_at
         return left is not None and (since is None or since <= left)
+
+    @property
+    def is_removed(self) -> bool:
+        """Return whether the schedule has been paused ever since it left the code."""
+        return self.state == self.State.PAUSED and self.waits_for_code
+
+    @property
+    def state_label(self) -> str:
+        """Return the state as lists show it. "Removed" is not a stored state."""
+        return pgettext("state", "removed") if self.is_removed else self.get_state_display()
 
     def pause_ended_at(self, now: datetime) -> datetime | None:
         """Return the end of a timed pause that is over, although no node has resumed it yet."""

@@ -8,6 +8,9 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
+from django.db.models import OuterRef, QuerySet
+from django.db.models.functions import Coalesce, Greatest
+
 from distcron_app.database.instants import SecondsBetween
 from distcron_app.database.plans import ByIndex, UnionOfSlices
 from distcron_app.models import Run, RunQuerySet, Schedule
@@ -15,6 +18,7 @@ from distcron_app.queries.runs import TIMED_STATES
 
 RECENT_RUNS = 200
 _MAX_PERIODS, _RUNS_PER_PERIOD = 30, 24
+_LAST_SUCCESSES = 5
 _INDEX = "distcron_run_ended"
 
 
@@ -58,7 +62,15 @@ def period_medians(schedule_id: int) -> list[PeriodMedian]:
     ]
 
 
-def _ended(schedule_id: int, state: str) -> RunQuerySet:
+def with_longest_recent(schedules: QuerySet[Schedule]) -> QuerySet[Any, Any]:
+    """Annotate ``longest``, the most seconds that one of the last few successes took, or 0."""
+    runs = _ended(OuterRef("pk"), Run.State.SUCCEEDED)
+    seconds = runs.values_list(SecondsBetween("started_at", "finished_at"))
+    recent = (ByIndex(seconds[ago : ago + 1], _INDEX) for ago in range(_LAST_SUCCESSES))
+    return schedules.annotate(longest=Greatest(*(Coalesce(each, 0.0) for each in recent)))
+
+
+def _ended(schedule_id: int | OuterRef, state: str) -> RunQuerySet:
     runs = Run.objects.filter(schedule=schedule_id, state=state, finished_at__isnull=False)
     return runs.order_by("-schedule_id", "-state", "-finished_at")
 

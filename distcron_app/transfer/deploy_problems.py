@@ -7,7 +7,7 @@ written, and no alert is sent: during a rolling deploy, this code may be the old
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Literal
 
 from django.db.models import Count
@@ -18,6 +18,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.defined import defined_keys
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
+from distcron_app.queries.old_code import is_foreign
 from distcron_app.transfer.code_comparison import compare, is_applied, sync_errors
 from distcron_app.transfer.code_links import after_problems
 from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
@@ -55,7 +56,7 @@ def jobs_missing_after_deploy() -> list[DeployProblem]:
     schedules = Schedule.objects.here().filter(
         state__in=[Schedule.State.ACTIVE, Schedule.State.INVALID]
     )
-    return list(_unknown_jobs(schedules, [node for node in _active_nodes() if _is_foreign(node)]))
+    return list(_unknown_jobs(schedules, [node for node in _active_nodes() if is_foreign(node)]))
 
 
 def problems_of(schedule: Schedule) -> list[DeployProblem]:
@@ -65,10 +66,20 @@ def problems_of(schedule: Schedule) -> list[DeployProblem]:
     # An invalid schedule has its own reason, and a finished one needs no job.
     may_run = schedule.state in (Schedule.State.ACTIVE, Schedule.State.PAUSED)
     if may_run and schedule.runs_here and schedule.job not in registry.names():
-        problems += _unknown_jobs(row, _active_nodes())
+        unknown = _unknown_jobs(row, _active_nodes())
+        problems += map(_as_removed, unknown) if schedule.is_removed else unknown
     if schedule.is_in_code or schedule.key in defined_keys():
         problems += code_problems(schedule.key)
     return problems
+
+
+def _as_removed(problem: DeployProblem) -> DeployProblem:
+    """Reword an unknown job that has left the code with its schedule, and so is not misspelled."""
+    return dataclasses.replace(
+        problem,
+        text=_("The schedule is no longer defined in code."),
+        fix=_("Restore its definition and sync, or delete the schedule."),
+    )
 
 
 def code_problems(key: str | None = None) -> list[DeployProblem]:
@@ -134,25 +145,18 @@ def _differs(key: str, fields: Sequence[str]) -> DeployProblem:
 
 
 def _needs_sync(key: str, text: str) -> DeployProblem:
-    return DeployProblem(cause="sync", subject=key, text=text, fix=_sync_advice())
+    return DeployProblem(cause="sync", subject=key, text=text, fix=sync_advice())
 
 
-def _sync_advice() -> str:
-    return _("With the newest code, run: python manage.py schedulerctl sync")
+def sync_advice() -> str:
+    return _(
+        "After a deploy or a rollback, run this with the deployed code: "
+        "python manage.py schedulerctl sync"
+    )
 
 
 def _active_nodes() -> list[Node]:
     return list(Node.objects.alive().accepting())
-
-
-def _is_foreign(node: Node) -> bool:
-    """Return whether the node runs another codebase: it has its own queues and its own apps."""
-    apps = _apps(node.jobs or ())
-    return bool(node.queues and apps) and apps.isdisjoint(_apps(registry.names()))
-
-
-def _apps(jobs: Iterable[str]) -> set[str]:
-    return {name.partition(".")[0] for name in jobs} - {"distcron"}
 
 
 def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterator[DeployProblem]:
@@ -173,6 +177,6 @@ def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterato
                 cause="job",
                 subject=", ".join([*(row.key for row in rows), *more]),
                 text=str(error),
-                fix=_sync_advice() if in_code else rename,
+                fix=sync_advice() if in_code else rename,
                 is_fatal=not in_code,
             )

@@ -17,6 +17,7 @@ from distcron_app.checks.doctor.groups import check_groups
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
 from distcron_app.checks.doctor.log_emails import check_log_emails
+from distcron_app.checks.doctor.long_jobs import check_long_jobs
 from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, evaluate_clocks
 from distcron_app.checks.doctor.notifications import check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
@@ -106,13 +107,14 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     alive = alive_nodes(now)
     # While a separate process has a slot, a shared worker may still hold that slot's connection.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
-    slots, has_alerts = [node.slots for node in alive], config.ping_url or has_recipients(config)
+    slots = [node.busy_slots if node.retired_at else node.slots for node in alive]
+    offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]
+    has_alerts = config.ping_url or has_recipients(config)
     return [
         *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
-        *evaluate_clocks(
-            [(_("this host"), offset_ms), *((node.name, node.clock_offset_ms) for node in alive)]
-        ),
+        *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
         *check_nodes(config, alive, now, vendor=info.vendor),
+        *check_long_jobs(config, alive),
     ]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 
 from django.db.models import Count, Q, QuerySet
@@ -16,16 +16,18 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.db import is_separate
 from distcron_app.errors import LockUnavailable
+from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.queries.health import failing_runs
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import describe_unserved_queue
 from distcron_app.queries.stalls import find_blocked
+from distcron_app.transfer.deploy_problems import sync_advice
 
 _MAX_RETENTION_CHECKS = 200  # schedules with unlimited retention; each costs an index scan
 _MAX_LISTED = 5  # findings per code, followed by a count of the rest
@@ -43,15 +45,24 @@ def check_schedules(config: Config) -> list[Finding]:
     live = Schedule.objects.here().exclude(state=Schedule.State.EXHAUSTED).order_by("key")
     for key, level in live.values_list("key", "lock_level"):
         by_level.setdefault(level, []).append(key)
-    invalid = live.filter(state=Schedule.State.INVALID).values_list("key", "state_reason")
+    invalid = live.filter(state=Schedule.State.INVALID)
+    in_code = [
+        row.key
+        for row in invalid[:_MAX_LISTED]
+        if row.is_in_code and (not row.overridden or row.job not in registry.names())
+    ]
     overdue = Schedule.objects.overdue(config.allowed_delay_seconds()).values_list("key", flat=True)
     problems = {
         level: level_problem(level, config) or _session_problem(level, config) for level in by_level
     }
     members = read_membership()
     findings = [
-        *evaluate_invalid(list(invalid)),
-        *evaluate_overdue(list(overdue), config.allowed_delay_seconds()),
+        *evaluate_invalid(list(invalid.values_list("key", "state_reason")), in_code),
+        *(
+            [_maintenance(members.maintenance)]
+            if members.maintenance
+            else evaluate_overdue(list(overdue), config.allowed_delay_seconds())
+        ),
         *_blocked(members),
         *_failing(),
         *evaluate_queues(unserved_queues(members.served)),
@@ -78,6 +89,17 @@ def count_in_separate_processes() -> int:
         | Q(total_timeout_seconds__isnull=False)
     )
     return Schedule.objects.here().filter(needs_process, state=Schedule.State.ACTIVE).count()
+
+
+def _maintenance(mode: Maintenance) -> Finding:
+    return Finding(
+        code="schedules.maintenance",
+        level=WARNING,
+        text=_("maintenance mode is on: “%s”") % mode.reason,
+        consequence=_("No runs start until it ends."),
+        fix=_("To end it, run: python manage.py schedulerctl maintenance off"),
+        is_advice=True,
+    )
 
 
 def _blocked(members: Membership) -> list[Finding]:
@@ -184,8 +206,10 @@ def _has_many_runs(schedule: Schedule) -> bool:
     return newest[_MANY_RUNS : _MANY_RUNS + 1].exists()
 
 
-def evaluate_invalid(invalid: Sequence[tuple[str, str]]) -> list[Finding]:
-    """Report invalid schedules, given as (key, reason)."""
+def evaluate_invalid(
+    invalid: Sequence[tuple[str, str]], in_code: Collection[str] = ()
+) -> list[Finding]:
+    """Report invalid schedules, given as (key, reason). A sync repairs the keys ``in_code``."""
     findings = [
         Finding(
             code="schedules.invalid",
@@ -193,7 +217,9 @@ def evaluate_invalid(invalid: Sequence[tuple[str, str]]) -> list[Finding]:
             subject=key,
             text=translate_reason(reason) or _("invalid"),
             consequence=_("The schedule is not running."),
-            fix=_("Fix the schedule in the admin, or deploy the code that it needs."),
+            fix=sync_advice()
+            if key in in_code
+            else _("Fix the schedule in the admin, or deploy the code that it needs."),
         )
         for key, reason in invalid[:_MAX_LISTED]
     ]

@@ -194,7 +194,7 @@ def _show(
     now = database_now()
     all_cells: list[list[Cell | str]] = [
         [
-            states.cell(schedule.state, states.schedule_label(schedule.state)),
+            states.cell(schedule.state, schedule.state_label),
             schedule.key,
             changed_label if schedule.pk in changed else _("unchanged"),
             translate_reason(schedule.state_reason),

@@ -27,6 +27,7 @@ logger = logging.getLogger("distcron.sync")
 
 # The name recorded in the audit log and on pauses.
 _ACTOR = "migrate"
+_MAX_KEYS = 20  # for each kind of change, at the default verbosity
 
 
 def sync_after_migrate(
@@ -63,7 +64,8 @@ def sync_after_migrate(
         has_changes |= changes.has_committed
         if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
             message = _("Schedules in code: %s.") % report.in_words()
-            for line in (message, *map(str, report.links)):
+            changed = report.list_changes(_MAX_KEYS if verbosity == 1 else None)
+            for line in (message, *(f"  {each}" for each in changed), *map(str, report.links)):
                 # Plain ASCII, because ``migrate`` must not fail on a stream with another encoding.
                 (stdout or sys.stdout).write(f"  {line.replace('→', '->')}\n")
         warnings += report.problems

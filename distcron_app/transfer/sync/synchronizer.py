@@ -98,6 +98,16 @@ class SyncReport:
 
     def in_words(self) -> str:
         """Return a summary such as ``2 created, 1 changed``."""
+        return ", ".join(count for count, _keys in self._by_outcome().values()) or _("none")
+
+    def list_changes(self, limit: int | None) -> Iterator[str]:
+        """Yield lines such as ``2 created: a, b``, each with at most ``limit`` keys."""
+        for outcome, (count, keys) in self._by_outcome().items():
+            if outcome not in _UNWRITTEN:
+                more = ", ..." if keys[:limit] != keys else ""
+                yield f"{count}: {', '.join(keys[:limit])}{more}"
+
+    def _by_outcome(self) -> dict[SyncOutcome, tuple[str, list[str]]]:
         words: dict[SyncOutcome, str] = {
             "created": _("%d created"),
             "changed": _("%d changed"),
@@ -108,12 +118,11 @@ class SyncReport:
             "refused": _("%d rejected"),
             "unusable": _("%d invalid"),
         }
-        counts = {
-            word: sum(entry.outcome == outcome for entry in self.entries)
-            for outcome, word in words.items()
-        }
-        parts = [word % count for word, count in counts.items() if count]
-        return ", ".join(parts) or _("none")
+        groups = {}
+        for outcome, word in words.items():
+            if keys := [entry.key for entry in self.entries if entry.outcome == outcome]:
+                groups[outcome] = word % len(keys), keys
+        return groups
 
 
 def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = False) -> SyncReport:

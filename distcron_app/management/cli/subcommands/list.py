@@ -107,7 +107,7 @@ def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:
 def _state(status: ScheduleStatus) -> Cell:
     state = status.schedule.state
     if state in (Schedule.State.INVALID, Schedule.State.PAUSED):
-        return states.cell(state, states.schedule_label(state))
+        return states.cell(state, status.schedule.state_label)
     if status.lost_parent:
         return states.cell("blocked", pgettext("state", "lost its parent"))
     if status.over_limit_at is not None:

@@ -111,7 +111,7 @@ def _show_schedule(console: Console, schedule: Schedule) -> None:
         )
         return
     zone_name = console.options.zone or schedule.timezone
-    state_cell = states.cell(schedule.state, states.schedule_label(schedule.state))
+    state_cell = states.cell(schedule.state, schedule.state_label)
     title = f"{schedule.key}  {state_cell.text}"
     console.line(title if schedule.name == schedule.key else f"{title}  {schedule.name}", "bold")
     console.details(list(_schedule_details(status, zone_name)))

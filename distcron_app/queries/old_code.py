@@ -72,7 +72,7 @@ def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
         expected = max(labelled, key=lambda node: node.started_at).release
     names: dict[tuple[str, bool], set[str]] = {}
     for node in nodes:
-        if node.code_changed_at and not node.follows_code:
+        if node.code_changed_at and (not node.follows_code or _lacks_jobs(node)):
             names.setdefault(("", node.parent_id is not None), set()).add(node.name)
         elif node in labelled and node.release != expected and not _has_new_code(node):
             names.setdefault((node.release, False), set()).add(node.name)
@@ -85,6 +85,11 @@ def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
         )
         for (release, restarts_hot), group in sorted(names.items())
     ]
+
+
+def _lacks_jobs(node: Node) -> bool:
+    """Return whether a job is new to the node. Even a fresh one claims only those that it knows."""
+    return node.jobs is not None and not (is_foreign(node) or {*registry.names()} <= {*node.jobs})
 
 
 def _has_new_code(node: Node) -> bool:

@@ -57,12 +57,11 @@ def code_watched(
     watch = CodeWatch(original_invocation(), is_fresh=is_fresh, pinned=options.role.release)
     # A woken node may send only one heartbeat.
     report(watch.read())
-    # The files of a fresh node only explain why its RELEASE lags, which a sleep also ends.
-    reads_files = not is_fresh or (config.release and not options.sleeps)
     stop = threading.Event()
 
     def scan() -> None:
-        files = ProjectFiles(code_directories() if reads_files else ())
+        # A sleeping node loads its files again whenever it wakes.
+        files = None if options.sleeps else ProjectFiles(code_directories())
         while not stop.is_set():
             try:
                 report(watch.read(files))

@@ -99,6 +99,7 @@ def test_the_wait_lasts_until_the_old_release_has_gone(settings: Any) -> None:
         ({"release": "v2"}, False),
         ({"release": "v1"}, True),
         (CHANGED, True),
+        (CHANGED | {"follows_code": True, "jobs": []}, True),
         (CHANGED | RETIRED, False),
         (CHANGED | {"environment": "staging", "release": "v1"}, False),
         (CHANGED | {"follows_code": True, "release": "v1"}, False),

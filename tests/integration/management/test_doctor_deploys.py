@@ -247,3 +247,4 @@ def test_lists_say_removed_but_json_says_paused(code: Code, admin_client: Any) -
     assert " removed" in ctl("list").out
     assert " removed" in ctl("show", schedule.key).out
     assert [each["state"] for each in ctl("list", "--json").data["schedules"]] == ["paused"]
+    assert "(removed)" in admin_client.get(page_url("overview")).text

@@ -324,6 +324,12 @@ def drain(node_id: UUID, within_seconds: float) -> None:
     )
 
 
+def retire(node_id: UUID) -> None:
+    """Mark a node as replaced. Older releases take it for a node that drains."""
+    node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
+    node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
+
+
 def deregister(node_id: UUID) -> None:
     """Mark the node as stopped, which makes its remaining runs recoverable immediately."""
     Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES).update(

@@ -1,4 +1,4 @@
-"""Store the requests for hot restarts, their results, and the retirement of a node."""
+"""Store the requests for hot restarts, and their results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from django.db.models import QuerySet
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped
-from distcron_app.models import Node, NodeRestart
+from distcron_app.models import NodeRestart
 
 _KEPT = timedelta(days=7)
 _DIRECTORY_LENGTH = 500
@@ -50,12 +50,6 @@ def last_error(parent_id: UUID) -> str:
     """Return why the parent's last restart failed, or ""."""
     last = NodeRestart.objects.filter(parent_id=parent_id, ended_at__isnull=False).last()
     return last.error if last else ""
-
-
-def retire(node_id: UUID) -> None:
-    """Mark a node as replaced. Older releases take it for a node that drains."""
-    node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
-    node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
 
 
 def project_directory() -> str:

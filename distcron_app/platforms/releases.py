@@ -78,9 +78,13 @@ class ReleaseLinks(NamedTuple):
 
 def find_release_links(command: Invocation) -> ReleaseLinks:
     """Return the links to the code of a Python command, with their present targets."""
-    paths = list(_code_paths(command))
+    try:
+        paths = list(_code_paths(command))
+    except OSError:  # The working directory was deleted.
+        return ReleaseLinks()
     followed = _links_among(parent for path in paths for parent in (path, *path.parents))
-    real = {parent for path in paths for parent in (path.resolve(), *path.resolve().parents)}
+    resolved = [Path(os.path.realpath(path)) for path in paths]
+    real = {parent for path in resolved for parent in (path, *path.parents)}
     targets = set(map(str, real)) - {link.target for link in followed}
     nearby = _links_among(entry for directory in real for entry in _list_links(directory))
     return ReleaseLinks(followed, tuple(link for link in nearby if link.target in targets))

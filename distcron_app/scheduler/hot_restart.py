@@ -68,7 +68,9 @@ class RestartRelay:
                 case {"failed": restart_id}:
                     self._fail(restart_id, _describe_failure(inbox[0]))
                 case {"hangup": _hangup}:
-                    self._store_request()
+                    if not (node := Node.objects.filter(pk=self._session.node_id).first()):
+                        return  # It has to register again first.
+                    restart_node(node, reason="SIGHUP", actor="distcron", via="scheduler")
             inbox.popleft()
 
     def check_requests(self) -> None:
@@ -89,11 +91,6 @@ class RestartRelay:
         limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
         link.report(restart={"id": pending[-1].pk, "drain_seconds": min(limits, default=None)})
         self.is_waiting = True
-
-    def _store_request(self) -> None:
-        session = self._session
-        node = Node(id=session.node_id, name=session.config.label, parent_id=self._link.parent_id)
-        restart_node(node, reason="SIGHUP", actor="distcron", via="scheduler")
 
     def _refusal(self) -> str:
         family = Node.objects.leased().filter(parent_id=self._link.parent_id)

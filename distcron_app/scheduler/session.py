@@ -16,7 +16,7 @@ from distcron_app.conf import Config
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL
-from distcron_app.lifecycle import ClaimedRun, nodes, restarts
+from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Run
@@ -130,7 +130,7 @@ class NodeSession:
         with atomic():
             node_id = self._register()
             if is_retired:
-                restarts.retire(node_id)
+                nodes.retire(node_id)
             if drain_seconds is not None:
                 nodes.drain(node_id, drain_seconds)
             lifecycle.adopt(self.runs.claims(), node_id)

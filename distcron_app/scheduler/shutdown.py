@@ -12,7 +12,7 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
 from distcron_app.database.failures import is_outage
-from distcron_app.lifecycle import ClaimedRun, nodes, restarts
+from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.models import Run
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.runs.attempts import killed_after_timeout, log_failure
@@ -113,7 +113,7 @@ class Shutdown:
         Raise DatabaseError, and change nothing, if it cannot be recorded.
         """
         session, now = self._session, self._clock.monotonic()
-        restarts.retire(session.node_id)
+        nodes.retire(session.node_id)
         if within_seconds is not None and now + within_seconds < self._deadline:
             nodes.drain(session.node_id, within_seconds)
             self._deadline = now + within_seconds

@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.db.models.signals import post_save
 from django.urls import reverse
 
-from distcron_app.lifecycle import restarts
+from distcron_app.lifecycle import nodes, restarts
 from distcron_app.models import AuditEntry, NodeRestart
 from distcron_app.queries.restarts import RestartProgress, update_progress
 from tests.factories import make_invoice_schedule, make_node, make_run, make_user
@@ -38,7 +38,7 @@ def replacing(old, *, retires=True, **values):
         make_node(old.name, parent_id=old.parent_id, **values)
         restarts.end_restarts(old.parent_id, request.pk)
         if retires:
-            restarts.retire(old.pk)
+            nodes.retire(old.pk)
 
     return answer
 

@@ -204,3 +204,9 @@ def test_a_failed_restart_is_alerted_at_once_from_the_release_that_works(root):
         family.after(10)
         family.after(0)
         assert json.loads(sent.read_text())["failure"] is None
+
+
+def test_a_deleted_working_directory_has_no_links(root, monkeypatch):
+    monkeypatch.chdir(root / "releases/1")
+    shutil.rmtree(root / "releases/1")
+    assert find_release_links(Invocation(["python", "manage.py"], {})) == ((), ())

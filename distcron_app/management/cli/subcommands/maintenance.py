@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 from typing import Any
 
 from django.conf import settings
@@ -10,25 +11,38 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli import times
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_until, add_user
+from distcron_app.management.cli.arguments import (
+    add_dry_run,
+    add_reason,
+    add_until,
+    add_user,
+    seconds,
+)
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import USAGE, Exit
+from distcron_app.management.cli.exits import FAILED, TIMED_OUT, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
+from distcron_app.management.cli.maintenance_wait import WaitResult, name_runs, wait_until_idle
 from distcron_app.models import Maintenance
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
+    INTEGER,
     STRING,
     Schemas,
+    array,
     nullable,
     record,
 )
 from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("Turn maintenance mode on or off.")
-EXAMPLES = ('on --until +30m --reason "database move"', "off")
+EXAMPLES = (
+    'on --until +30m --reason "database move"',
+    "on --reason deploy --wait --timeout 1h",
+    "off",
+)
 
 SCHEMAS: Schemas = {
     "maintenance": [
@@ -39,6 +53,7 @@ SCHEMAS: Schemas = {
             reason=STRING,
             by=STRING,
             until=nullable(DATETIME),
+            active_runs=nullable(array(INTEGER)),
         )
     ]
 }
@@ -51,6 +66,16 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="on|off",
         help=_("Turning it on requires --reason."),
     )
+    parser.add_argument("--wait", action="store_true", help=_("Wait until no job is running."))
+    parser.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        help=_("With --wait: exit 7 after this time. Maintenance mode stays on."),
+    )
+    # A released abbreviation of --wide, which --wait would make ambiguous.
+    hidden = argparse.SUPPRESS
+    parser.add_argument("--w", action="store_true", dest="wide", default=hidden, help=hidden)
     add_dry_run(parser)
     add_reason(parser, required=False)
     add_until(parser)
@@ -61,6 +86,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     is_on = options["switch"] == "on"
     if options["until"] and not is_on:
         raise Exit(USAGE, _("--until applies only to maintenance on."))
+    if options["wait"] and not is_on:
+        raise Exit(USAGE, _("--wait applies only to maintenance on."))
+    if options["timeout"] and not options["wait"]:
+        raise Exit(USAGE, _("--timeout requires --wait."))
     user = authorize(options, actions.BEGIN_MAINTENANCE if is_on else actions.END_MAINTENANCE)
     actor = {"reason": options["reason"], **actor_kwargs(user)}
     zone_name = console.options.zone or settings.TIME_ZONE
@@ -73,23 +102,36 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             )
         else:
             maintenance = actions.END_MAINTENANCE.perform(**actor)
+    if not console.options.as_json:
+        console.info((_dry_run_message if dry_run else _message)(maintenance, zone_name))
+    is_waiting = options["wait"] and not dry_run
+    waited = wait_until_idle(console, options["timeout"]) if is_waiting else None
     if console.options.as_json:
-        console.json("maintenance", dry_run=dry_run, **_serialize(maintenance))
-    else:
-        console.info(
-            _dry_run_message(maintenance, zone_name)
-            if dry_run
-            else _message(maintenance, zone_name)
-        )
+        console.json("maintenance", dry_run=dry_run, **_serialize(maintenance, waited))
+    if waited:
+        _require_idle(waited)
+        console.info(_("No job is running."))
 
 
-def _serialize(maintenance: Maintenance | None) -> dict[str, Any]:
+def _require_idle(waited: WaitResult) -> None:
+    if not waited.is_on:
+        raise Exit(FAILED, _("maintenance mode ended during the wait, so runs can start again."))
+    if waited.runs:
+        message = _("timed out waiting for %s. Maintenance mode is still on.")
+        raise Exit(TIMED_OUT, message % name_runs(waited.runs))
+    if not waited.is_idle:
+        message = _("timed out before all nodes could notice maintenance mode. It is still on.")
+        raise Exit(TIMED_OUT, message)
+
+
+def _serialize(maintenance: Maintenance | None, waited: WaitResult | None) -> dict[str, Any]:
     return {
-        "on": maintenance is not None and maintenance.is_on,
+        "on": waited.is_on if waited else maintenance is not None and maintenance.is_on,
         "changed": maintenance is not None,
         "reason": maintenance.reason if maintenance else "",
         "by": maintenance.by if maintenance else "",
         "until": iso(maintenance.until) if maintenance else None,
+        "active_runs": [run_id for run_id, _job in waited.runs] if waited else None,
     }
 
 

@@ -1,0 +1,77 @@
+"""Wait in maintenance mode until no job is running."""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+from collections.abc import Sequence
+
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import Clock
+from distcron_app.management.cli.console import Console
+from distcron_app.models import Maintenance, Node, Run, RunQuerySet
+
+# Nodes claim until their next sweep. It is due within 3 s, and claims can put it off for 2 s more.
+NOTICE_SECONDS = 6.0
+_POLL_SECONDS = 0.5
+_NAMED_RUNS = 5
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class WaitResult:
+    """The state at the end of a wait. ``runs`` has the ID and the job of each active run."""
+
+    is_on: bool
+    is_idle: bool
+    runs: Sequence[tuple[int, str]]
+
+
+def wait_until_idle(console: Console, timeout_seconds: float | None) -> WaitResult:
+    """Block until no run is active or can start, the mode ends, or the timeout passes."""
+    clock, never_set = Clock(), threading.Event()
+    started_at = clock.monotonic()
+    # A node that starts or wakes later reads the mode before its first claim.
+    may_claim = Node.objects.scheduling().filter(state=Node.State.ACTIVE).exists()
+    notice_seconds = NOTICE_SECONDS if may_claim else 0.0
+    shown: Sequence[tuple[int, str]] = ()
+    while True:
+        seconds = clock.monotonic() - started_at
+        runs = _list_active(_executing())
+        # After the runs, so that the mode is known to have been on when they were read.
+        is_on = Maintenance.objects.on().exists()
+        is_noticed = seconds >= notice_seconds
+        is_idle = is_on and is_noticed and not runs
+        if is_idle or not is_on or (timeout_seconds is not None and seconds >= timeout_seconds):
+            _warn_of_dead_nodes(console)
+            return WaitResult(is_on=is_on, is_idle=is_idle, runs=runs)
+        if is_noticed and runs != shown:
+            shown = runs
+            console.info(_("Waiting for these runs: %s") % name_runs(runs))
+        clock.wait(never_set, _POLL_SECONDS)
+
+
+def name_runs(runs: Sequence[tuple[int, str]]) -> str:
+    names = ", ".join(f"#{run_id} {job}" for run_id, job in runs[:_NAMED_RUNS])
+    return names if len(runs) <= _NAMED_RUNS else f"{names} (+{len(runs) - _NAMED_RUNS})"
+
+
+def _executing() -> RunQuerySet:
+    """Select the runs of live nodes, and those that this environment has sent to a task queue.
+
+    The mode applies to every environment, so all nodes count. Another environment's tasks do not,
+    because they stay open for ever in a copy of its database.
+    """
+    on_nodes = Run.objects.filter(node__in=Node.objects.leased())
+    return on_nodes | Run.objects.here().filter(node=None)
+
+
+def _warn_of_dead_nodes(console: Console) -> None:
+    # Without a live node, nothing would ever recover these runs.
+    if runs := _list_active(Run.objects.exclude(node=None).exclude(node__in=Node.objects.leased())):
+        message = _("Did not wait for these runs, because their nodes do not respond: %s")
+        console.info(message % name_runs(runs), "yellow")
+
+
+def _list_active(runs: RunQuerySet) -> list[tuple[int, str]]:
+    return sorted(runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("pk", "job"))

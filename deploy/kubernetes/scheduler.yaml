@@ -4,15 +4,18 @@ metadata:
   name: distcron-scheduler
 spec:
   replicas: 3
+  # An old pod is stopped only when a new one has passed its startup probe.
+  strategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   selector:
     matchLabels: {app.kubernetes.io/name: distcron, app.kubernetes.io/component: scheduler}
   template:
     metadata:
       labels: {app.kubernetes.io/name: distcron, app.kubernetes.io/component: scheduler}
     spec:
-      # SIGTERM starts a drain. Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 15 s for interrupted
-      # jobs to exit; the default of 30 s leaves little margin.
-      terminationGracePeriodSeconds: 45
+      # After SIGTERM, a pod finishes its jobs beside its successor, and exits as soon as it is idle.
+      # Must exceed --drain-seconds plus 15 s for interrupted jobs to exit.
+      terminationGracePeriodSeconds: 3630
       automountServiceAccountToken: false
       # Spread the nodes across machines, so that a machine failure takes down only one.
       affinity:
@@ -32,12 +35,12 @@ spec:
       containers:
         - name: scheduler
           image: distcron
-          args: [python, manage.py, runscheduler, --log, json]
+          args: [python, manage.py, runscheduler, --log, json, --drain-seconds, "3600"]
           envFrom:
             - configMapRef: {name: distcron}
             - secretRef: {name: distcron}
-          # The node's main loop touches this file every second, even during a database or Redis
-          # outage, which a restart would not fix.
+          # The node's main loop touches this file every second, even during a drain, or a database
+          # or Redis outage, which a restart would not fix.
           startupProbe:
             exec: {command: [sh, -c, "find /tmp/alive -mmin -1 | grep -q ."]}
             periodSeconds: 2
@@ -45,6 +48,8 @@ spec:
           livenessProbe:
             exec: {command: [sh, -c, "find /tmp/alive -mmin -1 | grep -q ."]}
             periodSeconds: 20
+            # A hung node cannot drain, so it does not get the pod's hour.
+            terminationGracePeriodSeconds: 45
           # Enough for an idle node of a small project (docs/performance.md). Add what your jobs need.
           resources:
             requests: {cpu: 250m, memory: 256Mi}

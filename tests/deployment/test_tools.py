@@ -149,7 +149,7 @@ def recipe(folder: Path, language: str, name: str) -> Path:
     """Write the guide's snippet of this file name into ``folder``."""
     (text,) = deployment_recipes(language, f"# {name}\n")
     path = folder / Path(name).name
-    text = text.replace("/srv/mysite/.venv/bin/python", sys.executable)
+    text = text.replace("/srv/mysite/current/.venv/bin/python", sys.executable)
     path.write_text(text.replace("User=mysite", "User=daemon"))
     return path
 

@@ -53,6 +53,13 @@ WAITING_JOB = """
         while not pathlib.Path("finish").exists():
             time.sleep(0.05)
 """
+SEND_STATEMENT = """
+    def send_statement(number):
+        with open("sent", "a") as file:
+            print(number, file=file)
+        if not pathlib.Path("finish").exists():
+            time.sleep(0.3)
+"""
 # The parts of Debian's main files that the snippets rely on.
 SUPERVISORD_CONF = """
     [supervisord]
@@ -106,6 +113,7 @@ def snippet(language, prefix=""):
 
 def localize(host, text, ports=None):
     replacements = {
+        "/srv/mysite/current": str(host.path),
         "/srv/mysite": str(host.path),
         "/var/log/supervisor": str(host.path),
         "/etc/ssl/mysite": f"{host.path}/tls",
@@ -169,8 +177,8 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
         "listen 443": f"listen {HOST}:{https_port}",
     }
     host.add_settings(localize(host, snippet("python", "# settings.py, behind nginx")))
-    migrate, collectstatic, doctor = snippet("sh", "python manage.py migrate").splitlines()
-    host.run("sh", "-c", f"{migrate} && {collectstatic}")
+    host.manage("migrate")
+    host.manage("collectstatic", "--noinput")
     create_admin(host)
     install(host, "ini", "; /etc/supervisor/", ports)
     host.write("supervisord.conf", SUPERVISORD_CONF)
@@ -210,7 +218,9 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
     warnings = set(re.findall(r"security\.W\d+", host.manage("check", "--deploy").stderr))
     # W009 is the SECRET_KEY of startproject.
     assert warnings == {"security.W004", "security.W008", "security.W009"}
-    assert "open file limit" in host.run("sh", "-c", doctor, check=False).stdout
+    assert (
+        "open file limit" in host.manage("schedulerctl", "doctor", "--deploy", check=False).stdout
+    )
     (worker,) = children(nginx)
     programs = children(supervisor)
     assert [open_file_limit(pid) for pid in (worker, *programs)] == [OPEN_FILES] * 4
@@ -275,17 +285,69 @@ def test_commands_of_the_cronjob_and_platform_schedulers_run_a_job(host):
     assert [run["state"] for run in host.runs()] == ["succeeded"] * 3
 
 
-def test_command_of_the_kubernetes_deployment_passes_its_probe_and_drains(host):
-    host.manage("migrate")
-    deployment = yaml.safe_load(localize(host, snippet("yaml", "# scheduler.yaml")))
-    (container,) = deployment["spec"]["template"]["spec"]["containers"]
-    probe = container["livenessProbe"]["exec"]["command"]
+def start_pod(host, name):
+    """Run the Deployment's command until its startup probe passes, as a kubelet would."""
+    text = localize(host, snippet("yaml", "# scheduler.yaml"), {"/tmp/alive": name})
+    (container,) = yaml.safe_load(text)["spec"]["template"]["spec"]["containers"]
+    probe = container["startupProbe"]["exec"]["command"]
+    assert probe == container["livenessProbe"]["exec"]["command"]
     assert host.run(*probe, check=False).returncode != 0
     variables = {each["name"]: each["value"] for each in container["env"]}
     node = host.spawn(*USUAL_LIMIT, *container["command"], env=variables)
-    assert open_file_limit(node_pid(host)) == OPEN_FILES
     host.wait_for(lambda: host.run(*probe, check=False).returncode == 0, "the probe to pass")
-    assert_drains(host, node.popen.terminate)
+    return node
+
+
+def test_an_old_pod_stays_alive_and_finishes_its_job_beside_the_new_one(host):
+    host.add_settings('DISTCRON = {"DRAIN_SECONDS": 1}')  # The recipe's flag must override it.
+    host.manage("migrate")
+    old = start_pod(host, "old-alive")
+    assert open_file_limit(node_pid(host)) == OPEN_FILES
+
+    def roll_out():
+        start_pod(host, "new-alive")
+        old.popen.terminate()
+        host.create_schedules(invoices="billing.send_invoices")
+        assert host.wait_for_runs("invoices")[0]["state"] == "succeeded"
+        for _second in range(5):
+            (host.path / "old-alive").unlink()
+            host.wait_for((host.path / "old-alive").exists, "a sign of life")
+
+    assert_drains(host, roll_out)
+    assert old.popen.wait(TIMEOUT) == 0
+
+
+def test_the_script_for_one_container_replaces_it_only_after_its_job(host):
+    host.manage("migrate")
+    old = host.start_node()
+    host.create_schedules(waiting="billing.wait_for_file")
+    host.wait_for((host.path / "started").exists, "the job to start")
+    docker = f'docker() {{ case $2 in exec) shift 4; "$@";; up) kill -9 {old.pid};; esac; }}\n'
+    script = host.spawn("sh", "-c", docker + snippet("sh", "#!/bin/sh\n# deploy-container.sh"))
+    host.wait_for(lambda: "billing.wait_for_file" in script.output, "the wait")
+    host.create_schedules(invoices="billing.send_invoices")
+    (host.path / "finish").touch()
+    assert script.popen.wait(TIMEOUT) == 0
+    assert [run["state"] for run in host.runs("waiting")] == ["succeeded"]
+    assert [run["state"] for run in host.runs("invoices")] == ["queued"]
+    host.start_node()
+    assert host.wait_for_runs("invoices")[0]["state"] == "succeeded"
+
+
+def test_the_next_node_resumes_a_job_from_its_checkpoint(host):
+    host.append("billing/jobs.py", example(CLOUD, "billing/jobs.py, with checkpoints"))
+    host.append("billing/jobs.py", SEND_STATEMENT)
+    host.manage("migrate")
+    old = host.start_node("--drain-seconds=1")
+    host.manage("schedulerctl", "run", "statements")
+    sent = host.path / "sent"
+    host.wait_for(sent.exists, "the first statement")
+    assert old.stop() == 0
+    (host.path / "finish").touch()
+    host.start_node()
+    (run,) = host.wait_for_runs("statements")
+    assert (run["state"], run["attempt"]) == ("succeeded", 2)
+    assert list(map(int, sent.read_text().split())) == list(range(180))
 
 
 def test_stop_timeouts_leave_time_for_the_drain():
@@ -293,9 +355,10 @@ def test_stop_timeouts_leave_time_for_the_drain():
     (program,) = supervisor_services(snippet("ini", "; /etc/supervisor/conf.d/mysite-scheduler"))
     unit = systemd_service("node", [snippet("ini", "# /etc/systemd/")])
     assert {evaluate_service(each, drain_seconds).level for each in (program, unit)} == {OK}
-    manifests = "".join(deployment_recipes("yaml"))
-    periods = re.findall(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifests)
-    assert [int(seconds) > drain_seconds + 15 for seconds in periods] == [True] * 3
+    for manifest in deployment_recipes("yaml"):
+        period = re.search(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifest)[1]
+        flag = re.search(r"--drain-seconds (\d+)", manifest)
+        assert int(period) > (int(flag[1]) if flag else drain_seconds) + 15
 
 
 def test_every_container_recipe_has_an_init_process():

@@ -1,7 +1,6 @@
 """The manual's service files for one host, under Supervisor and a private instance of systemd."""
 
 import contextlib
-import getpass
 import os
 import shutil
 import signal
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs import code_blocks
+from tests.hosts import releases
 from tests.hosts.web import is_listening
 from tests.hosts.with_server import GUIDE, finish_job, get, nodes, start_job
 from tests.services import HOST
@@ -24,10 +24,7 @@ START_SYSTEMD = """
 
 
 def localize(host, text, port):
-    text = text.replace("/srv/mysite", str(host.path)).replace(
-        "/var/log/supervisor", str(host.path)
-    )
-    text = text.replace("user=mysite", f"user={getpass.getuser()}").replace("User=mysite\n", "")
+    text = releases.localize(host, text)
     return text.replace("mysite.wsgi", f"mysite.wsgi --bind {HOST}:{port}")
 
 
@@ -119,12 +116,14 @@ def test_a_socket_starts_the_site_and_the_watchdog_ignores_the_node(host, port, 
     assert (get(port), systemd.show("NRestarts")) == (worker, "0")
 
 
+@pytest.mark.parametrize("flag", ["", " --hot-restart"])
 @pytest.mark.parametrize("options", ["", " --sleep", ' --fresh --with "gunicorn mysite.wsgi"'])
-def test_the_unit_of_the_node_runs_a_job_and_drains(host, port, systemd, options):
+def test_the_unit_of_the_node_runs_a_job_and_drains(host, port, systemd, options, flag):
     systemd.install("docs/how-to/deployment.md")
     unit = host.path / ".config/systemd/user/mysite.service"
     added = localize(host, options, port)
-    unit.write_text(unit.read_text().replace("--log json", f"--log json{added}"))
+    text = unit.read_text().replace("/current", "")
+    unit.write_text(text.replace(" --hot-restart", flag + added))
     systemd("start", "mysite")
     assert is_listening(port) == ("--with" in options)
     start_job(host)
@@ -136,21 +135,27 @@ def test_the_unit_of_the_node_runs_a_job_and_drains(host, port, systemd, options
     assert systemd.show("Result") == "success"
 
 
+def test_a_reload_keeps_the_jobs_and_fails_on_broken_code(host, systemd):
+    site = releases.Releases(host)
+    host.manage("migrate")
+    site.install()
+    systemd.install(releases.GUIDE, "WatchdogSec=20")
+    systemd("start", "mysite")
+    parent = systemd.show("MainPID")
+    for fault in (None, "import", None, "node", "settings", None, None):
+        site.deploy(("systemctl", "--user", "reload", "mysite"), fault)
+        assert systemd.show("ActiveState") == "active"
+    site.finish_long_job()
+    first = int(systemd.show("WatchdogTimestampMonotonic"))
+    host.wait_for(lambda: int(systemd.show("WatchdogTimestampMonotonic")) > first, "a ping")
+    assert (systemd.show("MainPID"), systemd.show("ActiveState")) == (parent, "active")
+    site.assert_stops_without_loss(lambda: systemd("stop", "mysite"))
+    assert systemd.show("Result") == "success"
+
+
 def test_the_supervisor_program_restarts_the_site(host, port):
     (program,) = code_blocks(GUIDE, "ini", "; /etc/supervisor/")
-    main = """
-        [supervisord]
-        childlogdir=%(here)s
-        [unix_http_server]
-        file=%(here)s/control
-        [supervisorctl]
-        serverurl=unix://%(here)s/control
-        [rpcinterface:supervisor]
-        supervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface
-    """
-    host.write("supervisord.conf", main)
-    host.append("supervisord.conf", localize(host, program, port))
-    host.spawn("supervisord", "--nodaemon", "-c", "supervisord.conf")
+    releases.start_supervisor(host, localize(host, program, port))
     host.wait_for(lambda: is_listening(port), "the site")
     restart = ["supervisorctl", "-c", "supervisord.conf", "restart", "mysite"]
     assert_serves_during_restart(host, port, restart)

@@ -81,7 +81,12 @@ def test_compose_waits_for_the_drain() -> None:
 
 
 def test_kubernetes_waits_for_the_drain() -> None:
-    assert pod("distcron-scheduler")["terminationGracePeriodSeconds"] > NODE_SECONDS
+    scheduler = pod("distcron-scheduler")
+    (container,) = scheduler["containers"]
+    flag, seconds = container["args"][-2:]
+    assert flag == "--drain-seconds"
+    assert scheduler["terminationGracePeriodSeconds"] > int(seconds) + 15
+    assert container["livenessProbe"]["terminationGracePeriodSeconds"] < 60
 
 
 def test_a_stop_of_the_web_server_waits_for_its_requests() -> None:
@@ -163,7 +168,7 @@ def test_each_probe_checks_the_file_that_the_node_touches() -> None:
     ],
 )
 def test_the_node_of_each_file_understands_its_options(command: list[str]) -> None:
-    assert command[:2] == ["manage.py", "runscheduler"]
+    assert (Path(command[0]).name, command[1]) == ("manage.py", "runscheduler")
     assert Command().create_parser(*command[:2]).parse_args(command[2:]).log == "json"
 
 

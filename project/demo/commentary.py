@@ -103,7 +103,7 @@ class Commentary:
         self._print(f"{reason}; counting resumes now")
 
     def _report_verdict(self, verdict: Verdict) -> None:
-        alive = sorted(Node.objects.alive().values_list("name", flat=True))
+        alive = set(Node.objects.alive().values_list("name", flat=True))
         others = [name for name in alive if name not in (verdict.node, self._failover.down)]
         count = f"({self._tally.exact}/{self._tally.total} so far)"
         if verdict.is_exact:

@@ -96,7 +96,8 @@ class Processes:
 
     def kill(self, name: str) -> None:
         child = self._children[name]
-        child.kill()
+        if child.poll() is None:
+            _signal_group(child.pid, signal.SIGKILL)
         self._reap(name, child.wait())
 
     def stop_all(self) -> None:
@@ -140,8 +141,7 @@ def install_stop_signals(is_new_request: Callable[[], bool] = lambda: True) -> N
 def kill_one(folder: Path, name: str) -> bool:
     """Send SIGKILL to a process of a running demo. Return False if it is not running."""
     pid = _live_pid(folder / "pid" / name)
-    if pid is not None:
-        os.kill(pid, signal.SIGKILL)
+    _signal_group(pid, signal.SIGKILL)
     return pid is not None
 
 
@@ -174,7 +174,23 @@ def _is_other(pid: int | None) -> bool:
 def _signal_group(pid: int | None, signum: signal.Signals) -> None:
     if pid is not None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
+            if signum == signal.SIGKILL:
+                with contextlib.suppress(OSError):
+                    _kill_children(pid)
             os.killpg(pid, signum)
+
+
+def _kill_children(pid: int) -> None:
+    """Kill a parent's nodes, which have their own sessions and would drain if only it died."""
+    os.killpg(pid, signal.SIGSTOP)  # Otherwise it would replace them.
+    if Path("/proc/thread-self/children").exists():
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text()
+    else:
+        command = ["pgrep", "-P", str(pid)]
+        children = subprocess.run(command, capture_output=True, text=True, check=False).stdout  # noqa: S603
+    for child in children.split():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(child), signal.SIGKILL)
 
 
 def wait_until(condition: Callable[[], bool], seconds: float) -> bool:

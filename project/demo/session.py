@@ -119,6 +119,7 @@ class Session:
             f"      In a second terminal: {ctl} list · {ctl} run greeting --wait · {ctl} --help\n"
         )
         _print("      Or: make demo-add (add a schedule) · make demo-kill N=1 (kill a node)\n")
+        _print(f"      As after a deploy: {ctl} restart (replace the nodes while jobs finish)\n")
         from project.demo.commentary import Commentary
 
         return Commentary(
@@ -188,13 +189,15 @@ class Session:
 
         _print(f"[6/6] {count} scheduler nodes … ")
         names = [f"node-{number}" for number in range(1, count + 1)]
-        pids = {self._start_node(name) for name in names}
-        self._wait("node-1", lambda: Node.objects.alive().filter(pid__in=pids).count() == len(pids))
+        earlier = list(Node.objects.values_list("pk", flat=True))
+        for name in names:
+            self._start_node(name)
+        self._wait("node-1", lambda: Node.objects.alive().exclude(pk__in=earlier).count() >= count)
         _print(f"started: {' '.join(names)}   (logs: {self._processes.log('node-N')})\n")
         wait_until(_has_caught_up, CATCH_UP_SECONDS)
 
     def _start_node(self, name: str) -> int:
-        command = [sys.executable, "manage.py", "runscheduler", "--name", name]
+        command = [sys.executable, "manage.py", "runscheduler", "--hot-restart", "--name", name]
         return self._processes.start(name, command)
 
     def _restart_node(self, name: str) -> int:

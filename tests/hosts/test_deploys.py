@@ -9,7 +9,7 @@ from tests.docs import code_blocks, example
 from tests.hosts.releases import FAULTS, GUIDE, JOBS, Releases, localize, program, start_supervisor
 from tests.hosts.web import is_listening
 from tests.hosts.with_server import get, nodes
-from tests.services import HOST
+from tests.services import HOST, postgres_cluster
 
 RESTART = ("python", "manage.py", "schedulerctl", "restart")
 # With the default policies, a gap in scheduling loses an occurrence.
@@ -35,6 +35,13 @@ RELEASE_URL = """
 
     urlpatterns += [path("release", lambda request: HttpResponse(RELEASE))]
 """
+
+
+@pytest.fixture(scope="module")
+def postgresql():
+    """Provide a durable server, because the deploy script's ``doctor`` refuses any other."""
+    with postgres_cluster("max_connections = 200\nfsync = on") as server:
+        yield server
 
 
 @pytest.fixture
@@ -86,6 +93,7 @@ def test_three_nodes_lose_nothing_in_twenty_deploys(host, releases):
 
 def commit(host, releases, tag, jobs):
     releases.stamp(tag)
+    (host.path / f"finish-{tag}").touch()  # Otherwise, doctor would report that "relay" hangs.
     host.write("shop/jobs.py", JOBS + jobs)
     host.run("git", "add", "manage.py", "mysite", "shop", "requirements.txt")
     host.run("git", "-c", "user.name=Test", "-c", "user.email=test@example.org", "commit", "-m.")
@@ -101,6 +109,7 @@ def run_script(host, name, argument, **options):
     (host.path / "bin/sudo").chmod(0o755)
     env = {key: value for key, value in os.environ.items() if key.startswith("PIP_")}
     env["PATH"] = f"{host.path}/bin:{host.env['PATH']}"
+    env.update(PIP_COMPILE="false", PIP_QUIET="2")
     return host.run("sh", name, argument, env=env, **options)
 
 

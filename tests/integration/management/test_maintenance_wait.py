@@ -91,7 +91,7 @@ def test_it_fails_if_the_mode_expires_or_is_turned_off(events, until):
 def test_a_dry_run_does_not_wait():
     make_run(state="running", node=make_node())
     answer = wait("--dry-run")
-    assert (answer.code, answer.data["active_runs"]) == (0, None)
+    assert (answer.code, "active_runs" in answer.data) == (0, False)
 
 
 @pytest.mark.parametrize("words", ["off --wait", "on --reason=deploy --timeout=5"])

@@ -44,19 +44,15 @@ EXAMPLES = (
     "off",
 )
 
-SCHEMAS: Schemas = {
-    "maintenance": [
-        record(
-            dry_run=BOOLEAN,
-            on=BOOLEAN,
-            changed=BOOLEAN,
-            reason=STRING,
-            by=STRING,
-            until=nullable(DATETIME),
-            active_runs=nullable(array(INTEGER)),
-        )
-    ]
+_FIELDS = {
+    "dry_run": BOOLEAN,
+    "on": BOOLEAN,
+    "changed": BOOLEAN,
+    "reason": STRING,
+    "by": STRING,
+    "until": nullable(DATETIME),
 }
+SCHEMAS: Schemas = {"maintenance": [record(_FIELDS), record(_FIELDS, active_runs=array(INTEGER))]}
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -107,7 +103,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     is_waiting = options["wait"] and not dry_run
     waited = wait_until_idle(console, options["timeout"]) if is_waiting else None
     if console.options.as_json:
-        console.json("maintenance", dry_run=dry_run, **_serialize(maintenance, waited))
+        data = _serialize(maintenance)
+        if waited:
+            data.update(on=waited.is_on, active_runs=[run_id for run_id, _job in waited.runs])
+        console.json("maintenance", dry_run=dry_run, **data)
     if waited:
         _require_idle(waited)
         console.info(_("No job is running."))
@@ -124,14 +123,13 @@ def _require_idle(waited: WaitResult) -> None:
         raise Exit(TIMED_OUT, message)
 
 
-def _serialize(maintenance: Maintenance | None, waited: WaitResult | None) -> dict[str, Any]:
+def _serialize(maintenance: Maintenance | None) -> dict[str, Any]:
     return {
-        "on": waited.is_on if waited else maintenance is not None and maintenance.is_on,
+        "on": maintenance is not None and maintenance.is_on,
         "changed": maintenance is not None,
         "reason": maintenance.reason if maintenance else "",
         "by": maintenance.by if maintenance else "",
         "until": iso(maintenance.until) if maintenance else None,
-        "active_runs": [run_id for run_id, _job in waited.runs] if waited else None,
     }
 
 

@@ -104,6 +104,12 @@ urlpatterns = [
     route("forecast/<distcron_id:second>/spread/", "actions.jitter.AddJitter", name="spread"),
     route("nodes/", "nodes.NodesPage", name="nodes"),
     route("nodes/<uuid:node_id>/drain/", "actions.nodes.DrainNode", name="drain_node"),
+    route("nodes/<uuid:node_id>/pause/", "actions.nodes.PauseNode", name="pause_node"),
+    route(
+        "nodes/pauses/<distcron_id:pause_id>/resume/",
+        "actions.nodes.ResumeNode",
+        name="resume_node",
+    ),
     route("maintenance/begin/", "actions.nodes.BeginMaintenance", name="begin_maintenance"),
     route("maintenance/end/", "actions.nodes.EndMaintenance", name="end_maintenance"),
     route("locks/", "locks.LocksPage", name="locks"),
@@ -151,6 +157,12 @@ urlpatterns = [
     route("api/failures/end-silence", "api.failures.EndFailureSilence", name="api_end_silence"),
     route("api/jobs", "api.cluster.JobList", name="api_jobs"),
     route("api/nodes", "api.cluster.NodeList", name="api_nodes"),
+    route(
+        "api/nodes/<distcron_key:name>/pause", "api.node_pauses.PauseNode", name="api_pause_node"
+    ),
+    route(
+        "api/nodes/<distcron_key:name>/resume", "api.node_pauses.ResumeNode", name="api_resume_node"
+    ),
     route("api/locks", "api.cluster.LockList", name="api_locks"),
     route("api/health", "api.cluster.Health", name="api_health"),
     route("api/openapi.json", "api.openapi.OpenApiDocument", name="api_openapi"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
+from django.db.models import Exists, OuterRef
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -70,7 +71,8 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
 
     def get_queryset(self, request: HttpRequest) -> Any:
         """Annotate the database time, against which leases expire."""
-        return super().get_queryset(request).annotate(read_at=DatabaseNow())
+        is_paused = Exists(Node.objects.paused().filter(pk=OuterRef("pk")))
+        return super().get_queryset(request).annotate(read_at=DatabaseNow(), has_pause=is_paused)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
         fields = super().get_fields(request, obj)
@@ -81,6 +83,8 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
     @admin.display(description=gettext_lazy("state"), ordering="state")
     def state_shown(self, node: Any) -> SafeString:
         state = node_states.computed_state(node, node.read_at)
+        if state == "alive" and getattr(node, "has_pause", False):
+            return display.named_state("paused", _("paused"))
         return display.named_state(state, str(node_states.STATE_LABELS[state]))
 
     @admin.display(description=gettext_lazy("heartbeat"), ordering="heartbeat_at")

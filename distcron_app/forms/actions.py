@@ -169,6 +169,20 @@ class RetryForm(ActionForm):
             )
 
 
+class ForcibleCancelForm(ActionForm):
+    force = forms.BooleanField(
+        label=_("Force stop"),
+        required=False,
+        help_text=_(
+            "Kills the job's worker process as soon as its other runs have ended. The job cannot "
+            "clean up, so its work may be left half done."
+        ),
+    )
+
+    def prepare_fields(self, fields: dict[str, Any]) -> None:
+        fields["reason"].required = True
+
+
 class PauseForm(ActionForm):
     until = UntilField()
 
@@ -306,6 +320,13 @@ class MaintenanceForm(ActionForm):
         fields["until"].set_zone(self.zone, _("Leave blank to end maintenance manually."))
 
 
+class PauseNodeForm(ActionForm):
+    until = UntilField()
+
+    def prepare_fields(self, fields: dict[str, Any]) -> None:
+        fields["until"].set_zone(self.zone, _("Leave blank to pause until resumed manually."))
+
+
 class SilenceForm(ActionForm):
     until = UntilField()
 
@@ -378,6 +399,7 @@ _FORMS: dict[actions.Action[..., Any], type[ActionForm]] = {
     actions.ADD_JITTER: JitterForm,
     actions.REVERT: RevertForm,
     actions.BEGIN_MAINTENANCE: MaintenanceForm,
+    actions.PAUSE_NODE: PauseNodeForm,
     actions.SILENCE: SilenceForm,
     actions.SILENCE_JOB: SilenceForm,
     actions.SEND_TEST_ALERT: SendTestAlertForm,

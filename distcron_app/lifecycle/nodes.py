@@ -276,7 +276,7 @@ SINGLE_SHARD = Shard()
 
 
 def current_shard(node_id: UUID) -> Shard:
-    """Return the node's position among the active scheduling nodes."""
+    """Return the node's position among the active scheduling nodes that are not paused."""
     ids = [pk for (pk,) in _active_ids().rows()]
     return Shard(ids.index(node_id), len(ids)) if node_id in ids else SINGLE_SHARD
 
@@ -284,7 +284,7 @@ def current_shard(node_id: UUID) -> Shard:
 @compiled
 def _active_ids() -> QuerySet[Any, Any]:
     active = Node.objects.leased().scheduling().filter(state=Node.State.ACTIVE)
-    return active.order_by("pk").values_list("pk")
+    return active.not_paused().order_by("pk").values_list("pk")
 
 
 def request_drain(node_id: UUID) -> bool:
@@ -381,11 +381,11 @@ def _lease(config: Config) -> timedelta:
 
 
 def claim_time(node_id: UUID) -> datetime | None:
-    """Return the database's time, or None if the node is not both alive and active."""
+    """Return the database's time, or None unless the node is alive, active and not paused."""
     return next((now for (now,) in _claim_time(node_id).rows()), None)
 
 
 @compiled
 def _claim_time(node_id: UUID) -> QuerySet[Any, Any]:
     node = Node.objects.leased().filter(pk=node_id, state=Node.State.ACTIVE)
-    return node.order_by().values_list(DatabaseNow())
+    return node.not_paused().order_by().values_list(DatabaseNow())

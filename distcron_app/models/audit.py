@@ -45,6 +45,8 @@ class AuditEntry(PrimaryModel):
         PRUNE = "prune", pgettext_lazy("verb", "prune")
         RESTART_NODE = "restart_node", _("restart node")
         DRAIN_NODE = "drain_node", _("drain node")
+        PAUSE_NODE = "pause_node", _("pause node")
+        RESUME_NODE = "resume_node", _("resume node")
         MAINTENANCE_ON = "maintenance_on", _("start maintenance")
         MAINTENANCE_OFF = "maintenance_off", _("end maintenance")
         TEST_ALERT = "test_alert", _("send test alert")

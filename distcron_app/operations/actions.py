@@ -28,6 +28,7 @@ from distcron_app.operations import (
     jitter,
     locks,
     maintenance,
+    node_pauses,
     nodes,
     partitions,
     pauses,
@@ -426,6 +427,17 @@ DRAIN_NODE = Action(
     operation=nodes.drain_node,
     permission=permissions.DRAIN_NODE,
     requires_reason=True,
+)
+PAUSE_NODE = Action(
+    label=_("Pause node"),
+    operation=node_pauses.pause_node,
+    permission=permissions.DRAIN_NODE,
+    requires_reason=True,
+)
+RESUME_NODE = Action(
+    label=_("Resume node"),
+    operation=node_pauses.resume_node,
+    permission=permissions.DRAIN_NODE,
 )
 BEGIN_MAINTENANCE = Action(
     label=_("Start maintenance"),

@@ -28,7 +28,8 @@ class NodeDrain:
         if self.outcome == "drains_already":
             return _("Node %s is already draining.") % self.name
         return (
-            _("Node %s is draining. It will exit when its running jobs have finished.") % self.name
+            _("Node %s is draining. Jobs that outlast its drain period will be stopped.")
+            % self.name
         )
 
 
@@ -41,7 +42,7 @@ def drain_node(
     via: audit.Via,
     idempotency_key: str | None = None,
 ) -> NodeDrain:
-    """Ask a node to finish its jobs and exit with code 0, as on SIGTERM. This cannot be undone.
+    """Ask a node to exit by the end of its drain period, as on SIGTERM. This cannot be undone.
 
     Its claims are refused from the commit on. The node notices on the wake-up message or its next
     sweep, within 3 seconds. If it is declared dead before that, it continues under a new id and

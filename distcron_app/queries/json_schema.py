@@ -166,12 +166,21 @@ NODE = record(
     running=COUNT,
     slots=COUNT,
     queues=array(STRING),
+    paused=BOOLEAN,
     celery=BOOLEAN,
     clock_offset_ms=nullable(INTEGER),
     alert=STRING,
 )
+NODE_PAUSE = record(
+    node=STRING, environment=STRING, until=nullable(DATETIME), reason=STRING, by=STRING, at=DATETIME
+)
+NODE_PAUSED = record(
+    node=STRING, until=nullable(DATETIME), active_runs=COUNT, unserved_queues=array(STRING)
+)
+NODE_RESUMED = record(node=STRING, changed=BOOLEAN)
 NODE_LIST = record(
     nodes=array(NODE),
+    pauses=array(NODE_PAUSE),
     warnings=array(STRING),
     old_code=array(record(nodes=array(STRING), text=STRING, fix=STRING)),
     mixed_versions=BOOLEAN,

@@ -205,6 +205,7 @@ def _nodes(members: Membership) -> Iterator[Family]:
         "Registered nodes by state. A dead node is counted until its runs are recovered.",
         counts,
     )
+    yield Family.gauge("distcron_node_pauses", "Node names that are paused.", len(members.pauses))
     yield Family.gauge("distcron_slots", "Runs that all nodes can execute at once.", members.slots)
     yield Family.gauge("distcron_runs_running", "Running jobs on all nodes.", members.running)
     yield Family.gauge(

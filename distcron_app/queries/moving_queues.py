@@ -41,8 +41,7 @@ def awaiting_turn(
     schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
 ) -> set[tuple[int, int]]:
     """Of overdue schedules and runs, return (schedule id, run id or 0) for those not stalled."""
-    active = (node for node in members.alive if node.state == Node.State.ACTIVE)
-    nodes = [*active, *members.waiting]
+    nodes = members.claiming
     if not (nodes and (schedule_ids or run_ids)):
         return set()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from django.db.models import Count, Exists, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
@@ -22,15 +23,17 @@ from distcron_app.models import (
     Node,
     Run,
     Schedule,
-    served_queues,
 )
-from distcron_app.models.nodes import registered_here
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.nodes import merge_queues, registered_here
 from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.run_search import PAGE_SIZE
 
 _MAX_DEPLOYMENTS = 500
 # A node that was woken has loaded its project by then.
 _WAKING_TIME = timedelta(seconds=15)
+# A rolling update starts a container within this time of stopping its predecessor.
+_HANDOVER_TIME = timedelta(minutes=2)
 
 
 _NODE_COLUMNS = [field.attname for field in Node._meta.concrete_fields]
@@ -59,6 +62,22 @@ class Membership:
     celery: tuple[Node, ...] = ()
     maintenance: Maintenance | None = None
     changed: int = 0
+    # The current pauses, including those of names without a running node.
+    pauses: tuple[NodePause, ...] = ()
+    # The pause that each node obeys, by the node's id.
+    paused: Mapping[UUID, NodePause] = dataclasses.field(default_factory=dict)
+
+    @property
+    def claiming(self) -> list[Node]:
+        """Return the nodes that take new runs: now, at their next trigger, or when they wake."""
+        active = (node for node in self.alive if node.state == Node.State.ACTIVE)
+        return [node for node in (*active, *self.waiting) if node.pk not in self.paused]
+
+    @property
+    def is_all_paused(self) -> bool:
+        """Return whether pauses leave no node to take new runs."""
+        nodes = (*self.alive, *self.waiting)
+        return any(node.pk in self.paused for node in nodes) and not self.claiming
 
     @property
     def alerts(self) -> list[tuple[str, list[str]]]:
@@ -93,7 +112,7 @@ class Membership:
         """Return when a run will start that has failed to wake its node, or else None."""
         if run.state != Run.State.QUEUED or run.due_at > self.now or self.maintenance:
             return None
-        if any(node.serves(run.queue) for node in self.alive):
+        if any(node.serves(run.queue) for node in self.alive if node.pk not in self.paused):
             return None
         if self.now - run.due_at < _WAKING_TIME and not self.is_out_of_reach:
             return None
@@ -114,7 +133,7 @@ class Membership:
     @property
     def served(self) -> frozenset[str] | None:
         """Return the served queues. None means every queue, or that there is no scheduler."""
-        return served_queues(self.alive, self.waiting) if self.has_scheduler else None
+        return merge_queues([node.queues for node in self.claiming]) if self.has_scheduler else None
 
     @property
     def running(self) -> int:
@@ -123,9 +142,11 @@ class Membership:
 
     @property
     def slots(self) -> int:
-        """Return the live nodes' capacity. A draining node only counts its running jobs."""
+        """Return the live nodes' capacity. A draining or paused node only counts its jobs."""
         return sum(
-            node.busy_slots if node.state == Node.State.DRAINING else node.slots
+            node.busy_slots
+            if node.state == Node.State.DRAINING or node.pk in self.paused
+            else node.slots
             for node in (*self.alive, *self.sleeping)
         )
 
@@ -134,14 +155,16 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
     """Return the registered nodes and, with ``include_stopped``, one page of stopped ones.
 
     Every page calls this, so it normally takes one query. Each of these adds one: no nodes,
-    maintenance mode, an empty audit log.
+    maintenance mode, an empty audit log. Paused nodes add two.
     """
     config = get_valid_config()
     rows = list(_nodes(include_stopped, config))
-    nodes = [Node.from_db(None, _NODE_COLUMNS, row[3:]) for row in rows]
+    nodes = [Node.from_db(None, _NODE_COLUMNS, row[4:]) for row in rows]
     # Without nodes, select the cluster state alongside a row of another table.
     rows = rows or list(_with_cluster_state(AuditEntry.objects.order_by(), ())[:1])
-    now, check_maintenance, changed = rows[0][:3] if rows else (database_now(), True, 0)
+    state = rows[0][:4] if rows else (database_now(), True, 0, False)
+    now, check_maintenance, changed, has_pauses = state
+    pauses = tuple(NodePause.objects.on().order_by("name", "environment")) if has_pauses else ()
     celery = tuple(node for node in nodes if node.is_celery and node.state in Node.MEMBER_STATES)
     nodes = [node for node in nodes if not node.is_celery]
     members = [node for node in nodes if node.is_registered]
@@ -159,7 +182,17 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
         celery=celery,
         maintenance=Maintenance.objects.on().first() if check_maintenance else None,
         changed=changed or 0,
+        pauses=pauses,
+        paused=_by_node(pauses) if pauses else {},
     )
+
+
+def _by_node(pauses: Iterable[NodePause]) -> dict[UUID, NodePause]:
+    """Let the database match the names, as it does for claims. Its collation may ignore case."""
+    by_id = {pause.pk: pause for pause in pauses}
+    pause_id = Subquery(NodePause.objects.of_outer_node().values("pk"))
+    rows = Node.objects.paused().values_list("pk", pause_id)
+    return {node_id: by_id[pk] for node_id, pk in rows if pk in by_id}
 
 
 def _awaits_trigger(node: Node, now: datetime, config: Config) -> bool:
@@ -186,12 +219,43 @@ def _nodes(include_stopped: bool, config: Config) -> QuerySet[Any, Any]:
 
 
 def _with_cluster_state(rows: Any, columns: Iterable[str]) -> QuerySet[Any, Any]:
-    """Select the database time, the maintenance flag and the latest audit id, then ``columns``."""
+    """Select the time, the maintenance flag, the last audit id, the pause flag and ``columns``."""
     newest = AuditEntry.objects.order_by("-id").values("id")[:1]
     state = {"now": DatabaseNow(), "held": Exists(Maintenance.objects.on())}
-    state |= {"changed": Subquery(newest)}
+    state |= {"changed": Subquery(newest), "has_pauses": Exists(NodePause.objects.on())}
     selected: QuerySet[Any, Any] = rows.annotate(**state).values_list(*state, *columns)
     return selected
+
+
+def cleanly_replaced(members: Membership) -> list[Node]:
+    """Return the stopped nodes that have a successor and have lost no run.
+
+    A successor has started later. It has the same name or, since a new container has a new name,
+    began to serve the same queues at about the time when the node stopped.
+    """
+    nodes = (*members.alive, *members.sleeping, *members.gone)
+    # Otherwise, the restart of one host would hide another that has not come back.
+    newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
+    first_of_name = {node.name: node for node in newest_first}
+
+    def has_successor(node: Node) -> bool:
+        return any(
+            other.started_at > node.started_at
+            and node.environment in (other.environment, None)
+            and (other.name == node.name or _took_over(first_of_name[other.name], node))
+            for other in nodes
+        )
+
+    stopped = [node for node in members.gone if node.state == Node.State.LEFT]
+    replaced = [node for node in stopped if has_successor(node)]
+    lost = Run.objects.filter(state=Run.State.LOST, node__in=replaced).order_by()
+    unclean = set(lost.values_list("node", flat=True))
+    return [node for node in replaced if node.pk not in unclean]
+
+
+def _took_over(new: Node, old: Node) -> bool:
+    is_near = abs(new.started_at - old.expires_at) < _HANDOVER_TIME
+    return is_near and new.queues == old.queues and new.host != old.host
 
 
 def deployments_since(members: Membership, since: datetime) -> list[Deployment]:

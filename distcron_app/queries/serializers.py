@@ -336,7 +336,7 @@ def _serialize_attempt(attempt: Attempt, with_traceback: bool) -> dict[str, Any]
     }
 
 
-def serialize_node(node: Node, now: datetime) -> dict[str, Any]:
+def serialize_node(node: Node, now: datetime, *, is_paused: bool = False) -> dict[str, Any]:
     """Serialize a node as of the database time ``now``."""
     return {
         "id": str(node.id),
@@ -359,6 +359,7 @@ def serialize_node(node: Node, now: datetime) -> dict[str, Any]:
         "running": node.busy_slots,
         "slots": node.slots,
         "queues": node.queues,
+        "paused": is_paused,
         "celery": node.is_celery,
         "clock_offset_ms": node.clock_offset_ms,
         "alert": node.alert,

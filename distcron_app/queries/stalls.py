@@ -192,7 +192,7 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().order_by().values_list("queues")
+    return Node.objects.accepting().not_paused().order_by().values_list("queues")
 
 
 def find_blocked(members: Membership) -> dict[int, Stall]:

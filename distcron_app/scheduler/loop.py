@@ -21,7 +21,7 @@ from distcron_app.conf import Config
 from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
-from distcron_app.lifecycle import Claimed
+from distcron_app.lifecycle import Claimed, node_pauses
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Maintenance, Run
@@ -108,6 +108,7 @@ class Scheduler:
         self._primary = current_primary()
         self._status_requested = False
         self._in_maintenance = False
+        self._is_paused = False
         self._has_swept = True
         self._has_backlog = False
         self._housekeeping_seconds = 0.0
@@ -227,7 +228,7 @@ class Scheduler:
             return self._finish_jobs()
         if not self._is_claim_near():
             self._sweep_if_due()
-        if self._in_maintenance:
+        if self._is_on_hold:
             self._supervisor.requeue_waiting()
         for slots in self._supervisor.all_slots:
             if slots.is_blocked:
@@ -239,7 +240,7 @@ class Scheduler:
             return pause
         # After the first sweep, which finds out about maintenance mode.
         self._publisher.start()
-        if self._in_maintenance or not self._heartbeat.may_claim:
+        if self._is_on_hold or not self._heartbeat.may_claim:
             return pause
         timeout = self._claim()
         return min(timeout, SLICE_SECONDS) if self._has_backlog else timeout
@@ -368,6 +369,8 @@ class Scheduler:
         if self._shutdown.is_retired:
             return False
         self._apply_maintenance_mode(result.maintenance)
+        self._apply_pause(node_pauses.is_paused(session.node_id))
+        self._publisher.set_paused(self._is_on_hold)
         if result.is_draining and not self._shutdown.is_draining:
             self._log("drain_asked")
             self._shutdown.begin_drain()
@@ -381,7 +384,15 @@ class Scheduler:
         elif mode is None and self._in_maintenance:
             self._log("maintenance_off")
         self._in_maintenance = mode is not None
-        self._publisher.set_paused(self._in_maintenance)
+
+    def _apply_pause(self, is_paused: bool) -> None:
+        if is_paused != self._is_paused:
+            self._log("node_paused" if is_paused else "node_resumed")
+        self._is_paused = is_paused
+
+    @property
+    def _is_on_hold(self) -> bool:
+        return self._in_maintenance or self._is_paused
 
     def _claim(self) -> float:
         """Claim and start runs in each lane. Return the next poll timeout in seconds."""

@@ -123,7 +123,7 @@ class OneShotScheduler(Scheduler):
         if self._has_backlog or self._publisher.is_busy:
             self._record_progress()
             return min(timeout, FLUSH_SECONDS)
-        self._is_finished = self._in_maintenance or not self._has_work()
+        self._is_finished = self._is_on_hold or not self._has_work()
         return min(timeout, _POLL_SECONDS)
 
     def _has_work(self) -> bool:
@@ -179,6 +179,8 @@ class OneShotScheduler(Scheduler):
             self._log("work_left", count=len(left), schedules=keys, reason=reason, cause=cause)
 
     def _stop_reason(self, watchdog: Watchdog) -> str:
+        if self._is_paused:
+            return "paused"
         if self._is_finished:
             return "maintenance" if self._in_maintenance else "blocked"
         is_late = self._deadline is not None and self._clock.monotonic() >= self._deadline

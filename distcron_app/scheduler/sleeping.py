@@ -125,6 +125,8 @@ class SleepingScheduler(Scheduler):
     def _is_busy(self) -> bool:
         if self._restarts and self._restarts.is_waiting:
             return True
+        if self._is_paused:
+            return True  # As in maintenance mode: whoever resumes it may be unable to wake it.
         return bool(self._session.runs or self._session.outcomes.pending_count or self._has_backlog)
 
     def _note_activity(self) -> bool:

@@ -204,7 +204,7 @@ class _InlineNode:
             for run in lifecycle.claim([decision], self.id, may_start=False).runs:
                 self._run(run)
         # The claims of a node that a job has drained are refused.
-        return bool(due) and not nodes.is_draining(self.id)
+        return bool(due) and nodes.claim_time(self.id) is not None
 
     def _run(self, run: ClaimedRun) -> None:
         if len(self._attempts) >= MAX_ATTEMPTS:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from datetime import datetime
 from typing import Any
 
 import distcron_app
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.queries import run_explanations
-from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.node_pauses import ignored_pauses
+from distcron_app.queries.nodes import Membership, cleanly_replaced, read_membership
 from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
 from distcron_app.views.page import Page
@@ -26,6 +26,8 @@ class _NodeRow:
     is_alive: bool
     is_lapsed: bool
     has_other_version: bool
+    is_paused: bool
+    can_pause: bool
 
     @property
     def finishing(self) -> list[FinishingRun]:
@@ -42,14 +44,17 @@ class NodesPage(Page):
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         cluster = self.membership
         members = (*cluster.alive, *cluster.sleeping, *cluster.silent, *cluster.celery)
+        replaced = cleanly_replaced(cluster)
         return {
             "nodes": [
-                _node_row(node, cluster.now)
+                _node_row(node, cluster)
                 for node in (
                     *sorted(members, key=lambda node: (node.name, node.started_at)),
-                    *cluster.gone,
+                    *(node for node in cluster.gone if node not in replaced),
                 )
             ],
+            "replaced": replaced,
+            "ignored_pauses": ignored_pauses(cluster),
             "version": distcron_app.__version__,
             "old_code": find_old_code([*cluster.alive, *cluster.sleeping]),
             "zone_data_warning": run_explanations.zone_data_warning(cluster.alive),
@@ -61,13 +66,15 @@ class NodesPage(Page):
         return read_membership(include_stopped=True)
 
 
-def _node_row(node: Node, now: datetime) -> _NodeRow:
-    state = computed_state(node, now)
+def _node_row(node: Node, cluster: Membership) -> _NodeRow:
+    state = computed_state(node, cluster.now)
     is_alive = state in ALIVE
     return _NodeRow(
         node=node,
         state=state,
         is_alive=is_alive,
+        is_paused=node.pk in cluster.paused and state != "draining",
+        can_pause=node.environment is not None and node in cluster.claiming,
         is_lapsed=state == "dead" and node.is_registered,
         has_other_version=is_alive and node.version != distcron_app.__version__,
     )

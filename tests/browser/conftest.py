@@ -169,6 +169,7 @@ def addresses(rows: dict[str, Any]) -> list[str]:
     found = [rows[name].get_absolute_url() for name in (*runs, "paused")]
     ids = {"schedule_id": rows["schedule"].pk, "run_id": rows["running"].pk}
     ids |= {"backfill_id": rows["backfill"].pk, "node_id": rows["nodes"][0].pk}
+    ids |= {"pause_id": 1}
     ids |= {"second": int(rows["now"].timestamp())}
     ids |= {"entry_id": AuditEntry.objects.filter(verb="change").latest("pk").pk}
     for route in urls.urlpatterns:

@@ -126,6 +126,8 @@ def _nodes(now: datetime) -> list[Node]:
                 host=f"app-{number}.shop.internal",
                 pid=4000 + number * 37,
                 version=__version__,
+                environment="",
+                drain_seconds=25,
                 state=state,
                 started_at=now - timedelta(hours=30),
                 heartbeat_at=beat,

@@ -99,7 +99,10 @@ WITH locked AS MATERIALIZED (
   WHERE p.seen <= statement_timestamp()
     AND EXISTS (SELECT 1 FROM distcron_node n
                 WHERE n.id = %(node)s AND n.state = 'active'
-                  AND n.expires_at > statement_timestamp())
+                  AND n.expires_at > statement_timestamp()
+                  AND NOT EXISTS (SELECT 1 FROM distcron_nodepause h
+                                  WHERE h.name = n.name AND h.environment = n.environment
+                                    AND (h.until IS NULL OR h.until > statement_timestamp())))
 ), moved AS (
   UPDATE distcron_schedule s
   SET next_run_at = p.next_run_at, fencing_token = s.fencing_token + 1,

@@ -28,7 +28,10 @@ GROUPS = (
         gettext_lazy("Health and alerts"),
         ("status", "doctor", "silence", "end-silence", "test-notify"),
     ),
-    (gettext_lazy("Nodes and locks"), ("nodes", "restart", "drain", "maintenance", "locks")),
+    (
+        gettext_lazy("Nodes and locks"),
+        ("nodes", "restart", "pause-node", "resume-node", "drain", "maintenance", "locks"),
+    ),
     (
         gettext_lazy("Import and export"),
         (

@@ -16,8 +16,9 @@ from distcron_app.management.cli.console import Console
 from distcron_app.models import wakeups
 
 if TYPE_CHECKING:
-    from distcron_app.queries import nodes
+    from distcron_app.queries import node_pauses, nodes
 else:
+    node_pauses = deferred("distcron_app.queries.node_pauses")
     nodes = deferred("distcron_app.queries.nodes")
 
 
@@ -41,6 +42,8 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
         console.info(
             f"{headline} “{members.maintenance.reason}” · {members.maintenance.by}", "yellow"
         )
+    elif members.is_all_paused:
+        console.info(_("All nodes are paused: no new runs start."), "yellow")
     elif members.asleep_until:
         warn_of_sleep(console, members, has_queued_run=has_queued_run)
     elif has_queued_run and members.waiting and not members.alive:
@@ -63,6 +66,19 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
         parts = [headline, _("Start a node to run jobs:"), command]
     console.info(" ".join(parts), "yellow")
     console.has_warned_of_nodes = True
+
+
+def warn_of_pauses(console: Console, members: nodes.Membership) -> None:
+    """Write a line to stderr for each paused name, and for each node that ignores its pause."""
+    for pause in members.pauses:
+        name = f"{pause.name} ({pause.environment})" if pause.environment else pause.name
+        line = _("Node %(name)s is paused.") % {"name": name} + f" “{pause.reason}” · {pause.by}"
+        if pause.until:
+            at = times.format_datetime(pause.until, console.options.zone or settings.TIME_ZONE)
+            line += " · " + _("until") + f" {at}"
+        console.info(line, "yellow")
+    for line in node_pauses.ignored_pauses(members):
+        console.info(line, "yellow")
 
 
 def warn_of_sleep(

@@ -221,16 +221,19 @@ def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
         return "due_lock_away", Stall(inquiry.schedule.pk, Cause.FOREIGN_LOCK, None).describe(
             inquiry.schedule
         )
+    if members.is_all_paused:
+        return "due_queue", _("Due, but all nodes are paused.")
     if members.asleep_until:
         return "due_trigger", _("Due, and waiting for the node to wake.")
-    if any(node.serves(inquiry.schedule.queue) for node in members.waiting):
+    serving = [node for node in members.claiming if node.serves(inquiry.schedule.queue)]
+    if any(node in serving for node in members.waiting):
         return "due_trigger", _("Due, and waiting for the next trigger to start a node.")
     if not members.alive:
         return "due_no_node", _("Due, but no node is running.")
     candidates = [node for node in members.alive if node.state == Node.State.ACTIVE]
     if not candidates:
         return "due_draining", _("Due, but all nodes are draining.")
-    candidates = [node for node in candidates if node.serves(inquiry.schedule.queue)]
+    candidates = [node for node in candidates if node in serving]
     if not candidates:
         why = _("Due, but no active node serves the queue “%s”.")
         return "due_queue", why % inquiry.schedule.queue

@@ -36,6 +36,7 @@ _STYLES = {
     "restart_failed": _ERROR,
     "run_started": ("info", "▶"),
     "skipped": ("info", "⤼"),
+    "node_resumed": _SUCCESS,
     **dict.fromkeys(("ready", "workers_spawned", "status", "pruned", "handed_over"), _INFO),
     **dict.fromkeys(("stop_asked", "drain_asked", "draining", "time_limit", "sleeping"), _INFO),
     **dict.fromkeys(("started", "left", "reactivated", "resumed", "worker_recycled"), _SUCCESS),

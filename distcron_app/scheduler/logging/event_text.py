@@ -116,6 +116,7 @@ class EventFormatter:
             "time_limit": _("the time limit was reached"),
             "stopped": _("the node was asked to stop"),
             "maintenance": _("maintenance mode is on"),
+            "paused": _("the node is paused"),
             "shared_locks": _(
                 "the lock has outlived its run or belongs to another database; if this persists, "
                 "give each database its own NAMESPACE"
@@ -207,6 +208,12 @@ class EventFormatter:
     def _on_worker_broken(self, fields: Fields) -> str:
         cause = describe_fault(fields["fault"], fields["schedules"])
         return _("worker process %(pid)s gets no more runs: %(cause)s") % {**fields, "cause": cause}
+
+    def _on_node_paused(self, fields: Fields) -> str:
+        return _("node paused, no new runs will start here")
+
+    def _on_node_resumed(self, fields: Fields) -> str:
+        return _("node resumed")
 
     def _on_maintenance_on(self, fields: Fields) -> str:
         return _("maintenance mode on, no new runs will start: %(reason)s (%(by)s)") % fields

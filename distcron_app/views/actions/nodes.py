@@ -1,4 +1,4 @@
-"""Drain a node, and start or end maintenance mode."""
+"""Drain, pause or resume a node, and start or end maintenance mode."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from django.utils.translation import gettext as _
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations import actions
+from distcron_app.queries import node_pauses
+from distcron_app.queries.drains import describe_drain_limit, running_on
 from distcron_app.views.actions.base import ActionView
 
 
-class DrainNode(ActionView[Node]):
-    action = actions.DRAIN_NODE
+class _NodeView(ActionView[Node]):
     section = "nodes"
-    template = "distcron_app/actions/drain_node.html"
-    is_destructive = True
 
     def get_target(self) -> Node:
         node = Node.objects.scheduling().filter(pk=self.kwargs["node_id"]).first()
@@ -26,21 +26,69 @@ class DrainNode(ActionView[Node]):
             raise Http404(_("The node does not exist, or it stopped long ago."))
         return node
 
+
+class DrainNode(_NodeView):
+    action = actions.DRAIN_NODE
+    template = "distcron_app/actions/drain_node.html"
+    is_destructive = True
+
     def confirmation_context(self) -> dict[str, Any]:
         node = self.target
         state = computed_state(node, self.membership.now)
         live = (*self.membership.alive, *self.membership.sleeping)
-        others = [other for other in live if other.pk != node.pk]
+        others = [other for other in live if other.pk not in (node.pk, *self.membership.paused)]
+        runs, more = running_on(node)
         return {
             "node": node,
             "subject": node.name,
             "state": state,
+            "limit": describe_drain_limit(node),
+            "runs": runs,
+            "more": more,
             "is_possible": node.state != Node.State.DRAINING and state in ALIVE,
             "others": sum(other.state != Node.State.DRAINING for other in others),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         return self.finish(actions.DRAIN_NODE.perform(self.target, **options).in_words())
+
+
+class PauseNode(_NodeView):
+    action = actions.PAUSE_NODE
+    template = "distcron_app/actions/pause_node.html"
+
+    def confirmation_context(self) -> dict[str, Any]:
+        refusal = node_pauses.pause_refusal(self.target)
+        unserved = node_pauses.queues_left_unserved(self.target, self.membership)
+        return {
+            "subject": self.target.name,
+            "is_possible": not refusal,
+            "refusal": refusal,
+            "warning": node_pauses.describe_unserved(unserved),
+        }
+
+    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
+        actions.PAUSE_NODE.perform(self.target, **options)
+        return self.finish(_("Node %s is paused. Its running jobs will finish.") % self.target.name)
+
+
+class ResumeNode(ActionView[NodePause]):
+    action = actions.RESUME_NODE
+    section = "nodes"
+    template = "distcron_app/actions/resume_node.html"
+
+    def get_target(self) -> NodePause:
+        """Return an unsaved pause if it is over, so that a repeated submission is harmless."""
+        return NodePause.objects.on().filter(pk=self.kwargs["pause_id"]).first() or NodePause()
+
+    def confirmation_context(self) -> dict[str, Any]:
+        pause = self.target
+        return {"pause": pause, "subject": pause.name, "is_possible": pause.pk is not None}
+
+    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
+        if actions.RESUME_NODE.perform(self.target, **options):
+            return self.finish(_("Node %s was resumed.") % self.target.name)
+        return self.finish(_("The node is not paused."))
 
 
 class _MaintenanceView(ActionView[None]):

@@ -10,7 +10,7 @@ from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
-from distcron_app.queries import locks, run_explanations
+from distcron_app.queries import locks, node_pauses, run_explanations
 from distcron_app.queries.health import (
     count_recent_failures,
     ping_locks,
@@ -55,8 +55,12 @@ class NodeList(Endpoint):
         celery_workers = [node for node in members.celery if node.expires_at > members.now]
         return json_response(
             "nodes",
-            nodes=[serialize_node(node, members.now) for node in nodes],
-            warnings=[warning] if warning else [],
+            nodes=[
+                serialize_node(node, members.now, is_paused=node.pk in members.paused)
+                for node in nodes
+            ],
+            pauses=[node_pauses.serialize_pause(pause) for pause in members.pauses],
+            warnings=[*filter(None, [warning]), *node_pauses.ignored_pauses(members)],
             old_code=[each.as_json() for each in find_old_code(live)],
             **serialize_versions(group_by_version([*live, *celery_workers])),
         )

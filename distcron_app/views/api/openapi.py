@@ -14,6 +14,7 @@ from distcron_app.forms.actions import (
     ActionForm,
     CancelBackfillForm,
     PauseForm,
+    PauseNodeForm,
     ResumeForm,
     RunNowForm,
 )
@@ -41,6 +42,7 @@ from distcron_app.views.api import (
     cluster,
     failures,
     idempotency,
+    node_pauses,
     pauses,
     runs,
     schedules,
@@ -65,6 +67,7 @@ _DESCRIPTION = (
 _ID = INTEGER | {"format": "int64", "minimum": 1}
 _PATH_PARAMETERS = {
     "key": STRING | {"examples": ["invoice-close"]},
+    "name": STRING | {"examples": ["web-1"]},
     "run_id": _ID,
     "backfill_id": _ID,
 }
@@ -185,6 +188,14 @@ def _action_paths() -> _Paths:
             "force_stop_run",
             record(run=shared.RUN, outcome=enum("forced")),
             form_schema(ActionForm, "reason"),
+        ),
+        ("/nodes/{name}/pause", node_pauses.PauseNode): post(
+            "pause_node",
+            shared.NODE_PAUSED,
+            optional(form_schema(PauseNodeForm, "reason"), until=shared.DATETIME),
+        ),
+        ("/nodes/{name}/resume", node_pauses.ResumeNode): post(
+            "resume_node", shared.NODE_RESUMED, form_schema(ActionForm)
         ),
         ("/failures/silence", failures.SilenceFailures): post(
             "silence_failures",

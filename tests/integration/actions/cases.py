@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 
 from distcron_app import operations, schedules
+from distcron_app.lifecycle import node_pauses
 from distcron_app.models import AuditEntry, FailureKey, Schedule
 from distcron_app.operations import actions, failures
 from tests.factories import make_node, make_past_run
@@ -34,7 +35,12 @@ _ALLOWED_BY = {
         *(actions.SILENCE, actions.END_SILENCE),
         *(actions.SILENCE_JOB, actions.END_JOB_SILENCE),
     ),
-    "drain_node": (actions.DRAIN_NODE, actions.RESTART_NODE),
+    "drain_node": (
+        actions.DRAIN_NODE,
+        actions.RESTART_NODE,
+        actions.PAUSE_NODE,
+        actions.RESUME_NODE,
+    ),
     "add_schedule": (actions.DUPLICATE,),
     "change_schedule": (
         *(actions.MOVE_TO_ZONE, actions.REVERT, actions.REPLAN),
@@ -57,6 +63,7 @@ WITHOUT_JOB_PERMISSION = {
     *(actions.DRAIN_NODE, actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
     *(actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
     *(actions.SEND_TEST_ALERT, actions.RELEASE_LOCK, actions.RESTART_NODE),
+    *(actions.PAUSE_NODE, actions.RESUME_NODE),
 }
 # Actions without a case, and the tests that cover them instead.
 EXEMPT = {
@@ -148,6 +155,14 @@ def planned_ahead(schedule):
 
 def next_start(schedule):
     return int(schedule.next_run_at.timestamp())
+
+
+def pausable_node(schedule):
+    return make_node(schedule.key, environment="")
+
+
+def paused_node(schedule):
+    return node_pauses.begin(pausable_node(schedule), until=None, reason="setup", by="setup")
 
 
 def in_maintenance(schedule):
@@ -309,6 +324,18 @@ CASES = [
         "drain", actions.DRAIN_NODE, "drain_node", prepare=lambda schedule: make_node(schedule.key),
         dashboard="nodes/{o.pk}/drain/",
         cli="drain close --yes",
+    ),
+    case(
+        "pause node", actions.PAUSE_NODE, "pause_node", prepare=pausable_node,
+        dashboard="nodes/{o.pk}/pause/",
+        api="POST nodes/close/pause",
+        cli="pause-node close --yes",
+    ),
+    case(
+        "resume node", actions.RESUME_NODE, "resume_node", prepare=paused_node,
+        dashboard="nodes/pauses/{o.pk}/resume/",
+        api="POST nodes/close/resume",
+        cli="resume-node close",
     ),
     case(
         "begin maintenance", actions.BEGIN_MAINTENANCE, "maintenance_on",

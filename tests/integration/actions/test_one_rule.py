@@ -18,6 +18,7 @@ import distcron_app
 from distcron_app import models, schedules
 from distcron_app.db import atomic, connection
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations import actions
 from tests.factories import make_past_run, make_run, make_schedule, make_user
 from tests.integration.actions.cases import (
@@ -50,6 +51,7 @@ ROWS = {
     models.FailureSilence: ("schedule__key", "fingerprint", "until"),
     models.JobSilence: ("job", "fingerprint", "until"),
     models.Node: ("name", "state"),
+    NodePause: ("name", "environment", "until", "reason"),
     models.Maintenance: ("reason",),
 }
 

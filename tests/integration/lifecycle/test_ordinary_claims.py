@@ -10,7 +10,7 @@ from django.db import connection, models, transaction
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import Decision, ScheduleSnapshot
+from distcron_app.lifecycle import Decision, ScheduleSnapshot, node_pauses
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_run
@@ -167,3 +167,17 @@ def _rows_of(plan: dict[str, Any]) -> float:
     names = ("Actual Rows", "Rows Removed by Join Filter", "Rows Removed by Filter")
     own: float = sum(plan.get(name, 0) for name in names) * plan["Actual Loops"]
     return own + sum(map(_rows_of, plan.get("Plans", [])))
+
+
+@pytest.mark.parametrize("decision_of", [decide, knowing])
+def test_a_paused_node_claims_nothing_either_way(decision_of: Any) -> None:
+    def claims(node: Node) -> bool:
+        return bool(lifecycle.claim([decision_of(due_schedule())], node.pk).runs)
+
+    paused = make_node("web", environment="")
+    for until in (None, database_now() + timedelta(hours=1)):
+        node_pauses.begin(paused, until=until, reason="kernel", by="siti")
+        assert not claims(paused)
+    assert claims(make_node("web", environment="staging"))
+    node_pauses.begin(paused, until=database_now() - timedelta(hours=1), reason="x", by="siti")
+    assert claims(paused)

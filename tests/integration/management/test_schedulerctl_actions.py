@@ -471,7 +471,7 @@ class TestDrain:
         answer = ctl("drain", "web-1", "--reason", "new kernel", "--yes")
 
         assert answer.code == 0
-        assert answer.error.startswith("Node web-1")
+        assert "Node web-1 is draining" in answer.error
         assert Node.objects.get(pk=node.pk).state == "draining"
         assert AuditEntry.objects.get().verb == "drain_node"
 
@@ -497,7 +497,7 @@ class TestDrain:
         answer = ctl("drain", "web-1", "--reason", "new kernel", "--dry-run", "--wait")
 
         assert answer.code == 0
-        assert answer.error.startswith("Node web-1 would")
+        assert "Node web-1 would" in answer.error
         assert (Node.objects.get().state, AuditEntry.objects.exists()) == ("active", False)
 
     def test_two_nodes_of_one_name_need_an_id(self) -> None:

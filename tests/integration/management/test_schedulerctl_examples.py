@@ -59,9 +59,9 @@ def prepare(verb: str) -> None:
             make_past_run(schedule, "failed", id=88123 + number, attempt=1, fingerprint="OSError")
     if verb in ("logs", "show", "tail"):
         make_past_run(schedule, "succeeded", id=88122, attempt=1)
-    if verb == "drain":
+    if verb in ("drain", "pause-node", "resume-node"):
         for name in ("web-1", "web-2"):
-            make_node(name)
+            make_node(name, environment="")
     if verb == "token":
         User.objects.create_user("siti")
     if verb == "export-crontab":

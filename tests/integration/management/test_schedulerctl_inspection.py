@@ -386,6 +386,7 @@ class TestNodes:
             "running": 0,
             "slots": 16,
             "queues": [],
+            "paused": False,
             "celery": False,
             "clock_offset_ms": 0,
             "alert": "",

@@ -97,7 +97,7 @@ def _urls():
             "sign": badges.signature("badge", schedule),
             "now": f"{now:%Y-%m-%dT%H:%M}Z",
             "recently": f"{now - timedelta(hours=6):%Y-%m-%dT%H:%M}Z",
-            **dict.fromkeys(("backfill_id", "entry_id", "second", "rest"), 1),
+            **dict.fromkeys(("backfill_id", "entry_id", "second", "rest", "pause_id", "name"), 1),
         }
         for pattern in patterns:
             url = re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", pattern)

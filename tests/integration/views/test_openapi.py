@@ -62,9 +62,11 @@ def test_the_reference_has_every_error_code():
 @pytest.mark.tier("ci")
 def test_every_operation_succeeds_with_its_example(client, token):
     """Generated requests rarely reach the successful responses."""
-    stuck = {"node": make_node("web-1"), "cancel_requested_at": datetime(2025, 1, 1, tzinfo=UTC)}
+    node = make_node("web-1", environment="")
+    stuck = {"node": node, "cancel_requested_at": datetime(2025, 1, 1, tzinfo=UTC)}
     hung = make_past_run(make_schedule("hung"), "running", **stuck)
     ids = {"key": "invoice-close", "run_id": make_past_run(make_schedule("close"), "failed").pk}
+    ids["name"] = node.name
     make_schedule("invoice-close")
     document = client.get("/cron/api/openapi.json").json()
     calls = [(path, *pair) for path, item in document["paths"].items() for pair in item.items()]
@@ -101,7 +103,7 @@ def test_every_operation_succeeds_with_its_example(client, token):
     ],
 )
 def test_schemathesis(live_server, token, tmp_path, options):
-    make_node("web-1")
+    make_node("web-1", environment="")
     failed = make_past_run(make_schedule("invoice-close"), "failed")
     period = operations.BackfillRequest(
         first_at=datetime(2025, 6, 1, tzinfo=UTC), last_at=datetime(2025, 6, 3, tzinfo=UTC)
@@ -112,6 +114,7 @@ def test_schemathesis(live_server, token, tmp_path, options):
 
         [parameters]
         "path.key" = "invoice-close"
+        "path.name" = "web-1"
         "path.run_id" = {failed.pk}
         "path.backfill_id" = {backfill.pk}
 

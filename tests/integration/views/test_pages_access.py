@@ -54,6 +54,7 @@ PAGES = [
     ("locks", None, "view_lock"),
     ("release_lock", "lock", "force_release_lock"),
     ("drain_node", "node", "drain_node"),
+    ("pause_node", "node", "drain_node"),
     ("begin_maintenance", None, "change_maintenance"),
     ("end_maintenance", None, "change_maintenance"),
     ("health", None, "view_dashboard"),

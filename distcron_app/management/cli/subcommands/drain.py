@@ -25,10 +25,11 @@ from distcron_app.management.cli.node_lookup import find_node
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
+from distcron_app.queries.drains import describe_drain_limit, running_on
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, enum, record
 from distcron_app.queries.nodes import read_membership
 
-HELP = gettext_lazy("Let a node finish its active runs and stop.")
+HELP = gettext_lazy("Stop a node, killing jobs that outlast its drain period.")
 EXAMPLES = (
     'web-1 --reason "new kernel" --yes',
     'web-2 --reason "new kernel" --yes --json',
@@ -76,6 +77,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     question %= {"node": node.name, "count": node.busy_slots}
     if node.wakes_at:
         warn_of_sleep(console, read_membership())
+    if node.state != Node.State.DRAINING:
+        _describe_effects(console, node)
     console.confirm(question, _("Not confirmed. Add --yes."), confirmed=options["yes"] or dry_run)
     with rollback_if_dry_run(console, dry_run):
         result = actions.DRAIN_NODE.perform(
@@ -83,10 +86,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             reason=options["reason"],
             **actor_kwargs(user),
         )
-        preview = _("Node %s would finish its active runs and stop.") % node.name
+        preview = _("Node %s would drain and stop.") % node.name
         console.info(preview if dry_run and result.outcome == "asked" else result.in_words())
         if result.outcome == "asked":
-            console.info(_("To keep it out of service, stop it through its process manager."))
+            console.info(_("Its process manager may start it again."))
     is_waiting = options["wait"] and not dry_run
     has_ended = is_waiting and _wait(node, options["timeout"])
     node.refresh_from_db()
@@ -98,6 +101,23 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(TIMED_OUT, message % {"node": node.name, "seconds": options["timeout"]})
     if has_ended:
         console.info(_("Node %s has stopped.") % node.name)
+
+
+def _describe_effects(console: Console, node: Node) -> None:
+    console.info(describe_drain_limit(node), "yellow")
+    runs, more = running_on(node)
+    for run in runs:
+        console.info(f"  #{run.pk} {run.schedule_name}")
+    if more:
+        console.info(
+            "  " + ngettext("and %(more)s more", "and %(more)s more", more) % {"more": more}
+        )
+    console.info(
+        _(
+            "To let the jobs finish, use pause-node to take the node out of service, or restart "
+            "to load new code (requires runscheduler --hot-restart)."
+        )
+    )
 
 
 def _wait(node: Node, timeout: float | None) -> bool:

@@ -17,10 +17,11 @@ from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, Exit
-from distcron_app.management.cli.standstill import warn_of_sleep
+from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
+from distcron_app.queries.node_pauses import ignored_pauses, serialize_pause
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.retired_nodes import finishing_runs, name_runs
@@ -65,6 +66,7 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     nodes = Node.objects.order_by("name", "-started_at")
     if not options["all"]:
         nodes = nodes.registered()
+    members = read_membership()
     now = database_now()
     listed = list(nodes)
     alive = [node for node in listed if computed_state(node, now) in ALIVE]
@@ -72,11 +74,14 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     versions = group_by_version(alive)
     old_code = find_old_code(alive)
     if console.options.as_json:
-        data = [serialize_node(node, now) for node in listed]
+        data = [serialize_node(node, now, is_paused=node.pk in members.paused) for node in listed]
         warnings = [warning] if warning else []
+        warnings += ignored_pauses(members)
+        pauses = [serialize_pause(pause) for pause in members.pauses]
         console.json(
             "nodes",
             nodes=data,
+            pauses=pauses,
             warnings=warnings,
             old_code=[each.as_json() for each in old_code],
             **serialize_versions(versions),
@@ -84,7 +89,10 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     elif listed:
         console.table(
             _columns(differ=bool(warning)),
-            [_row(node, now, console.options.zone) for node in listed],
+            [
+                _row(node, now, console.options.zone, is_paused=node.pk in members.paused)
+                for node in listed
+            ],
         )
         for node in alive:
             if runs := finishing_runs(node):
@@ -92,10 +100,11 @@ def _show(console: Console, options: dict[str, Any]) -> None:
                 console.line(message % {"node": node, "runs": name_runs(runs)})
         for text in filter(None, (version_warning(versions), warning, *map(str, old_code))):
             console.info(_("warning: %s") % text, "yellow")
+    warn_of_pauses(console, members)
     if any(node.wakes_at for node in alive):
-        warn_of_sleep(console, read_membership())
+        warn_of_sleep(console, members)
     if all(node.is_celery or node.retired_at for node in alive):
-        if not read_membership().waiting:
+        if not members.waiting:
             raise Exit(FAILED, _("no node is alive. Start one: python manage.py runscheduler"))
         console.info(_("waiting for the next trigger"))
 
@@ -110,11 +119,13 @@ def _columns(*, differ: bool) -> list[Column]:
     ]
 
 
-def _row(node: Node, now: datetime, zone: str) -> list[Cell | str]:
+def _row(node: Node, now: datetime, zone: str, *, is_paused: bool) -> list[Cell | str]:
     state = computed_state(node, now)
     label = states.node_label(state)
     if state == "draining" and node.retired_at:
         label = _("retired")
+    if is_paused and state in ("alive", "sleeping"):
+        state, label = "paused", _("paused")
     if state == "sleeping":
         label = _("sleeping until %s") % times.format_short_datetime(
             node.wakes_at, zone or "UTC", now

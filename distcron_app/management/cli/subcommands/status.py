@@ -24,7 +24,7 @@ from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
-from distcron_app.management.cli.standstill import warn_of_sleep
+from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
 from distcron_app.queries.health import (
@@ -46,7 +46,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.nodes import read_membership, unserved_queues
+from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
 
@@ -113,6 +113,7 @@ class _Status:
     nodes: dict[str, int]
     warning: str
     unserved: list[str]
+    members: Membership
     is_waiting: bool
     unable_to_alert: list[Node]
     schedules: dict[str, int]
@@ -138,6 +139,7 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
     else:
         columns = [Column(title=""), Column(title=""), Column(title="", flexible=True)]
         console.table(columns, _rows(status), has_header=False)
+    warn_of_pauses(console, status.members)
     if status.nodes.get("sleeping"):
         warn_of_sleep(console, read_membership())
     health = status.scheduler_health if scheduler_only else status.health
@@ -166,6 +168,7 @@ def _read() -> _Status:
         nodes=Counter(state for _node, state in nodes),
         warning=zone_data_warning(alive),
         unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.served)],
+        members=members,
         is_waiting=bool(members.waiting),
         unable_to_alert=members.unable_to_alert,
         schedules=_schedule_states(),

@@ -1,0 +1,48 @@
+"""``schedulerctl resume-node``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import CommandParser
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from distcron_app.management.cli.arguments import (
+    add_dry_run,
+    add_reason,
+    add_user,
+)
+from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.exits import NOT_FOUND, Exit
+from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.operations import actions
+from distcron_app.queries import node_pauses
+from distcron_app.queries.json_schema import BOOLEAN, NODE_RESUMED, Schemas, record
+
+HELP = gettext_lazy("Let a paused node start runs again.")
+EXAMPLES = ("web-1", "web-2 --json")
+
+SCHEMAS: Schemas = {"resume-node": [record(NODE_RESUMED["properties"], dry_run=BOOLEAN)]}
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
+    add_reason(parser, required=False)
+    add_dry_run(parser)
+    add_user(parser)
+
+
+def handle(console: Console, options: dict[str, Any]) -> None:
+    user = authorize(options, actions.RESUME_NODE)
+    pause = node_pauses.find_pause(options["node"])
+    if pause is None:
+        raise Exit(NOT_FOUND, node_pauses.describe_unknown(options["node"]))
+    dry_run = options["dry_run"]
+    with rollback_if_dry_run(console, dry_run):
+        changed = actions.RESUME_NODE.perform(pause, reason=options["reason"], **actor_kwargs(user))
+        message = _("Node %s would be resumed.") if dry_run else _("Node %s was resumed.")
+        console.info(message % pause.name if changed else _("The node is not paused."))
+    if console.options.as_json:
+        console.json("resume-node", dry_run=dry_run, node=pause.name, changed=changed)

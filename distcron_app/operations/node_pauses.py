@@ -1,0 +1,73 @@
+"""Pause and resume the nodes of one name."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from distcron_app.errors import DistcronError
+from distcron_app.lifecycle import audit, node_pauses
+from distcron_app.models import Node
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
+from distcron_app.queries.node_pauses import pause_refusal
+
+if TYPE_CHECKING:
+    from django.contrib.auth.models import AbstractBaseUser
+
+
+class PauseRefused(DistcronError):
+    """The node would not obey a pause. Nothing was changed."""
+
+
+def pause_node(
+    node: Node,
+    *,
+    reason: str,
+    actor: str,
+    user: AbstractBaseUser | None = None,
+    via: audit.Via,
+    until: datetime | None = None,
+    idempotency_key: str | None = None,
+) -> bool:
+    """Stop the nodes with this one's name and environment from claiming. Their jobs finish.
+
+    An existing pause gets the new reason and end. Return False for a repeated idempotency key.
+    Raise ValueError without a reason or if ``until`` has passed, and PauseRefused for an old node.
+    """
+    require_reason(reason)
+    check_until(until)
+    author = Actor(actor, user, via, reason)
+    key = audit_key(f"pause_node:{node.name}", 0, idempotency_key)
+
+    def begin() -> bool:
+        if refusal := pause_refusal(node):
+            raise PauseRefused(refusal)
+        pause = node_pauses.begin(node, until=until, reason=author.reason, by=author.name)
+        after = {"environment": pause.environment, "until": audit.json_value(until)}
+        author.record("pause_node", pause, after=after, idempotency_key=key)
+        return True
+
+    return idempotent(key, lambda _after: False, begin)
+
+
+def resume_node(
+    pause: NodePause,
+    *,
+    reason: str = "",
+    actor: str,
+    user: AbstractBaseUser | None = None,
+    via: audit.Via,
+    idempotency_key: str | None = None,
+) -> bool:
+    """End a pause. Return False if it was already over."""
+    author = Actor(actor, user, via, reason)
+    key = audit_key(f"resume_node:{pause.name}", 0, idempotency_key)
+
+    def end() -> bool:
+        if has_ended := node_pauses.end(pause):
+            after = {"environment": pause.environment}
+            author.record("resume_node", pause, after=after, idempotency_key=key)
+        return has_ended
+
+    return idempotent(key, lambda _after: False, end)

@@ -1,0 +1,30 @@
+"""Describe what draining a node would do to its jobs."""
+
+from __future__ import annotations
+
+from django.utils.translation import gettext as _
+
+from distcron_app.conf import get_config
+from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.models import Node, Run
+
+_MAX_NAMED = 10
+
+
+def describe_drain_limit(node: Node) -> str:
+    """Say when the node stops its jobs. An older node does not report its drain period."""
+    seconds = get_config().drain_seconds if node.drain_seconds is None else node.drain_seconds
+    text = _(
+        "Jobs that are still running after %(seconds)g s are asked to stop, and are killed "
+        "%(grace)g s later."
+    ) % {"seconds": seconds, "grace": CANCEL_GRACE_SECONDS}
+    if node.drain_seconds is None:
+        text += " " + _("This node does not report its drain period, which may differ.")
+    return text
+
+
+def running_on(node: Node) -> tuple[list[Run], int]:
+    """Return the node's oldest running jobs, and the number of its other ones."""
+    runs = Run.objects.filter(node=node, state=Run.State.RUNNING).order_by("started_at", "pk")
+    named = list(runs.only("schedule_name", "started_at")[:_MAX_NAMED])
+    return named, max(0, runs.count() - _MAX_NAMED)

@@ -1,0 +1,46 @@
+"""Pause and resume a node."""
+
+from __future__ import annotations
+
+from django.http import Http404, HttpRequest, HttpResponse
+
+from distcron_app.operations import actions
+from distcron_app.queries import node_pauses
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.serializers import iso
+from distcron_app.views.api.endpoint import ActionEndpoint
+from distcron_app.views.api.responses import json_response
+
+
+class PauseNode(ActionEndpoint):
+    action = actions.PAUSE_NODE
+
+    def post(self, request: HttpRequest, name: str) -> HttpResponse:
+        node = node_pauses.find_named(name)
+        if node is None:
+            raise Http404(node_pauses.describe_unknown(name))
+        unserved = node_pauses.queues_left_unserved(node, read_membership())
+        # A replay is not validated again, because ``until`` may have passed.
+        if not self.is_replay:
+            self.perform(self.action, node)
+        pause = node_pauses.find_pause(name)
+        return json_response(
+            "pause-node",
+            node=node.name,
+            until=iso(pause.until) if pause else None,
+            active_runs=node_pauses.active_runs(node).count(),
+            unserved_queues=unserved,
+        )
+
+
+class ResumeNode(ActionEndpoint):
+    action = actions.RESUME_NODE
+
+    def post(self, request: HttpRequest, name: str) -> HttpResponse:
+        pause = node_pauses.find_pause(name)
+        if self.is_replay:
+            return json_response("resume-node", node=pause.name if pause else name, changed=False)
+        if pause is None:
+            raise Http404(node_pauses.describe_unknown(name))
+        changed = self.perform(self.action, pause)
+        return json_response("resume-node", node=pause.name, changed=changed)

@@ -1,0 +1,141 @@
+"""Pausing and resuming a node, in each interface."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from distcron_app import lifecycle
+from distcron_app.conf import get_config
+from distcron_app.database.instants import database_now
+from distcron_app.lifecycle import node_pauses, nodes
+from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT
+from distcron_app.models import AuditEntry, Node
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.stalls import Cause, find_stalls, may_have_stalls
+from tests.factories import make_node, make_run, make_schedule, make_user
+from tests.integration.api_client import client_for
+from tests.integration.schedulerctl import ctl
+
+pytestmark = pytest.mark.django_db
+
+
+def node(name="web-1", **values):
+    return make_node(name, **{"environment": ""} | values)
+
+
+def pause(*words, name="web-1"):
+    return ctl("pause-node", name, "--reason", "<new> kernel", *words)
+
+
+@pytest.mark.every_database
+def test_a_pause_follows_the_name_within_its_environment():
+    first, other, staging = node(), node("web-2"), node(environment="staging")
+    assert pause().code == 0
+    successor, tokens = node(), {make_run(state="queued").pk: "a" * 32}
+
+    assert set(read_membership().paused) == {first.pk, successor.pk}
+    assert set(Node.objects.values_list("state", flat=True)) == {"active"}
+    assert nodes.current_shard(other.pk).nodes == 2
+    assert not node_pauses.is_paused(staging.pk)
+    assert not lifecycle.claim_queued(tokens, successor.pk).runs
+    assert ctl("resume-node", "web-1", "--json").data["changed"]
+    assert lifecycle.claim_queued(tokens, successor.pk).runs
+    assert not ctl("resume-node", "web-1", "--json").data["changed"]
+
+
+@pytest.mark.every_database
+def test_another_environments_node_is_selected_only_by_its_id():
+    staging = node(environment="staging")
+    assert pause().code == ctl("resume-node", "web-1").code == NOT_FOUND
+    assert pause(name=str(staging.pk)).code == 0
+    assert node_pauses.is_paused(staging.pk)
+    assert ctl("resume-node", str(staging.pk)[:8], "--json").data["changed"]
+
+
+def test_a_timed_pause_ends_and_a_second_pause_replaces_the_first(frozen_clock):
+    paused = node()
+    pause()
+    pause("--until", "+1h")
+    assert node_pauses.is_paused(paused.pk)
+    frozen_clock.advance(3601)
+    assert not node_pauses.is_paused(paused.pk)
+    assert read_membership().pauses == ()
+
+
+@pytest.mark.every_database
+def test_a_queue_without_another_node_is_named_beforehand_and_then_stalls(admin_client):
+    paused = node()
+    node("web-2", queues=["default"])
+    make_schedule()
+    report = make_schedule(queue="reports")
+    make_run(state="queued", queue="mail")
+
+    assert "mail, reports." in admin_client.get(f"/cron/nodes/{paused.pk}/pause/").text
+    assert "mail, reports." in pause().error
+    assert pause("--dry-run", "--json").data["unserved_queues"] == ["mail", "reports"]
+    assert not NodePause.objects.exists()
+    assert pause("--yes").code == 0
+    assert may_have_stalls(database_now(), get_config())
+    stalls = find_stalls(read_membership(), get_config())
+    assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNSERVED_QUEUE}
+
+
+@pytest.mark.parametrize("is_asleep", [False, True])
+def test_pausing_every_node_is_unhealthy(admin_client, is_asleep):
+    asleep = {"state": "left", "wakes_at": database_now() + timedelta(hours=1)}
+    node(**asleep if is_asleep else {})
+    make_schedule()
+    pause("--yes")
+
+    assert ctl("status").code == 1
+    assert read_membership().slots == 0
+    assert "All nodes are paused" in admin_client.get("/cron/").text
+    listed = ctl("nodes", "--json")
+    (row,) = listed.data["nodes"]
+    assert (listed.code, row["paused"]) == (0, True)
+    assert row["state"] == ("sleeping" if is_asleep else "alive")
+
+
+def test_a_pause_without_a_node_is_shown_and_can_be_ended(admin_client):
+    node(state="left")
+    pause()
+    Node.objects.all().delete()
+
+    page = admin_client.get("/cron/nodes/").text
+    assert f"/cron/nodes/pauses/{NodePause.objects.get().pk}/resume/" in page
+    assert "&lt;new&gt; kernel" in page
+    assert "web-1 is paused" in ctl("nodes").error
+    assert ctl("resume-node", "web-1", "--json").data["changed"]
+
+
+def test_an_older_node_is_refused_and_reported_if_it_starts_later(admin_client):
+    node(lease_seconds=600)
+    pause()
+    older = node(environment=None)
+
+    assert read_membership().claiming == [older]
+    assert "ignores pauses" in admin_client.get("/cron/nodes/").text
+    assert "ignores pauses" in ctl("nodes").error
+    assert pause().code == REFUSED
+    client_for(make_user("drain_node"))("POST nodes/web-1/pause", {"reason": "x"}, status=409)
+    assert AuditEntry.objects.filter(verb="pause_node").count() == 1
+
+
+def test_waiting_includes_the_jobs_of_a_retired_predecessor():
+    run = make_run(state="running", node=node(state="draining", retired_at=database_now()))
+    node()
+    assert pause("--yes", "--wait", "--timeout", "0.01").code == TIMED_OUT
+    run.delete()
+    assert pause("--yes", "--wait").code == 0
+
+
+def test_a_replayed_request_does_not_undo_a_later_one():
+    paused, send = node(), client_for(make_user("drain_node"))
+    key = {"Idempotency-Key": "pause-web-1"}
+    send("POST nodes/web-1/pause", {"reason": "x"}, headers=key)
+    assert send("POST nodes/web-1/resume")["changed"]
+    send("POST nodes/web-1/pause", {"reason": "x"}, headers=key)
+    assert not node_pauses.is_paused(paused.pk)

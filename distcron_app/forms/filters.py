@@ -100,7 +100,9 @@ class SharedFilters(ListFilters):
         if isinstance(value, datetime):
             zone = timezone.get_default_timezone()
             return label, f"{value.astimezone(zone):%Y-%m-%d %H:%M:%S} {zone}"
-        return label, ", ".join(self._values(name))
+        choices = getattr(self.fields[name], "choices", ())
+        labels = {str(key): str(text) for key, text in choices}
+        return label, ", ".join(labels.get(each, each) for each in self._values(name))
 
     def _values(self, name: str) -> list[str]:
         data: Any = self.data

@@ -172,6 +172,7 @@ def _with_limits(advice: Advice, *, seconds: str = "0", year: str = "*") -> Advi
     if seconds.strip("0"):
         message = _("That runs at second 0, not at %r; use an interval to run at other seconds.")
         notes.append(message % seconds[:40])
+        notes.append(_("An interval runs all day, so check any hours or days in the job."))
     if year != "*":
         notes.append(_("Set the schedule's start and end to limit it to %s.") % year[:40])
     return Advice(" ".join([advice.message, *notes]), cron_only=advice.message) if notes else advice

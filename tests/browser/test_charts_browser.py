@@ -194,3 +194,11 @@ def test_a_new_release_is_marked_in_the_charts(page: Page, rows: dict[str, Any],
     page.get_by_text("Show as table").click()
     assert page.locator("[data-dc-hour] td").get_by_text("▲ 2.4.1").is_visible()
     assert inspect(page) == []
+
+
+def test_the_legend_counts_successes_apart_from_failures(page: Page) -> None:
+    RunTotal.objects.filter(period="minute").update(succeeded=7, failed=30)
+    page.goto("/cron/")
+    page.locator(".u-over").first.hover()
+    page.clock.run_for(100)
+    assert page.locator(".u-series", has_text="Succeeded").locator(".u-value").inner_text() == "7"

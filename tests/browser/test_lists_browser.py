@@ -300,3 +300,17 @@ def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]
     assert_mentions(sentences[2], "Missed", "no node", "running")
     assert_mentions(sentences[3], "Not scheduled", "budi", "paused", "stocktaking")
     assert_mentions(sentences[4], "Not scheduled", "not match", "Every hour", "Asia/Jakarta")
+
+
+def test_lists_are_short_on_a_phone(sign_in, rows):
+    page = sign_in(viewport={"width": 360, "height": 740}).new_page()
+    page.goto("/cron/schedules/")
+    table = page.locator(".dc-schedules")
+    assert table.bounding_box()["height"] / table.locator("tbody tr").count() < 190
+
+    page.goto("/cron/runs/?state=failed")
+    assert page.locator("tbody tr").first.bounding_box()["y"] < 560
+    page.get_by_text("More filters").click()
+    expect(page.locator(".dc-chips")).to_be_visible()
+    page.get_by_text("Export", exact=True).click()
+    expect(page.get_by_role("link", name="Export CSV")).to_be_visible()

@@ -203,6 +203,8 @@ def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], n
     page.keyboard.press("p")  # a poll in between would change the relative times
     wide = page.evaluate(WORDS)
     page.set_viewport_size({"width": 320, "height": 800})
+    for folded in page.get_by_text("More filters").all():
+        folded.click()
     narrow = page.evaluate(WORDS)
     assert wide
     # A card omits an empty cell.
@@ -231,7 +233,8 @@ def test_a_folded_filter_is_set_and_removed_without_javascript(
     page.goto(reverse(f"distcron:{name}"))
     count = page.locator("tbody tr").count()
     shown = page.locator("main [role=search] :is(.dc-field, fieldset):visible")
-    assert shown.count() == {"runs": 5, "audit": 4}.get(name, 2)
+    on_desktop, on_phone = {"runs": (5, 2), "audit": (4, 1)}.get(name, (2, 1))
+    assert shown.count() == (on_phone if width == 360 else on_desktop)
     page.get_by_text("More filters").click()
     page.locator(f"[name={field}]").fill("nobody")
     page.get_by_role("button", name="Apply").click()

@@ -99,7 +99,7 @@ def test_three_days_before_the_end_of_the_month(page: Page) -> None:
 
 def test_every_90_minutes_from_a_later_day_and_then_in_office_hours(page: Page) -> None:
     first = datetime.now(UTC).date() + timedelta(days=2)
-    page.get_by_role("radio", name="Minutes or hours").check()
+    page.get_by_role("radio", name="Seconds to hours").check()
     page.locator("#id_interval_seconds").press_sequentially("90")
     page.locator("#id_interval_anchor").press_sequentially(f"{first:%m/%d/%Y}")
     schedule = save(page, "Every 90 minutes")

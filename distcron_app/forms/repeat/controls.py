@@ -17,7 +17,7 @@ DAYS, WEEKS, MONTHS, YEARS = "days", "weeks", "months", "years"
 INTERVAL, ONCE = Schedule.Kind.INTERVAL.value, Schedule.Kind.ONCE.value
 CRON, MANUAL = Schedule.Kind.CRON.value, Schedule.Kind.MANUAL.value
 KINDS = [
-    (INTERVAL, _("Minutes or hours")),
+    (INTERVAL, _("Seconds to hours")),
     (DAYS, _("Daily")),
     (WEEKS, _("Weekly")),
     (MONTHS, _("Monthly")),

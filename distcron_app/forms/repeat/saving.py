@@ -62,7 +62,11 @@ def _require(values: Mapping[str, Any], names: list[str]) -> None:
 def _period(values: Mapping[str, Any]) -> dict[str, Any]:
     minutes, seconds = divmod(values["interval_seconds"] or 0, 60)
     if seconds or not minutes:
-        _refuse("interval_seconds", _("Enter whole minutes or hours, or select “All the time”."))
+        message = _(
+            "Enter whole minutes or hours. For an interval in seconds, select “All the time”, "
+            "and let the job return early outside these hours."
+        )
+        _refuse("interval_seconds", message)
     if values["period_from"] == values["period_until"]:
         _refuse("period_until", _("Enter a time that differs from the time of the first run."))
     repeat = Repeat(

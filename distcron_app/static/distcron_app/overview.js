@@ -66,9 +66,11 @@ function draw(element, { at, time, release, ...columns }) {
   const numbers = names.map((name) => columns[name].texts.map((text) => Number(text.replace(QUALIFIER, ""))));
   const { size, tick, exact } = scaleOf(element, Math.max(...numbers.flat()));
   const value = (_chart, number, series, row) =>
-    number === null ? "" : columns[names[series - 1]].texts[row].match(QUALIFIER)[0] + exact(number);
+    number === null ? "" : columns[names[series - 1]].texts[row].match(QUALIFIER)[0] + exact(numbers[series - 1][row] / size);
   const series = names.map((name) => ({ label: columns[name].label, value, ...SERIES_STYLES[name]() }));
-  const values = numbers.map((column) => column.map((number) => number / size || null));
+  // The failures are drawn in front, so the successes are raised by their number.
+  const base = (index, row) => (names[index] === "ended" ? numbers[names.indexOf("failed")][row] : 0);
+  const values = numbers.map((column, index) => column.map((number, row) => (base(index, row) + number) / size || null));
   const axis = { stroke: color("soft"), ticks: { show: false } };
   const options = {
     width: element.clientWidth,

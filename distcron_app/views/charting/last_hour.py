@@ -63,19 +63,19 @@ class Chart:
 
 
 def runs_chart(members: Membership, tz: tzinfo) -> Chart:
-    """Return the chart of finished, failed and skipped runs."""
+    """Return the chart of succeeded, failed and skipped runs."""
     minutes, deployments = _last_hour.get(members, changed=members.changed).value
     return Chart(
         title=_("Runs per minute (last hour)"),
         columns=[
-            Column("ended", _("Finished"), _("Finished"), lambda minute: minute.ran),
+            Column("ended", _("Succeeded"), _("Succeeded"), lambda minute: minute.succeeded),
             Column("failed", _("Failed"), _("Failed"), lambda minute: minute.failed + minute.lost),
             Column("skipped", _("Skipped"), _("Skipped"), lambda minute: minute.skipped),
         ],
         minutes=minutes,
         deployments=deployments,
         tz=tz,
-        is_empty=not any(minute.ran or minute.skipped for minute in minutes),
+        is_empty=not any(minute.ran - minute.cancelled or minute.skipped for minute in minutes),
     )
 
 

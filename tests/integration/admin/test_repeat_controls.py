@@ -441,7 +441,7 @@ def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
         (FORTNIGHTLY | {"calendar_date": ""}, "calendar_date", "Enter a date"),
         (FORTNIGHTLY | {"calendar_date": "9999-12-31"}, "calendar_date", "2199"),
         (FORTNIGHTLY | {"calendar_every": "0"}, "calendar_every", "520"),
-        (PERIOD | {"interval_seconds_unit": "1"}, "interval_seconds", "whole minutes"),
+        (PERIOD | {"interval_seconds_unit": "1"}, "interval_seconds", "return early"),
         (PERIOD | {"interval_seconds": "13", "period_from": "00:00"}, "interval_seconds", "fit"),
         (PERIOD | {"interval_seconds": "600"}, "interval_seconds", "longer than the period"),
         (PERIOD | {"period_until": "09:00"}, "period_until", "differs"),

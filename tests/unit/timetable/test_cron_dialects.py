@@ -98,6 +98,7 @@ def test_equivalent_is_offered(typed, offered):
     [
         ("0 0 9 ? * 2", ["'0 9 * * mon'", "Quartz", "'0 9 * * tue'", "Spring"]),
         ("30 0 9 * * ?", ["second 0", "'30'"]),
+        ("*/30 * 9-17 * * *", ["interval", "hours", "in the job"]),
         ("0 0 9 * * ? 2027", ["limit", "2027"]),
         ("*/10 * * * * *", ["interval", "10 seconds"]),
         ("rate(2 hours)", ["interval", "7200 seconds"]),

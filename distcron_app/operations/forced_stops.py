@@ -27,12 +27,14 @@ def force_stop(
     actor: str,
     user: AbstractBaseUser | None = None,
     via: audit.Via,
+    skips_grace: bool = False,
     idempotency_key: str | None = None,
 ) -> Cancellation:
     """Have the worker of a cancelled run killed, once its other runs have ended.
 
     Raise ValueError without a reason. Raise RunMovedOn unless the job has outlasted the grace
     period of its cancellation, in a process that its node can kill. Repeating it changes nothing.
+    With ``skips_grace``, the grace period need not have ended.
     """
     require_reason(reason)
     author = Actor(actor, user, via, reason)
@@ -45,7 +47,7 @@ def force_stop(
         if not rows.select_for_update().values_list("pk"):
             raise RunMovedOn(run.pk, _("pruned"))
         current = rows.select_related("schedule", "node").get()
-        if refusal := forced_stop_refusal(current, database_now()):
+        if refusal := forced_stop_refusal(current, database_now(), skips_grace=skips_grace):
             raise RunMovedOn(run.pk, refusal)
         if not is_forced(current):
             request_forced_stop(current)

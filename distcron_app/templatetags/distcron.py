@@ -39,6 +39,7 @@ from distcron_app.lazy import deferred
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.shutdowns import translate_error
 from distcron_app.timetable.text.phrases import (
     data_size,
     format_day,
@@ -439,6 +440,7 @@ register.simple_tag(period_query)
 register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
 register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
+register.filter("error_text", translate_error)
 register.filter("grouped", group_digits)
 register.filter("data_size", data_size)
 register.filter("app_frames", lambda text: run_explanations.app_frames(text))

@@ -6,7 +6,7 @@ import time
 
 from tests.messages import assert_mentions
 from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
+from tests.system.cluster import PATIENCE_SECONDS, Cluster, manage, next_second
 from tests.system.schedulerctl import ctl
 
 # The wake-up message notifies the node at once; the sweep is the fallback.
@@ -106,3 +106,18 @@ def test_forced_stop_waits_for_the_other_runs_of_its_worker(make_cluster, defaul
     cluster.gate("hung").touch()
     ctl(cluster, "retry", hung)
     cluster.wait_for_run("hung", state="succeeded")
+
+
+def test_a_stop_that_is_forced_with_the_cancellation_skips_the_grace(cluster, default_lease):
+    cluster.start_node()
+    gate = {"gate": str(cluster.gate())}
+    cluster.add("hung", "hold", every=3600, arguments=gate, kill_grace_seconds=600)
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job")
+    script = (
+        "from distcron_app.models import Run; from distcron_app.operations import actions\n"
+        "run, who = Run.objects.get(), dict(reason='x', actor='x', user=None, via='dashboard')\n"
+        "actions.CANCEL_RUN.perform(run, **who)\n"
+        "actions.FORCE_STOP.perform(run, skips_grace=True, **who)"
+    )
+    manage(cluster.env, "shell", "-c", script)
+    assert cluster.wait_for_run("hung", state="cancelled")["attempt"] == 1

@@ -22,6 +22,11 @@ from distcron_app.queries.dropped_children import DROPPED_ADVICE
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
+from distcron_app.queries.shutdowns import (
+    shutdown_advice,
+    translate_error,
+    was_killed,
+)
 
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)
@@ -80,7 +85,7 @@ def explain_run(
 
 def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
     """Return an explanation's ``why`` and the run's error, so that together they name it once."""
-    error = escape_control_characters(run.error)
+    error = escape_control_characters(translate_error(run.error))
     if not error or run.reason == Run.Reason.CANCELLED:
         return why, ""
     if run.state == Run.State.FAILED and run.reason == Run.Reason.ERROR:
@@ -357,6 +362,8 @@ def _explain_lost(run: Run) -> Explanation:
         why = (
             _("The lock was released manually while the job was running on node %(node)s.") % params
         )
+    elif was_killed(run):
+        why = _("Node %(node)s was stopped, and killed the job.") % params
     elif run.reason == Run.Reason.SHUTDOWN:
         why = _("Node %(node)s was stopped while the job was running.") % params
     elif run.reason == Run.Reason.WORKER_DIED:
@@ -369,6 +376,8 @@ def _explain_lost(run: Run) -> Explanation:
             "The job is transactional, so none of its writes to the scheduler's database "
             "were or will be committed."
         )
+    elif was_killed(run):
+        why += " " + _("Its work may be half done.")
     else:
         why += " " + _("It is unknown whether the job completed its work.")
     why += " " + _why_not_recovered(run)
@@ -380,6 +389,8 @@ def _explain_lost(run: Run) -> Explanation:
         if is_transactional
         else _("Check whether the work was done. If not, run the schedule manually.")
     )
+    if was_killed(run):
+        return Explanation(why=why, advice=f"{advice} {shutdown_advice(run)}")
     late = (
         _("A late result from the node is rejected, but shown with the attempt.")
         if run.reason == Run.Reason.RELEASED
@@ -483,6 +494,9 @@ def _explain_finished(run: Run) -> Explanation:
 
 
 def _explain_failed(run: Run) -> Explanation:
+    if run.reason == Run.Reason.SHUTDOWN:
+        why = _("Failed: %s.") % run.get_reason_display()
+        return Explanation(why=why, advice=shutdown_advice(run))
     has_other_job = run.schedule is not None and run.schedule.job != run.job
     advice_by_reason = {
         Run.Reason.JOB_NOT_FOUND: _("Run the schedule manually if the work is still needed.")
@@ -507,6 +521,8 @@ def _explain_cancelled(run: Run) -> Explanation:
         advice = ""
         if run.reason == Run.Reason.LEASE_LOST:
             advice = _("Run the schedule manually if the work is still needed.")
+        elif run.reason == Run.Reason.SHUTDOWN:
+            advice = shutdown_advice(run)
         return Explanation(why=_("Cancelled: %s.") % run.get_reason_display(), advice=advice)
     # If the job had not started, ``error`` holds the cause. Otherwise it says how the job stopped.
     cancellation = _CANCELLED_BY.fullmatch(run.error) or _CANCELLED_BY.fullmatch(run.cancel_cause)

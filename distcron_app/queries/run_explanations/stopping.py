@@ -29,7 +29,14 @@ def may_force_stop(run: Run, now: datetime) -> bool:
     return not is_forced(run) and not forced_stop_refusal(run, now)
 
 
-def forced_stop_refusal(run: Run, now: datetime) -> str:
+def may_force_with_cancel(run: Run) -> bool:
+    """Return whether a cancellation alone may not end the job, but a forced stop would."""
+    if run.state != Run.State.RUNNING or run.node is None:
+        return False
+    return kill_grace_seconds(run) is None and not _restart_advice(run, run.node)
+
+
+def forced_stop_refusal(run: Run, now: datetime, *, skips_grace: bool = False) -> str:
     """Return why the run cannot be forced to stop, or ""."""
     if run.is_final:
         return _("The run has already ended.")
@@ -37,7 +44,7 @@ def forced_stop_refusal(run: Run, now: datetime) -> str:
         return _("No node is executing its job, so there is nothing to force.")
     if run.cancel_requested_at is None:
         return _("Cancel the run first, so that its job can stop cleanly.")
-    if not _has_outlasted_grace(run, now):
+    if not (skips_grace or _has_outlasted_grace(run, now)):
         message = _("The job has %d s from the cancellation to stop cleanly. Try again after that.")
         return message % limits_of(run).kill_grace_seconds
     return _restart_advice(run, run.node)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from typing import Any, ClassVar
 
@@ -12,7 +13,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.conf.routes import page_url
-from distcron_app.forms.actions import ActionForm, RetryForm
+from distcron_app.errors import RunMovedOn
+from distcron_app.forms.actions import ActionForm, ForcibleCancelForm, RetryForm
 from distcron_app.forms.filters import RunFilters
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
@@ -20,8 +22,13 @@ from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
 from distcron_app.queries.reruns import changed_arguments, count_made_up, find_rerun, is_same_call
 from distcron_app.queries.run_explanations.states import cancellation_reason
-from distcron_app.queries.run_explanations.stopping import forced_stop_refusal, kill_grace_seconds
+from distcron_app.queries.run_explanations.stopping import (
+    forced_stop_refusal,
+    kill_grace_seconds,
+    may_force_with_cancel,
+)
 from distcron_app.queries.selections import count_runs
+from distcron_app.queries.shutdowns import was_killed
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
 from distcron_app.views.actions.batches import BatchView
@@ -53,11 +60,21 @@ class CancelRun(_RunActionView):
     template = "distcron_app/actions/cancel_run.html"
     is_destructive = True
 
+    def get_form(self, data: QueryDict | None) -> ActionForm:
+        if may_force_with_cancel(self.target):
+            return ForcibleCancelForm(data, user=self.request.user)
+        return super().get_form(data)
+
     def confirmation_context(self) -> dict[str, Any]:
         return super().confirmation_context() | {"grace_seconds": kill_grace_seconds(self.target)}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        return self.finish(actions.CANCEL_RUN.perform(self.target, **options).in_words())
+        is_forced = options.pop("force", False)
+        result = actions.CANCEL_RUN.perform(self.target, **options)
+        if is_forced:
+            with contextlib.suppress(RunMovedOn):  # The job has stopped in between.
+                result = actions.FORCE_STOP.perform(self.target, skips_grace=True, **options)
+        return self.finish(result.in_words())
 
 
 class ForceStop(_RunActionView):
@@ -95,6 +112,7 @@ class RetryRun(_RunActionView):
 
     def confirmation_context(self) -> dict[str, Any]:
         return super().confirmation_context() | {
+            "was_killed": was_killed(self.target),
             "rerun": find_rerun(self.target),
             "changed": self.changed,
             "changed_names": self.changed and changed_arguments(self.target, self.changed),

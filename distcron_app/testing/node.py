@@ -14,7 +14,7 @@ from distcron_app import lifecycle, schedules, signals
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Outcome
-from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle import ClaimedRun, node_pauses, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_tokens
@@ -203,8 +203,8 @@ class _InlineNode:
         for decision in decisions:
             for run in lifecycle.claim([decision], self.id, may_start=False).runs:
                 self._run(run)
-        # The claims of a node that a job has drained are refused.
-        return bool(due) and nodes.claim_time(self.id) is not None
+        # The claims of a node that a job has drained or paused are refused.
+        return bool(due) and not (nodes.is_draining(self.id) or node_pauses.is_paused(self.id))
 
     def _run(self, run: ClaimedRun) -> None:
         if len(self._attempts) >= MAX_ATTEMPTS:

@@ -18,7 +18,7 @@ START_UP = {
     *("apps", "clock", "compat", "errors", "formatting", "lazy", "private_apis", "urls"),
     *("admin", "conf", "database", "db", "jobs", "models", "platforms"),
     *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
-    *("queries.reasons", "timetable.fields", "timetable.limits"),
+    *("queries.reasons", "queries.shutdowns", "timetable.fields", "timetable.limits"),
     *("views.access", "views.converters", "views.routing"),
 }
 ADMIN_PAGES = {"admin.actions", "admin.preview", "admin.schedule_actions"}

@@ -31,12 +31,12 @@ def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
     on_nodes = active.exclude(queue__in=config.celery_queues).exclude(job__in=tasks)
     rows = with_longest_recent(on_nodes).values_list("longest", "key", "job", "queue")
     jobs: list[str] = []
-    nodes: set[str] = set()
+    labels: set[str] = set()
     for seconds, key, job, queue in sorted(rows, reverse=True):
         if short := [n for n in periods if periods[n] < seconds and n.may_run(job, queue)]:
             jobs.append(f"{key} ({format_duration(seconds)})")
-            nodes.update(f"{node.name} ({format_duration(periods[node])})" for node in short)
-    params = {"jobs": shorten_names(jobs), "nodes": shorten_names(sorted(nodes))}
+            labels.update(f"{node.name} ({format_duration(periods[node])})" for node in short)
+    params = {"jobs": shorten_names(jobs), "nodes": shorten_names(sorted(labels))}
     finding = Finding(
         code="stopping.long_jobs",
         level=WARNING,

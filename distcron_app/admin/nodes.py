@@ -85,6 +85,8 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
         state = node_states.computed_state(node, node.read_at)
         if state == "alive" and getattr(node, "has_pause", False):
             return display.named_state("paused", _("paused"))
+        if state == "draining" and node.retired_at:
+            return display.named_state(state, _("retired"))
         return display.named_state(state, str(node_states.STATE_LABELS[state]))
 
     @admin.display(description=gettext_lazy("heartbeat"), ordering="heartbeat_at")

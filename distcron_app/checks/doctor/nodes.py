@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from datetime import datetime
 
@@ -9,11 +10,12 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
-from distcron_app.conf import Config
+from distcron_app.conf import Config, current_environment
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.models import Node
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.queries.old_code import OldCode, find_old_code
 from distcron_app.queries.run_explanations import zone_data_warning
@@ -47,6 +49,24 @@ def check_nodes(
             vendor=vendor,
             lock_backend=_host_local_backend(config),
         ),
+    ]
+
+
+def check_pauses() -> list[Finding]:
+    """Name this environment's paused nodes, which the other checks count as alive."""
+    pauses = NodePause.objects.on().filter(environment=current_environment().stamp)
+    return [
+        Finding(
+            code="nodes.paused",
+            level=WARNING,
+            subject=pause.name,
+            text=_("the node is paused") + f": “{pause.reason}”",
+            consequence=_("Runs that no other node can take do not start."),
+            fix=_("To resume it, run: python manage.py schedulerctl resume-node %s")
+            % shlex.quote(pause.name),
+            is_advice=True,
+        )
+        for pause in pauses.order_by("name")
     ]
 
 

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
-from distcron_app.models import Schedule
+from distcron_app.models import Schedule, served_queues
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.old_code import find_old_code
 
@@ -56,9 +56,12 @@ def _has_node(members: Membership) -> bool:
 
 
 def _has_settled(members: Membership) -> bool:
-    if not _has_node(members) or unserved_queues(members.served):
+    # A paused node has started, so waiting would not help its queues.
+    if not _has_node(members) or unserved_queues(served_queues(members.alive, members.waiting)):
         return False
     if find_old_code([*members.alive, *members.sleeping]):
         return False
     overdue = Schedule.objects.overdue(get_config().allowed_delay_seconds())
+    if members.served is not None:
+        overdue = overdue.filter(queue__in=members.served)
     return members.maintenance is not None or not overdue.exists()

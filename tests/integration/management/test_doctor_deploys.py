@@ -78,6 +78,27 @@ def test_a_wait_without_a_new_node_is_one_problem(node: dict[str, Any], code: st
     assert [(each["code"], each["level"]) for each in found] == [(code, "problem")]
 
 
+def test_the_wait_lasts_until_the_overdue_runs_are_claimed() -> None:
+    make_node(queues=["default"])
+    schedule = make_schedule()
+    Schedule.objects.update(next_run_at=EARLIER)
+    clock = SteppingClock(schedule.delete)
+
+    assert wait_for_nodes(600, clock, lambda: None) == clock.steps == []
+
+
+def test_a_paused_node_is_named_and_not_waited_for() -> None:
+    for node in (make_node("web 1", environment=""), make_node(environment="staging")):
+        ctl("pause-node", str(node.pk), "--reason", "kernel")
+    make_schedule()
+    Schedule.objects.update(next_run_at=EARLIER)
+
+    (paused,) = (each for each in diagnose() if each.code == "nodes.paused")
+
+    assert paused.is_advice and paused.fix.endswith("resume-node 'web 1'")
+    assert wait_for_nodes(600, SteppingClock(), lambda: None) == []
+
+
 def test_wait_needs_no_value_and_wide_keeps_its_abbreviation() -> None:
     make_node()
 

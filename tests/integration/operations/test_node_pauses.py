@@ -93,6 +93,7 @@ def test_pausing_every_node_is_unhealthy(admin_client, is_asleep):
     assert ctl("status").code == 1
     assert read_membership().slots == 0
     assert "All nodes are paused" in admin_client.get("/cron/").text
+    assert is_asleep or "paused</span>" in admin_client.get("/cron/queue/").text
     listed = ctl("nodes", "--json")
     (row,) = listed.data["nodes"]
     assert (listed.code, row["paused"]) == (0, True)

@@ -23,6 +23,17 @@ def describe_drain_limit(node: Node) -> str:
     return text
 
 
+def describe_predecessors(node: Node) -> str:
+    """Say that the node's retired predecessors outlast its drain, or return "" if it has none."""
+    retired = Node.objects.leased().filter(parent_id=node.parent_id, retired_at__isnull=False)
+    if not (node.parent_id and retired.exists()):
+        return ""
+    return _(
+        "Retired nodes of the same service are still running jobs, which the drain does not stop. "
+        "Until they have finished, the service neither exits nor starts a new node."
+    )
+
+
 def running_on(node: Node) -> tuple[list[Run], int]:
     """Return the node's oldest running jobs, and the number of its other ones."""
     runs = Run.objects.filter(node=node, state=Run.State.RUNNING).order_by("started_at", "pk")

@@ -13,7 +13,7 @@ from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations import actions
 from distcron_app.queries import node_pauses
-from distcron_app.queries.drains import describe_drain_limit, running_on
+from distcron_app.queries.drains import describe_drain_limit, describe_predecessors, running_on
 from distcron_app.views.actions.base import ActionView
 
 
@@ -43,6 +43,7 @@ class DrainNode(_NodeView):
             "subject": node.name,
             "state": state,
             "limit": describe_drain_limit(node),
+            "predecessors": describe_predecessors(node),
             "runs": runs,
             "more": more,
             "is_possible": node.state != Node.State.DRAINING and state in ALIVE,

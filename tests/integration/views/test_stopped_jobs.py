@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 import pytest
 
 from distcron_app.lifecycle.attempts.execution import is_forced
@@ -26,6 +28,15 @@ def test_drain_names_the_jobs_the_nodes_own_limit_and_the_alternatives(admin_cli
     without_runs = client.get(url).text
     assert "after 90 s" in without_runs
     assert "Invoices" not in without_runs
+
+
+@pytest.mark.parametrize("parent", [1, 2])
+def test_drain_warns_of_the_same_services_retired_nodes(admin_client, parent):
+    node = make_node("web-1", environment="", parent_id=UUID(int=1))
+    make_node("web-1", state="draining", retired_at=node.started_at, parent_id=UUID(int=parent))
+    preview = ctl("drain", "web-1", "--reason", "x", "--dry-run").error
+    for text in (admin_client.get(f"/cron/nodes/{node.pk}/drain/").text, preview):
+        assert ("Retired nodes" in text) == (parent == 1)
 
 
 @pytest.mark.parametrize(

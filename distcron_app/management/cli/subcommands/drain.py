@@ -25,7 +25,7 @@ from distcron_app.management.cli.node_lookup import find_node
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
-from distcron_app.queries.drains import describe_drain_limit, running_on
+from distcron_app.queries.drains import describe_drain_limit, describe_predecessors, running_on
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, enum, record
 from distcron_app.queries.nodes import read_membership
 
@@ -112,6 +112,8 @@ def _describe_effects(console: Console, node: Node) -> None:
         console.info(
             "  " + ngettext("and %(more)s more", "and %(more)s more", more) % {"more": more}
         )
+    if predecessors := describe_predecessors(node):
+        console.info(predecessors, "yellow")
     console.info(
         _(
             "To let the jobs finish, use pause-node to take the node out of service, or restart "

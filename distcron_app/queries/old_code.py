@@ -38,6 +38,11 @@ class OldCode:
 
     @property
     def advice(self) -> str:
+        if self.release and self.restarts_hot:
+            return _(
+                "A hot restart keeps the service's environment variables, so read RELEASE from a "
+                "file. If the nodes have the older release, run:"
+            )
         if self.release:
             # Release names have no order, so this process may be the outdated one.
             return _("Finish the deploy, and restart every service that has the older release.")
@@ -75,7 +80,7 @@ def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
         if node.code_changed_at and (not node.follows_code or _lacks_jobs(node)):
             names.setdefault(("", node.parent_id is not None), set()).add(node.name)
         elif node in labelled and node.release != expected and not _has_new_code(node):
-            names.setdefault((node.release, False), set()).add(node.name)
+            names.setdefault((node.release, node.parent_id is not None), set()).add(node.name)
     return [
         OldCode(
             names=tuple(sorted(group)),
@@ -89,7 +94,9 @@ def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
 
 def _lacks_jobs(node: Node) -> bool:
     """Return whether a job is new to the node. Even a fresh one claims only those that it knows."""
-    return node.jobs is not None and not (is_foreign(node) or {*registry.names()} <= {*node.jobs})
+    if node.jobs is None or node.wakes_at or is_foreign(node):
+        return False
+    return not {*registry.names()} <= {*node.jobs}
 
 
 def _has_new_code(node: Node) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
 from django.db.models import Count, Q, QuerySet
@@ -46,18 +46,14 @@ def check_schedules(config: Config) -> list[Finding]:
     for key, level in live.values_list("key", "lock_level"):
         by_level.setdefault(level, []).append(key)
     invalid = live.filter(state=Schedule.State.INVALID)
-    in_code = [
-        row.key
-        for row in invalid[:_MAX_LISTED]
-        if row.is_in_code and (not row.overridden or row.job not in registry.names())
-    ]
+    fixes = {row.key: _fix_in_code(row) for row in invalid[:_MAX_LISTED] if row.is_in_code}
     overdue = Schedule.objects.overdue(config.allowed_delay_seconds()).values_list("key", flat=True)
     problems = {
         level: level_problem(level, config) or _session_problem(level, config) for level in by_level
     }
     members = read_membership()
     findings = [
-        *evaluate_invalid(list(invalid.values_list("key", "state_reason")), in_code),
+        *evaluate_invalid(list(invalid.values_list("key", "state_reason")), fixes),
         *(
             [_maintenance(members.maintenance)]
             if members.maintenance
@@ -89,6 +85,14 @@ def count_in_separate_processes() -> int:
         | Q(total_timeout_seconds__isnull=False)
     )
     return Schedule.objects.here().filter(needs_process, state=Schedule.State.ACTIVE).count()
+
+
+def _fix_in_code(schedule: Schedule) -> str:
+    if schedule.job not in registry.names():
+        return sync_advice()
+    if schedule.overridden:
+        return ""
+    return _("Restart any nodes that run old code, or fix the definition in code and sync.")
 
 
 def _maintenance(mode: Maintenance) -> Finding:
@@ -207,9 +211,9 @@ def _has_many_runs(schedule: Schedule) -> bool:
 
 
 def evaluate_invalid(
-    invalid: Sequence[tuple[str, str]], in_code: Collection[str] = ()
+    invalid: Sequence[tuple[str, str]], fixes: Mapping[str, str] | None = None
 ) -> list[Finding]:
-    """Report invalid schedules, given as (key, reason). A sync repairs the keys ``in_code``."""
+    """Report invalid schedules, given as (key, reason). ``fixes`` has special advice by key."""
     findings = [
         Finding(
             code="schedules.invalid",
@@ -217,9 +221,8 @@ def evaluate_invalid(
             subject=key,
             text=translate_reason(reason) or _("invalid"),
             consequence=_("The schedule is not running."),
-            fix=sync_advice()
-            if key in in_code
-            else _("Fix the schedule in the admin, or deploy the code that it needs."),
+            fix=(fixes or {}).get(key)
+            or _("Fix the schedule in the admin, or deploy the code that it needs."),
         )
         for key, reason in invalid[:_MAX_LISTED]
     ]

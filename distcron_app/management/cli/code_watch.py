@@ -60,8 +60,10 @@ def code_watched(
     stop = threading.Event()
 
     def scan() -> None:
-        # A sleeping node loads its files again whenever it wakes.
-        files = None if options.sleeps else ProjectFiles(code_directories())
+        # Each wake loads the files again, so they matter only if the node stays awake.
+        if options.sleeps and Clock().wait(stop, SCAN_SECONDS):
+            return
+        files = ProjectFiles(code_directories())
         while not stop.is_set():
             try:
                 report(watch.read(files))

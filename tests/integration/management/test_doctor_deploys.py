@@ -121,6 +121,7 @@ def test_the_wait_lasts_until_the_old_release_has_gone(settings: Any) -> None:
         ({"release": "v1"}, True),
         (CHANGED, True),
         (CHANGED | {"follows_code": True, "jobs": []}, True),
+        (CHANGED | {"follows_code": True, "jobs": [], "wakes_at": EARLIER}, False),
         (CHANGED | RETIRED, False),
         (CHANGED | {"environment": "staging", "release": "v1"}, False),
         (CHANGED | {"follows_code": True, "release": "v1"}, False),
@@ -158,6 +159,14 @@ def test_old_code_is_shown_with_its_remedy(admin_client: Any, parent_id: Any, re
         assert "running on web-1" in text and remedy in text
     assert listing.code == 0
     assert pages[0].context["overview"].is_healthy
+
+
+def test_another_release_under_hot_restart_needs_no_full_restart(settings: Any) -> None:
+    settings.DISTCRON = settings.DISTCRON | {"RELEASE": "v2"}
+
+    (old,) = find_old_code([make_node(release="v1", parent_id=UUID(int=1))])
+
+    assert "RELEASE from a file" in old.fix and old.fix.endswith("schedulerctl restart")
 
 
 def make_long_job() -> None:
@@ -251,6 +260,16 @@ def test_a_rollback_is_told_to_sync_and_the_sync_names_its_changes(code: Code) -
     assert [each["fix"] for each in findings("schedules.")] == [sync_advice()] * 2
     assert "1 restored: shop-old\n    1 removed from code: shop-new" in migrate()
     assert findings("schedules.") == []
+
+
+def test_a_job_that_only_the_nodes_lack_needs_a_restart(code: Code) -> None:
+    code.define(every(60))
+    migrate()
+    Schedule.objects.update(state="invalid", next_run_at=None)
+
+    (invalid,) = findings("schedules.invalid")
+
+    assert invalid["fix"].startswith("Restart")
 
 
 def test_lists_say_removed_but_json_says_paused(code: Code, admin_client: Any) -> None:

@@ -1,17 +1,20 @@
 """Which changes on a node's host make its code old."""
 
 import os
+import queue
 import shutil
 import sys
 import types
 
 import pytest
 
-from distcron_app.management.cli import project_files
+from distcron_app.conf import get_config
+from distcron_app.management.cli import code_watch, project_files
 from distcron_app.management.cli.code_watch import CodeWatch
 from distcron_app.management.cli.project_files import ProjectFiles, code_directories
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
+from tests.services import wait_for
 
 
 def write(path, text=""):
@@ -112,3 +115,15 @@ def test_a_pinned_sleeper_notices_a_move_from_before_it_woke(tmp_path):
     pinned = [ReleaseLink(str(tmp_path / "current"), str(tmp_path / "1"))]
     watch = CodeWatch(Invocation([sys.executable], {}), is_fresh=True, pinned=pinned)
     assert watch.read() == (True, False)
+
+
+def test_a_sleeper_that_stays_awake_watches_its_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(code_watch, "SCAN_SECONDS", 0.05)
+    monkeypatch.setattr(code_watch, "code_directories", lambda: {str(tmp_path)})
+    role, states = types.SimpleNamespace(release=()), queue.SimpleQueue()
+    options = types.SimpleNamespace(once=False, reload=False, sleeps=True, role=role)
+    with code_watch.code_watched(get_config(), options, states.put):
+        at_start, first_scan = states.get(timeout=10), states.get(timeout=10)
+        assert not (at_start.has_changed or first_scan.has_changed)
+        write(tmp_path / "jobs.py")
+        wait_for(lambda: states.get(timeout=10).has_changed, 10)

@@ -17,6 +17,7 @@ from distcron_app.db import db_alias
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
+    from distcron_app.database import pending_migration
     from distcron_app.lifecycle import pauses
     from distcron_app.models import loading
     from distcron_app.operations import permission_labels, roles
@@ -27,6 +28,7 @@ else:
     last_success = deferred("distcron_app.queries.last_success")
     loading = deferred("distcron_app.models.loading")
     pauses = deferred("distcron_app.lifecycle.pauses")
+    pending_migration = deferred("distcron_app.database.pending_migration")
     permission_labels = deferred("distcron_app.operations.permission_labels")
     roles = deferred("distcron_app.operations.roles")
     sync = deferred("distcron_app.transfer.sync")
@@ -75,6 +77,7 @@ class DistcronConfig(AppConfig):
             pre_save.connect(_before_save, sender=self.get_model(name))
         post_migrate.connect(_relabel_permissions, sender=self, dispatch_uid="distcron_labels")
         post_migrate.connect(_sync_after_migrate, sender=self, dispatch_uid="distcron_sync")
+        post_migrate.connect(_note_migrated, sender=self, dispatch_uid="distcron_migrated")
 
 
 # Django inspects the signature of a check or a receiver, which would import a deferred function.
@@ -103,3 +106,9 @@ def _relabel_permissions(**options: Any) -> None:
 
 def _sync_after_migrate(**options: Any) -> None:
     sync.sync_after_migrate(**options)
+
+
+def _note_migrated(using: str = "", **_options: Any) -> None:
+    """Check now, or the first admin page of a project's test run would make two more queries."""
+    if using == db_alias():
+        pending_migration.is_pending()

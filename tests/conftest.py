@@ -51,14 +51,6 @@ def pytest_xdist_auto_num_workers():
     return min((cores or 1) + 1, 8)
 
 
-@pytest.fixture(autouse=True, scope="session")
-def _skip_the_first_migration_check():
-    """Keep the query counts of the admin's pages independent of which test comes first."""
-    from distcron_app.database import pending_migration
-
-    pending_migration.known_migrated.set()
-
-
 @pytest.fixture(autouse=True)
 def _close_leftover_connections(request):
     """Give a test without database access no open connection, which it could not even check.

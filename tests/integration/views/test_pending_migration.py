@@ -4,6 +4,7 @@ import threading
 
 import pytest
 from django.contrib.auth.context_processors import PermWrapper
+from django.core.management import call_command
 from django.db import DatabaseError, connection
 from django.db.migrations.recorder import MigrationRecorder
 from django.template import Context, Template
@@ -11,6 +12,9 @@ from django.urls import reverse
 
 from distcron_app.conf.routes import page_url
 from distcron_app.database import pending_migration
+from distcron_app.queries.badges import signature
+from tests.factories import make_schedule, make_user
+from tests.integration.api_client import client_for
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.tier("ci")]
 
@@ -47,6 +51,29 @@ def test_pages_answer_503(admin_client, pending, monkeypatch, settings, is_atomi
     for url in urls:
         response = admin_client.get(url)
         assert (response.status_code, COMMAND in response.text) == (503, True), url
+
+
+def test_the_badge_and_the_api_name_the_command(client, pending):
+    schedule = make_schedule()
+    badge = client.get(f"/cron/badge/{schedule.key}.svg", {"sign": signature("badge", schedule)})
+    answer = client_for(make_user("view_node"))("GET nodes", status=500)
+
+    assert (badge.status_code, COMMAND in badge.text) == (503, True)
+    assert (answer["code"], COMMAND in answer["error"]) == ("database_error", True)
+
+
+def test_anonymous_users_are_still_asked_to_log_in(client, pending):
+    urls = (page_url("overview"), reverse("admin:distcron_node_changelist"), "/cron/api/nodes")
+
+    assert [client.get(url).status_code for url in urls] == [302, 302, 401]
+
+
+def test_the_check_adds_no_query_to_a_projects_tests(monkeypatch, django_assert_num_queries):
+    monkeypatch.setattr(pending_migration, "known_migrated", threading.Event())
+    call_command("migrate", verbosity=0)
+
+    with django_assert_num_queries(0):
+        assert not pending_migration.is_pending()
 
 
 def test_the_tile_does_not_break_the_admin_index(admin_user, pending):

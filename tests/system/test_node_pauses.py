@@ -50,6 +50,7 @@ def test_a_paused_sleeper_keeps_its_probe_and_works_when_the_pause_ends(cluster,
     assert len(node.events("sleeping")) == 1
 
 
+@pytest.mark.tier("ci")
 def test_a_paused_trigger_neither_runs_nor_dispatches(make_cluster):
     with redis_server() as broker:
         options = settings_for(broker.url)

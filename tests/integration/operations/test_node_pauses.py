@@ -140,3 +140,9 @@ def test_a_replayed_request_does_not_undo_a_later_one():
     assert send("POST nodes/web-1/resume")["changed"]
     send("POST nodes/web-1/pause", {"reason": "x"}, headers=key)
     assert not node_pauses.is_paused(paused.pk)
+
+
+def test_a_node_reports_what_pauses_and_drains_rely_on(settings):
+    settings.DISTCRON = settings.DISTCRON | {"DRAIN_SECONDS": 7}
+    registered = Node.objects.get(pk=nodes.register(get_config()))
+    assert (registered.environment, registered.drain_seconds) == ("", 7)

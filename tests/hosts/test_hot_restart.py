@@ -10,9 +10,8 @@ from uv import find_uv_bin
 
 from distcron_app.scheduler.workers.processes import process_children
 from tests.hosts.hot_releases import Releases
-from tests.hosts.test_sleep import wait_for_sleep
 from tests.hosts.web import is_listening
-from tests.hosts.with_server import assert_exits, get, nodes
+from tests.hosts.with_server import assert_exits, get, nodes, wait_for_sleep
 from tests.processes import is_running
 from tests.receivers import webhook_server
 from tests.services import HOST

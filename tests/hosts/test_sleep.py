@@ -4,7 +4,6 @@ import os
 import shlex
 import signal
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
@@ -12,7 +11,7 @@ from distcron_app.scheduler.workers.processes import process_children
 from tests.docs import code_blocks
 from tests.hosts.databases import create_database
 from tests.hosts.web import Browser, create_admin
-from tests.hosts.with_server import ADDRESSES, assert_exits, get, start
+from tests.hosts.with_server import ADDRESSES, assert_exits, get, start, wait_for_sleep
 from tests.receivers import webhook_server
 from tests.services import HOST, faketime, tcp_proxy
 
@@ -22,18 +21,6 @@ FAILING_JOB = """
         raise OSError("the bank is closed")
 """
 SLEEP = ("python", "manage.py", "runscheduler", "--sleep", "--log=json")
-
-
-def wait_for_sleep(host, parent, after=0):
-    """Wait until the node has fallen asleep after its ``after``th sleep; return the event."""
-
-    def asleep():
-        assert parent.is_running, parent.output
-        rows = host.query("SELECT pid FROM distcron_node WHERE wakes_at IS NOT NULL")
-        is_gone = rows and not Path(f"/proc/{rows[0]['pid']}").exists()
-        return is_gone and parent.events("sleeping")[after:]
-
-    return host.wait_for(asleep, "the node to sleep")[-1]
 
 
 def start_asleep(host, *options, env=None):

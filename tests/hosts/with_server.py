@@ -122,6 +122,18 @@ def nodes(host, state="active", count=1):
     return host.wait_for(pids, f"{count} {state} nodes")
 
 
+def wait_for_sleep(host, parent, after=0):
+    """Wait until the node has fallen asleep after its ``after``th sleep; return the event."""
+
+    def asleep():
+        assert parent.is_running, parent.output
+        rows = host.query("SELECT pid FROM distcron_node WHERE wakes_at IS NOT NULL")
+        is_gone = rows and not Path(f"/proc/{rows[0]['pid']}").exists()
+        return is_gone and parent.events("sleeping")[after:]
+
+    return host.wait_for(asleep, "the node to sleep")[-1]
+
+
 def child(parent, name):
     (pid,) = [
         pid

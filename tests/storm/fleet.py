@@ -12,6 +12,7 @@ from tests.services import redis_server, tcp_proxy
 # The Redis transport of kombu imports "packaging" without requiring it.
 ENVIRONMENT = Environment("storm", ("PyMySQL", "packaging"), extras=("postgres", "celery"))
 LEASE_SECONDS = 6
+SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SETTINGS = """
     import os
     from celery import Celery

@@ -18,10 +18,9 @@ from distcron_app.scheduler.claiming.slots import REQUEUE_SECONDS
 from tests.mysql import MySQLServer
 from tests.replication import PostgresPair
 from tests.storm.faults import Injector
-from tests.storm.fleet import LEASE_SECONDS, Fleet
+from tests.storm.fleet import LEASE_SECONDS, SEED, Fleet
 
 FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
-SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SECONDS_BETWEEN_FAULTS = 2
 INTERVAL = 2
 # From the commit of a start to the job's first line, on a busy machine.

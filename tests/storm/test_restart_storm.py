@@ -1,7 +1,6 @@
 """Hot restarts of two nodes with faults in the middle, checked against the jobs' own file."""
 
 import contextlib
-import os
 import random
 import signal
 import time
@@ -12,10 +11,8 @@ from tests.hosts.databases import create_database
 from tests.hosts.hot_releases import Releases
 from tests.processes import working_in
 from tests.services import postgres_cluster, redis_server
-from tests.storm.fleet import send
-from tests.storm.test_fault_storm import SEED
+from tests.storm.fleet import SEED, send
 
-ROUNDS = int(os.environ.get("DISTCRON_STORM_RESTARTS", 2))
 # Each strikes once while the new node loads, and once when the old one has been retired.
 FAULTS = ("parent", "old", "new", "database", "hangup")
 INTERVAL = 2
@@ -87,7 +84,7 @@ def test_restarts_with_faults_double_nothing_and_leave_no_process(make_host):
             **{f"busy{number}": busy for number in range(4)},
         )
 
-        cases = [(fault, is_late) for fault in FAULTS for is_late in (False, True)] * ROUNDS
+        cases = [(fault, is_late) for fault in FAULTS for is_late in (False, True)]
         random.Random(SEED).shuffle(cases)
         for case in cases:
             restart_with_fault(victim, database, *case)

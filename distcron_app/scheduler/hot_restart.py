@@ -116,6 +116,7 @@ class RestartRelay:
 
 def _describe_failure(message: dict[str, Any]) -> str:
     stderr = message.get("stderr", "")
-    last_line = stderr.strip().rpartition("\n")[2]
+    # Python's own complaint, as about a missing manage.py, comes before the probe's prompts.
+    last_line = stderr.partition(">>> ")[0].strip().rpartition("\n")[2]
     cause = message.get("error") or exception_line(stderr) or last_line
     return cause or _("exit code %s") % message.get("code")

@@ -84,7 +84,7 @@ def plan_alarm(
 
 def describe_project(config: Config) -> dict[str, Any]:
     """Return the part of the sender's request that a deploy can change."""
-    own = _project_settings()
+    own = project_settings()
     return {
         "sender": python_command(__name__, "main"),
         "config": {field: getattr(config, field) for field in _CONFIG_FIELDS},
@@ -98,6 +98,13 @@ def describe_project(config: Config) -> dict[str, Any]:
 def hide_secrets(config: Config, error: str, others: Sequence[str] = ()) -> str:
     """Mask the project's secrets, and ``others``, in the error of a node that has failed."""
     return hide_credentials(mask(error, {"secrets": [*others, *_secrets(config)]}))
+
+
+def secrets_in(*namespaces: dict[str, Any]) -> list[str]:
+    """Return the secrets among these settings and the environment variables."""
+    plain = [_plain(each, _MAX_DEPTH + 1) for each in namespaces]
+    sources = (*plain, original_environment(), os.environ)
+    return [secret for each in sources for secret in find_secrets(each, _NOT_SECRET)]
 
 
 def main() -> None:
@@ -205,7 +212,7 @@ def _open_state(directory: str, name: str) -> int:
     return descriptor
 
 
-def _project_settings() -> dict[str, Any]:
+def project_settings() -> dict[str, Any]:
     """Return the plain data in the settings that differ from Django's defaults."""
     found = {}
     for name in filter(str.isupper, dir(settings)):
@@ -231,8 +238,7 @@ def _plain(value: Any, depth: int) -> Any:
 
 def _secrets(config: Config) -> list[str]:
     """Return the values that an error may quote without the name that marks them as secret."""
-    sources = (_project_settings(), original_environment(), os.environ)
-    found = {secret for each in sources for secret in find_secrets(each, _NOT_SECRET)}
+    found = set(secrets_in(project_settings()))
     for channel in config.notify_channels:
         found.update(http.url_secrets(channel.webhook), (channel.secret, channel.routing_key))
     return sorted(found - {""})

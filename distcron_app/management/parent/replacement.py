@@ -17,6 +17,17 @@ from distcron_app.platforms.releases import ReleaseLink
 
 _STDERR_BYTES = 16_000
 _FIRST_SIGNAL_CODE = 128
+# "python -i" reads this when the script has ended. If the release cannot even import distcron, the
+# error is taken from standard error.
+_PROBE_INPUT = b"""
+import os, sys
+try:
+    from distcron_app.management.parent.probe import report_error
+    report_error()
+finally:
+    os._exit(hasattr(sys, "last_value"))
+
+"""
 
 
 class Replacer:
@@ -85,7 +96,8 @@ class Replacer:
             with self._stderr as file:
                 file.seek(max(0, file.seek(0, os.SEEK_END) - _STDERR_BYTES))
                 stderr = file.read().decode(errors="replace")
-            self._fail(stderr=stderr if code else "", code=self._code)
+            error = child.report.get("error", "")
+            self._fail(error=error, stderr=stderr if code else "", code=self._code)
         elif child.part == "retired" and code:
             self._plan.log("warning", "retired_node_exited", code=code)
 
@@ -147,7 +159,9 @@ class Replacer:
         command = self._command(self._tried, None)
         command.environment[lifeline.PROBE_VARIABLE] = "1"
         self._stderr, self._code = posix.scratch_file(b""), code
-        self._start(command, "probe", stderr=self._stderr)
+        command.arguments.insert(1, "-i")
+        with posix.scratch_file(_PROBE_INPUT) as stdin:
+            self._start(command, "probe", stdin=stdin, stderr=self._stderr)
 
     def _fail(self, **details: object) -> None:
         for node in self._having("current"):

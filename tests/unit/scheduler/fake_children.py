@@ -14,7 +14,8 @@ from tests.clock import ManualClock
 class FakeChild:
     """A node or a server. Set ``code`` to let it exit, and ``fields`` to let it report."""
 
-    def __init__(self, command, stderr=None):
+    def __init__(self, command, stdin=None, stderr=None):
+        self.input = stdin and stdin.read()
         self.command, self.stderr, self.messages = command, stderr, []
         self.environment = command.environment
         self.process = SimpleNamespace(pid=None)

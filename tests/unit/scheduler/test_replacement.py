@@ -3,9 +3,11 @@
 import json
 import os
 import shutil
+import sys
 
 import pytest
 
+from distcron_app.management.parent import posix
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.plan import HotRestartPlan
 from distcron_app.platforms.origin import Invocation
@@ -116,8 +118,32 @@ def test_an_error_before_the_command_is_read_from_a_second_load(family):
     family.exit(family.node, 1)
     family.node.stderr.write(b"SyntaxError")
     assert family.exit(family.node, 1) is None
-    assert old.messages == [{"failed": 1, "stderr": "SyntaxError", "code": 1}]
+    assert old.messages == [{"failed": 1, "error": "", "stderr": "SyntaxError", "code": 1}]
     assert (family.after(60), len(family.nodes), old.signals) == (None, 3, [])
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "BANK = {'PASSWORD': 'kq7Zp2Vw'}",
+        "import os; os.environ['BANK_TOKEN'] = 'kq7Zp2Vw'",
+        "from django.conf import settings; settings.configure(BANK_API_KEY='kq7Zp2Vw')",
+    ],
+)
+def test_the_second_load_masks_the_secrets_that_only_its_release_has(root, script):
+    (root / "current/manage.py").write_text(f"{script}\nraise ValueError('kq7Zp2Vw\\nmore')")
+    family = start(root, f"{sys.executable} ~/current/manage.py")
+    ask(family, family.node)
+    family.exit(family.node, 1)
+    family.node.environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
+    with posix.scratch_file(family.node.input) as stdin:
+        probe = posix.Node(family.node.command, stdin=stdin)
+    code = probe.process.wait(60)
+    family.report(**probe.report())
+    probe.close()
+    family.exit(family.node, code)
+    assert (code, family.nodes[0].messages[0]["error"]) == (1, "ValueError: ••••")
 
 
 def test_a_load_that_hangs_is_killed(family):

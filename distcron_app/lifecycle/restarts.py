@@ -12,7 +12,7 @@ from django.db.models import QuerySet
 
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.database.rejections import escaped
+from distcron_app.database.rejections import escaped, rejection
 from distcron_app.models import NodeRestart
 
 _KEPT = timedelta(days=7)
@@ -43,7 +43,8 @@ def _pending(parent_id: UUID) -> QuerySet[NodeRestart]:
 def end_restarts(parent_id: UUID, last_id: int, *, error: str = "") -> None:
     """Store the result of a load that began after request ``last_id``, and so after all before."""
     answered = _pending(parent_id).queryset.filter(pk__lte=last_id)
-    answered.update(ended_at=DatabaseNow(), error=escaped(error)[:_ERROR_LENGTH])
+    if rejection(lambda: answered.update(ended_at=DatabaseNow(), error=error[:_ERROR_LENGTH])):
+        answered.update(ended_at=DatabaseNow(), error=escaped(error)[:_ERROR_LENGTH])
 
 
 def last_error(parent_id: UUID) -> str:

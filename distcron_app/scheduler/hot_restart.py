@@ -20,8 +20,10 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
+from distcron_app.database.rejections import escaped
 from distcron_app.jobs.execution.process_errors import exception_line
 from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.lifecycle import nodes, restarts
 from distcron_app.models import Node
 from distcron_app.operations.restarts import restart_node
@@ -57,7 +59,9 @@ class RestartRelay:
     def problem(self) -> str:
         if not self._error or self._shutdown.is_draining:
             return ""
-        return _("the last restart failed: %s") % " ".join(self._error.split())
+        # In ASCII, because a heartbeat must never be rejected for its text.
+        error = escaped(self._error.replace(MASK, "****"))
+        return _("the last restart failed: %s") % " ".join(error.split())
 
     def read_messages(self) -> None:
         inbox = self._link.inbox

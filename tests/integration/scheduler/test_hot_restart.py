@@ -26,7 +26,7 @@ class HotLoop(Loop):
             parent_id=PARENT,
             restart_id=restart_id,
             report=lambda **fields: self.reports.append(fields),
-            hide_secrets=lambda text: text.replace("hunter2", "***"),
+            hide_secrets=lambda text: text.replace("hunter2", "••••"),
         )
         super().__init__(1, parent=self.link, **settings)
         self.shutdown = self.scheduler._shutdown
@@ -63,7 +63,8 @@ def test_a_failure_is_masked_and_shown_until_a_restart_works():
     assert AuditEntry.objects.get().verb == "restart_node"
     stderr = "Traceback (most recent call last):\n  File x\nKeyError: hunter2\0\nbye\n"
     loop.step(failed=loop.reports[0]["restart"]["id"], stderr=stderr)
-    assert loop.reports[1]["failed_restart"]["error"].startswith("KeyError: ***")
+    assert loop.reports[1]["failed_restart"]["error"].startswith("KeyError: ••••")
+    assert NodeRestart.objects.get().error.startswith("KeyError: ••••")
     assert (loop.row.state, "KeyError: ***" in loop.row.alert) == ("active", True)
     loop.step(hangup=True)
     new = HotLoop(loop.reports[2]["restart"]["id"])

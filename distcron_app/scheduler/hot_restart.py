@@ -2,7 +2,7 @@
 
 1. The node finds a request in the database, and reports ``restart`` to its parent. After SIGHUP,
    the parent sends ``hangup``, and the node first stores a request itself.
-2. The parent starts a new node, which ends the request once it is running.
+2. The parent starts a new node, which ends the request and is ready after its first sweep.
 3. The parent sends ``retire`` to the old node. If the new one has failed, it sends ``failed``
    instead. The old node then stores the error, and reports ``failed_restart`` for the alert.
 
@@ -56,6 +56,11 @@ class RestartRelay:
         self.is_waiting = False
 
     @property
+    def is_candidate(self) -> bool:
+        """Return whether the parent may still kill this node for not being ready."""
+        return self._link.restart_id is not None and not self._has_begun
+
+    @property
     def problem(self) -> str:
         if not self._error or self._shutdown.is_draining:
             return ""
@@ -84,6 +89,8 @@ class RestartRelay:
             if link.restart_id is not None:
                 restarts.end_restarts(link.parent_id, link.restart_id)
             self._show_last_error()
+            if self.is_candidate:
+                link.report(ready=True)
             self._has_begun = True
         if self.is_waiting or self._shutdown.is_draining:
             return

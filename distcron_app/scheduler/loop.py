@@ -161,7 +161,7 @@ class Scheduler:
 
     def _is_ready(self) -> bool:
         """Return whether the node may begin to claim. It has swept at least once."""
-        return True
+        return not (self._restarts and self._restarts.is_candidate)
 
     def _should_drain(self) -> bool:
         # Once a stalled node has left, others recover its runs, and it is restarted.

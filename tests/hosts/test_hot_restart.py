@@ -18,6 +18,21 @@ from tests.services import HOST
 
 SECRET = "kq7Zp2VwX9mB4tRc"
 BROKEN = "raise RuntimeError(f'the bank refused {BANK_PASSWORD}')"
+FAILS_IN_THE_LOOP = """
+    import time, traceback
+    from django.db.backends.signals import connection_created
+
+    def guard(execute, *arguments):
+        if any(frame.name == "sweep" for frame in traceback.extract_stack()):
+            time.sleep(2)  # longer than the parent's poll
+            raise RuntimeError("no tenant is set")
+        return execute(*arguments)
+
+    def install(connection, **_):
+        connection.execute_wrappers.insert(0, guard)
+
+    connection_created.connect(install)
+"""
 URLS = """
     from django.http import HttpResponse
     from django.conf import settings
@@ -128,6 +143,13 @@ def test_retired_nodes_are_bounded_limited_and_drained_by_a_stop(releases, host)
     parent.popen.terminate()
     assert_exits(host, parent.popen, 3)
     assert host.runs("third")[0]["error"].startswith("killed at the end of the drain period")
+
+
+def test_a_release_that_loads_but_cannot_sweep_does_not_retire_the_node(releases, host):
+    releases.start()
+    host.append(releases.deploy() / "shop/jobs.py", FAILS_IN_THE_LOOP)
+    assert releases.restart(code=1)[0]["error"] == "RuntimeError: no tenant is set"
+    assert releases.running_release() == 1
 
 
 def test_an_update_in_place_is_loaded(releases, host):

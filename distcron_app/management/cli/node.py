@@ -249,7 +249,8 @@ def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Sche
 
 
 def _report_ready(config: Config, options: NodeOptions) -> None:
-    system.report_to_parent(options.role.link, ready=True)
+    if options.role.restart_id is None:  # Otherwise, RestartRelay does after the first sweep.
+        system.report_to_parent(options.role.link, ready=True)
     # A woken node has a run to start, and the parent has the list from before the sleep.
     if options.is_service and not options.role.sleeper_id:
         _report_audiences(config, options.role.link)

@@ -53,8 +53,22 @@ def test_a_new_node_answers_only_the_requests_from_before_its_load():
     assert old.reports == [{"restart": {"id": second.pk, "drain_seconds": 5}}]
     new = HotLoop(second.pk)
     new.step()
-    assert new.reports == [{"restart": {"id": late.pk, "drain_seconds": None}}]
+    assert new.reports == [{"ready": True}, {"restart": {"id": late.pk, "drain_seconds": None}}]
     assert set(NodeRestart.objects.filter(ended_at=None)) == {foreign, late}
+
+
+def test_a_new_node_is_not_ready_and_claims_nothing_until_it_has_swept():
+    def refuse(execute, sql, *arguments):
+        if "distcron_noderestart" in sql:
+            raise OperationalError("the server has gone away")
+        return execute(sql, *arguments)
+
+    new = HotLoop(request_restart(PARENT, None).pk)
+    with connection.execute_wrapper(refuse), pytest.raises(OperationalError):
+        new.step()
+    assert (new.reports, new.scheduler._is_ready()) == ([], False)
+    new.step()
+    assert (new.reports, new.scheduler._is_ready()) == ([{"ready": True}], True)
 
 
 def test_a_failure_is_masked_and_shown_until_a_restart_works():

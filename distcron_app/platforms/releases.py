@@ -6,6 +6,7 @@ The parent uses this module, so it imports no Django.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -53,7 +54,7 @@ class ReleaseLinks(NamedTuple):
         for first, chosen in zip(self.followed, release, strict=True):
             moves[first.path] = moves[first.target] = chosen.target
         arguments = []
-        for argument in command.arguments:
+        for argument in map(functools.partial(self._through_link, command), command.arguments):
             option = f"{_PATH_OPTION}=" if argument.startswith(f"{_PATH_OPTION}=") else ""
             arguments.append(option + _move(argument.removeprefix(option), moves))
         environment = dict(command.environment)
@@ -74,6 +75,12 @@ class ReleaseLinks(NamedTuple):
             if link.has_moved and any(path.is_relative_to(link.target) for path in paths):
                 return link
         return None
+
+    def _through_link(self, command: Invocation, argument: str) -> str:
+        """Make a script's path absolute if it names a link, as ``current/manage.py`` does."""
+        path = Path(command.directory or "", argument)
+        is_linked = any(path.is_relative_to(link.path) for link in self.followed)
+        return str(path) if is_linked and path.suffix == ".py" else argument
 
 
 def find_release_links(command: Invocation) -> ReleaseLinks:

@@ -95,6 +95,14 @@ def test_a_command_that_bypasses_the_link_is_refused_once_it_has_moved(root, lin
     assert family.nodes[1].messages == [{"failed": 2, "error": "release_pinned"}]
 
 
+def test_a_relative_path_through_the_link_stays_on_its_release(root):
+    first = Invocation(["python", "current/manage.py", "--name", "current"], {}, str(root))
+    links = find_release_links(first)
+    deploy(root, 2)
+    pinned = links.pin(first, links.followed)
+    assert pinned.arguments[1:] == [f"{root}/releases/1/manage.py", "--name", "current"]
+
+
 def test_the_old_node_is_retired_only_when_the_new_one_is_ready(family, root):
     old = family.node
     deploy(root, 2)

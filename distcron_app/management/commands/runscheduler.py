@@ -88,6 +88,8 @@ class Command(BaseCommand):
             action="store_true",
             help=_("on SIGHUP or schedulerctl restart, load new code and let running jobs finish"),
         )
+        # A released abbreviation of --help, which --hot-restart would make ambiguous.
+        parser.add_argument("--h", action="help", dest="help", help=argparse.SUPPRESS)
         parser.add_argument(
             "--fresh",
             action="store_true",

@@ -122,3 +122,9 @@ def test_the_flag_is_refused_where_it_cannot_work(flag):
     with pytest.raises(CommandError, match="command line" if flag == "--fresh" else flag) as error:
         call_command("runscheduler", "--hot-restart", flag)
     assert error.value.returncode == 2
+
+
+def test_the_shortest_abbreviation_of_help_still_works(capsys):
+    with pytest.raises(SystemExit, match="0"):
+        call_command("runscheduler", "--h")
+    assert "--hot-restart" in capsys.readouterr().out

@@ -96,6 +96,15 @@ def test_a_name_selects_the_node_of_this_environment():
     assert NodeRestart.objects.get().parent_id == node.parent_id
 
 
+def test_a_host_with_only_a_retired_node_is_named():
+    node = make_hot_node()
+    restarts.retire(node.pk)
+    assert "Only retired nodes are left of web-1." in restart().error
+    assert "1 alive, 1 of them retired" in ctl("status").out
+    make_node(node.name, parent_id=node.parent_id)
+    assert "Only retired" not in restart().error
+
+
 def test_it_needs_a_node_and_the_permission():
     assert restart().code == 1
     make_hot_node()

@@ -104,6 +104,14 @@ def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
     if not queries and (others := {node.name for node in running if node not in here}):
         message = _("Leaving out Celery workers and the nodes of other environments: %s")
         console.info(message % ", ".join(sorted(others)))
+    parents = {node.parent_id for node in running}
+    retired = Node.objects.leased().here().exclude(retired_at=None)
+    if names := {node.name for node in retired if node.parent_id not in parents}:
+        message = _(
+            "Only retired nodes are left of %s. Check the log. After a drain, "
+            "send SIGHUP to runscheduler to start a new node."
+        )
+        console.info(message % ", ".join(sorted(names)), "yellow")
     return list({node.parent_id or node.pk: node for node in selected}.values())
 
 

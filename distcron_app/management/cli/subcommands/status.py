@@ -110,6 +110,7 @@ class _Status:
     locks: str
     locks_ms: float | None
     locks_problem: str
+    retired: int
     nodes: dict[str, int]
     warning: str
     unserved: list[str]
@@ -165,6 +166,7 @@ def _read() -> _Status:
         locks=backend.name,
         locks_ms=locks_ms,
         locks_problem=locks_problem,
+        retired=sum(bool(node.retired_at) for node in alive),
         nodes=Counter(state for _node, state in nodes),
         warning=zone_data_warning(alive),
         unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.served)],
@@ -268,6 +270,8 @@ def _node_summary(status: _Status) -> str:
     text = _("%d alive") % status.alive
     if sleeping := status.nodes.get("sleeping"):
         text += ", " + _("%d of them sleeping") % sleeping
+    if status.retired:
+        text += ", " + _("%d of them retired") % status.retired
     if status.nodes.get("suspect"):
         text += ", " + _("%d of them suspect") % status.nodes["suspect"]
     return text

@@ -13,6 +13,7 @@ its old code through every deploy, so a message may gain keys, but must not need
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -30,6 +31,9 @@ from distcron_app.operations.restarts import restart_node
 from distcron_app.queries.retired_nodes import finishing_runs, name_runs
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
+
+# "python -i" adds a traceback for a plain exit, and its prompts.
+_PROBE_END = re.compile(r"^(Traceback .*\n( .*\n)++SystemExit(: \d+)?\n)?>>> (?s:.*)", re.MULTILINE)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,8 +130,7 @@ class RestartRelay:
 
 
 def _describe_failure(message: dict[str, Any]) -> str:
-    stderr = message.get("stderr", "")
-    # Python's own complaint, as about a missing manage.py, comes before the probe's prompts.
-    last_line = stderr.partition(">>> ")[0].strip().rpartition("\n")[2]
+    stderr = _PROBE_END.sub("", message.get("stderr", ""))
+    last_line = stderr.strip().rpartition("\n")[2]
     cause = message.get("error") or exception_line(stderr) or last_line
     return cause or _("exit code %s") % message.get("code")

@@ -17,6 +17,8 @@ from distcron_app.management.parent import alert_sender, lifeline, posix
 def report_error() -> None:
     """Call this under ``python -i``, after the main script has raised an exception."""
     error = sys.last_value
+    if isinstance(error, SystemExit) and not isinstance(error.code, str):
+        return  # The reason was printed, as for a flag that the release does not know.
     # If the settings have failed, their values so far are only in the traceback's modules.
     sources = [
         {name: value for name, value in frame.f_globals.items() if name.isupper()}

@@ -21,11 +21,12 @@ _FIRST_SIGNAL_CODE = 128
 # error is taken from standard error.
 _PROBE_INPUT = b"""
 import os, sys
+has_failed = hasattr(sys, "last_value") or "django" not in sys.modules
 try:
     from distcron_app.management.parent.probe import report_error
     report_error()
 finally:
-    os._exit(hasattr(sys, "last_value"))
+    os._exit(has_failed)
 
 """
 

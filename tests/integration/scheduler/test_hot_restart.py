@@ -86,6 +86,15 @@ def test_a_failure_is_masked_and_shown_until_a_restart_works():
     assert new.row.alert == ""
 
 
+@pytest.mark.parametrize(
+    "end", ["", "Traceback (most recent call last):\n  File x\nSystemExit: 2\n"]
+)
+def test_a_release_that_prints_its_reason_and_exits_is_quoted(end):
+    stderr = f"usage\nunknown flag\n{end}>>> >>> ... ... "
+    HotLoop().step(failed=request_restart(PARENT, None).pk, stderr=stderr)
+    assert NodeRestart.objects.get().error == "unknown flag"
+
+
 def test_a_retired_node_starts_nothing_and_has_no_deadline(monkeypatch, tmp_path):
     monkeypatch.setenv("DISTCRON_ALIVE_FILE", str(tmp_path / "alive"))
     loop = HotLoop()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from distcron_app.locks.base import schedule_lock_name, scope_lock_name
 from distcron_app.models import Node, Run
 
 SHOWN_RUNS = 5
@@ -22,6 +23,14 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node=node.pk).order_by()
     rows = active.values_list("pk", "schedule__key", "schedule_name")
     return sorted(FinishingRun(pk, key or name) for pk, key, name in rows)
+
+
+def retired_locks() -> set[str]:
+    """Return the names of the exclusive locks that the runs of live retired nodes may hold."""
+    retired = Node.objects.leased().exclude(retired_at=None)
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=retired).order_by()
+    rows = active.values_list("schedule_id", "concurrency_key")
+    return {scope_lock_name(key) if key else schedule_lock_name(pk or 0) for pk, key in rows}
 
 
 def name_runs(runs: Sequence[FinishingRun]) -> str:

@@ -3,6 +3,7 @@
 import pytest
 
 from distcron_app import lifecycle, schedules
+from distcron_app.locks import Level
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Counting, Member
@@ -65,6 +66,38 @@ def test_the_policy_applies_and_skipped_runs_do_not_count(minute, overlap, expec
     assert states() == expected
     assert (schedule.state, schedule.runs_planned) == ("active", 3 - expected.count("skipped"))
     assert (schedule.next_run_at - schedule.interval_anchor).total_seconds() == 180
+
+
+@pytest.mark.parametrize("options", [{}, JITTER, {"concurrency_key": "books"}], ids=str)
+@pytest.mark.parametrize(
+    ("overlap", "expected"),
+    [("skip", ["claimed", "skipped"]), ("replace", ["stopping", "queued"])],
+)
+def test_another_node_decides_the_overlaps_of_a_retired_one(
+    member, minute, frozen_clock, monkeypatch, overlap, expected, options
+):
+    monkeypatch.setattr(Level, "is_strict", True)
+    due_schedule(ago=0, overlap=overlap, **options)
+    (run,) = minute()
+    # The lock has expired in that minute, because nothing renews it here.
+    backend = Counting()
+    assert backend.acquire(dict.fromkeys(member.leases.names(), run.owner_token), 3_600_000)
+    successor = Member(backend)
+    Node.objects.update(expires_at="2090-01-01T00:00Z")
+
+    def poll():
+        for _ in range(3):
+            successor.clock.ahead += 1
+            successor.tick()
+            successor.dispatcher.claim_queued(successor.row.pk, 10)
+
+    poll()
+    assert states() == ["claimed"]
+    Node.objects.filter(pk=member.row.pk).update(state="draining", retired_at="2020-01-01T00:00Z")
+    poll()
+    frozen_clock.advance(21)
+    poll()
+    assert states() == expected
 
 
 def test_a_full_node_decides_for_another_schedule_with_its_concurrency_key(

@@ -6,6 +6,7 @@ import pytest
 from django.db import OperationalError
 from django.test.utils import CaptureQueriesContext
 
+from distcron_app import operations
 from distcron_app.db import connection
 from distcron_app.lifecycle.restarts import request_restart
 from distcron_app.models import AuditEntry, Node, NodeRestart, Run
@@ -109,6 +110,15 @@ def test_a_retired_node_starts_nothing_and_has_no_deadline(monkeypatch, tmp_path
     assert (loop.shutdown.seconds_left, loop.shutdown.finish_drain()) == (None, None)
     assert not read_membership().has_scheduler
     assert not (tmp_path / "alive").exists()
+
+
+def test_a_retired_node_still_cancels_its_jobs():
+    loop = HotLoop()
+    (run_id,) = loop.accept(0)
+    loop.step(retire=None)
+    operations.cancel_run(Run.objects.get(), reason="stuck", actor="ana", via="cli")
+    loop.step()
+    assert list(loop.pool.cancelled) == [run_id]
 
 
 def test_a_limit_or_a_stop_can_only_shorten_the_retirement():

@@ -3,6 +3,7 @@
 import io
 import select
 import socket
+import uuid
 from datetime import timedelta
 
 import pytest
@@ -165,3 +166,12 @@ def test_local_nodes_and_those_of_other_queues_are_not_strangers():
     own = make_node(queues=["default"])
     with held_pipe(named.pk), held_pipe():
         assert watch(own, database_now()) is None
+
+
+def test_a_woken_node_can_still_be_restarted(scheduler, monkeypatch):
+    session = scheduler._session
+    assert nodes.fall_asleep(get_config(), session.node_id, until=database_now() + HOUR)
+    scheduler._sleeper_id, session.parent_id = session.node_id, uuid.uuid4()
+    monkeypatch.setattr(session, "start", lambda continued_id: None)  # Its threads are running.
+    scheduler._register()
+    assert Node.objects.get(state="active").parent_id == session.parent_id

@@ -12,6 +12,7 @@ from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import NodeAlarm
 from distcron_app.management.parent.children import ChildRecord, Part
 from distcron_app.management.parent.plan import HotRestartPlan, Plan
+from distcron_app.management.parent.restarts import DRAINED_CODES
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
 
@@ -112,7 +113,8 @@ class Replacer:
             self.has_failed, self._answered_hangups = True, self._sent_hangups
             if self._restart_alarm:
                 self._restart_alarm.note_failure(error=failure["error"], code=None)
-        if node.process.code is not None or self._having("candidate", "probe"):
+        # A crash does not void its request, which may be for the release that ends the crashes.
+        if node.process.code in DRAINED_CODES or self._having("candidate", "probe"):
             return
         if request := node.take_new("restart"):
             self._answered_hangups = self._sent_hangups

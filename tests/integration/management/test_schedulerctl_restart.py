@@ -98,7 +98,7 @@ def test_a_name_selects_the_node_of_this_environment():
 
 def test_a_host_with_only_a_retired_node_is_named():
     node = make_hot_node()
-    restarts.retire(node.pk)
+    nodes.retire(node.pk)
     assert "Only retired nodes are left of web-1." in restart().error
     assert "1 alive, 1 of them retired" in ctl("status").out
     make_node(node.name, parent_id=node.parent_id)

@@ -170,6 +170,15 @@ def test_a_candidate_takes_the_place_of_a_node_that_has_crashed(family):
     assert (family.after(60), len(family.nodes)) == (None, 2)
 
 
+def test_a_node_that_crashes_right_after_its_request_is_still_replaced(family, root):
+    deploy(root, 2)
+    family.node.fields["restart"] = {"id": 1}
+    family.exit(family.node, 1)
+    family.report(ready=True)
+    family.after(60)
+    assert list(map(release, family.nodes)) == [1, 2]
+
+
 def test_after_a_crash_the_last_good_release_and_the_present_one_take_turns(family, root):
     replace(family)  # A retired node must not count as a running one.
     deploy(root, 2)

@@ -67,7 +67,7 @@ def queues_left_unserved(node: Node, members: Membership) -> list[str]:
     own = [node, *(each for each in peers if each.name == node.name)]
     schedules = Schedule.objects.unserved(served).order_by().values_list("queue")
     runs = Run.objects.here().filter(state=Run.State.QUEUED).exclude(queue__in=served)
-    queues = schedules.union(runs.order_by().values_list("queue"))
+    queues = schedules.union(runs.order_by().values_list("queue")).order_by()
     return sorted(queue for (queue,) in queues if any(each.serves(queue) for each in own))
 
 

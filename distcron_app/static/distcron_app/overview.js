@@ -68,7 +68,7 @@ function draw(element, { at, time, release, ...columns }) {
   const value = (_chart, number, series, row) =>
     number === null ? "" : columns[names[series - 1]].texts[row].match(QUALIFIER)[0] + exact(numbers[series - 1][row] / size);
   const series = names.map((name) => ({ label: columns[name].label, value, ...SERIES_STYLES[name]() }));
-  // The failures are drawn in front, so the successes are raised by their number.
+  // Stack the successes on the failures, which are drawn in front.
   const base = (index, row) => (names[index] === "ended" ? numbers[names.indexOf("failed")][row] : 0);
   const values = numbers.map((column, index) => column.map((number, row) => (base(index, row) + number) / size || null));
   const axis = { stroke: color("soft"), ticks: { show: false } };

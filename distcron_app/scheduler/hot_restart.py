@@ -33,7 +33,9 @@ from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 
 # "python -i" adds a traceback for a plain exit, and its prompts.
-_PROBE_END = re.compile(r"^(Traceback .*\n( .*\n)++SystemExit(: \d+)?\n)?>>> (?s:.*)", re.MULTILINE)
+_PROBE_END = re.compile(
+    r"^(Traceback .*\n( .*\n)++SystemExit(: \d+)?\n)?>{3} (?s:.*)", re.MULTILINE
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -242,7 +242,7 @@ class JobContext:
         self.clock.wait(self._shared.stop_event(), seconds)
         self.check()
 
-    def progress(self, percent: float, message: str = "") -> None:
+    def progress(self, percent: float, message: object = "") -> None:
         """Report progress from 0 to 100, with a message of up to 200 characters.
 
         Updates beyond four per second are dropped, except for 100. This never blocks, and delivery
@@ -252,7 +252,8 @@ class JobContext:
             raise TypeError(_("Progress must be a number from 0 to 100, got %r.") % (percent,))
         if not 0 <= percent <= 100:
             raise ValueError(_("Progress must be from 0 to 100, got %r.") % (percent,))
-        report = (float(percent), " ".join(message.split())[:PROGRESS_MESSAGE_LENGTH])
+        text = "" if message is None else str(message)
+        report = (float(percent), " ".join(text.split())[:PROGRESS_MESSAGE_LENGTH])
         if self.on_progress is not None and self._should_report(report):
             try:
                 self.on_progress(*report)

@@ -107,6 +107,13 @@ def test_progress_that_is_not_a_number_is_refused(percent):
         build().progress(percent)
 
 
+@pytest.mark.parametrize(("message", "text"), [(0, "0"), (ValueError("a\nb"), "a b"), (None, "")])
+def test_progress_message_may_be_any_object(message, text):
+    seen = []
+    build(on_progress=lambda *report: seen.append(report)).progress(5, message)
+    assert seen == [(5.0, text)]
+
+
 def test_progress_message_is_one_bounded_line():
     seen = []
     build(on_progress=lambda *report: seen.append(report)).progress(5, "a\nb " + "x" * 500)

@@ -128,7 +128,7 @@ def read_date_list(text: str, *, order: DateOrder | None = None) -> Listing:
             raise _too_large()
         for event in events:
             listing.add(*event)
-    listing.notes += _skipped_notes(skipped)
+    listing.notes += _exclusive_end_notes(listing.events) + _skipped_notes(skipped)
     return listing
 
 
@@ -330,6 +330,19 @@ def _ignored_columns(header: _Header | None) -> list[str]:
     used = (*header.timing, header.name)
     names = [cell for index, cell in enumerate(header.row.cells) if cell and index not in used]
     return [_("Columns that are not imported: %s.") % ", ".join(names)] if names else []
+
+
+def _exclusive_end_notes(events: list[Event]) -> list[str]:
+    """Warn of a list that seems to end each holiday on the day after it, as iCalendar does."""
+    lengths = [(event.last - event.first).days + 1 for event in events]
+    if len(lengths) < 2 or 1 in lengths or lengths.count(2) * 2 <= len(lengths):
+        return []
+    message = _(
+        "Most of these holidays last two days, because each end date is imported as a holiday "
+        "too. If it is the first day after the holiday, move each end date back by one day, or "
+        "import the iCalendar file instead."
+    )
+    return [message]
 
 
 def _skipped_notes(rows: list[_Row]) -> list[str]:

@@ -178,3 +178,17 @@ def test_an_unclear_yes_no_column_is_refused(text, problem):
 )
 def test_other_columns_do_not_select(text):
     assert [event[2] for event in read_date_list(text).events] == ["New Year", "Good Friday"]
+
+
+@pytest.mark.parametrize("header", ["name,start,end\n", ""])
+@pytest.mark.parametrize(
+    ("ends", "warns"),
+    [((2, 2, 2), True), ((2, 2, 5), True), ((2, 2, 1), False), ((2, 5), False), ((2,), False)],
+)
+def test_end_dates_that_look_exclusive_are_kept_with_a_warning(header, ends, warns):
+    rows = [f"Day,2027-0{month}-01,2027-0{month}-0{end}" for month, end in enumerate(ends, 1)]
+
+    listing = read_date_list(header + "\n".join(rows))
+
+    assert tuple(event.last.day for event in listing.events) == ends
+    assert any("move each end date back" in note for note in listing.notes) is warns

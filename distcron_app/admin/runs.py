@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.queries import attempts as attempt_queries
     from distcron_app.queries import run_explanations, run_search
-    from distcron_app.queries.run_explanations import stopping
+    from distcron_app.queries.run_explanations import loading, stopping
     from distcron_app.timetable.text import phrases
 
     _RunAdmin = admin.ModelAdmin[Run]
@@ -48,6 +48,7 @@ else:
     operations = deferred("distcron_app.operations")
     attempt_queries = deferred("distcron_app.queries.attempts")
     run_explanations = deferred("distcron_app.queries.run_explanations")
+    loading = deferred("distcron_app.queries.run_explanations.loading")
     stopping = deferred("distcron_app.queries.run_explanations.stopping")
     run_search = deferred("distcron_app.queries.run_search")
     _RunAdmin = base.ModelAdmin
@@ -152,8 +153,10 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         run = context["original"]
         if not run.is_final:
             now = database_now()
-            explanation = run_explanations.explain_run(run, now)
-            context["distcron_explanation"] = f"{explanation.why} {explanation.advice}"
+            may_audit = request.user.has_perm(audit.VIEW_PERMISSION)
+            explanation = loading.read_explanation(run, now, with_audit=may_audit)
+            parts = (explanation.why, explanation.warning, explanation.advice)
+            context["distcron_explanation"] = " ".join(filter(None, parts))
             context["distcron_stop"] = self._stop_link(request, run, now)
         return super().render_change_form(request, context, *args, **options)
 

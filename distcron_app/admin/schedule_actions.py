@@ -37,7 +37,6 @@ from distcron_app.queries.related_rows import (
     protections,
 )
 from distcron_app.queries.selections import count_pause_reasons
-from distcron_app.timetable import span
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.results import (
     Message,
@@ -176,11 +175,11 @@ class Resume(AdminAction):
         return {"pause_reasons": count_pause_reasons(schedule_ids)}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
-        since = schedule.planned_from
         try:
-            missed = since and span(schedule.timetable(), after=since, until=now)
+            schedule.timetable()
         except TimetableError as error:
             return str(error)
+        missed = operations.missed_while_paused(schedule, now=now)
         if not missed:
             return _("no missed runs")
         text = ngettext(

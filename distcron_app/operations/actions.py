@@ -230,8 +230,8 @@ RUN_NOW = Action(
 PAUSE = BulkAction(
     label=_("Pause"),
     description=_(
-        "No scheduled runs start during the pause. Active runs continue. Runs that are waiting "
-        "for their turn stay queued until the resume."
+        "No scheduled runs start during the pause. Active runs continue, and their retries still "
+        "start. Scheduled runs that are waiting for their turn stay queued until the resume."
     ),
     operation=pauses.pause,
     permission=permissions.PAUSE_SCHEDULE,

@@ -162,12 +162,12 @@ def prepare_resume(
     return _prepare("resume", schedule, values | override, author, at, key)
 
 
-def missed_while_paused(schedule: Schedule) -> Span | None:
+def missed_while_paused(schedule: Schedule, *, now: datetime | None = None) -> Span | None:
     """Return the scheduled times that a paused schedule has missed, or None."""
     since = schedule.planned_from
     if schedule.state != Schedule.State.PAUSED or since is None:
         return None
-    return occurrences(schedule, since, database_now())
+    return occurrences(schedule, since, now or database_now())
 
 
 def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:

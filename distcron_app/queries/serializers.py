@@ -35,12 +35,12 @@ from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.failures import FailureGroup
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
 from distcron_app.queries.lost_parents import LostParent, lost_parents_of
-from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.parents import as_parents
 from distcron_app.queries.retired_nodes import finishing_runs
 from distcron_app.queries.run_explanations import Explanation, UpcomingRun
-from distcron_app.queries.runs import BriefRun, blocking_schedule, newest_runs, read_run
+from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.queries.runs import BriefRun, newest_runs, read_run
 from distcron_app.queries.schedules import next_effective_run, read_chains
 from distcron_app.queries.statistics import count_consecutive_failures, median_duration_seconds
 from distcron_app.timetable import clock_change
@@ -299,13 +299,8 @@ def read_run_details(run_id: int, *, with_audit: bool = True) -> RunDetails | No
     if run is None:
         return None
     members = read_membership()
-    explanation = run_explanations.explain_run(
-        run,
-        members.now,
-        attempts,
-        served=members.served,
-        blocking_schedule=blocking_schedule(run),
-        maintenance=maintenance_behind(run, members.maintenance, with_audit=with_audit),
+    explanation = read_explanation(
+        run, members.now, with_audit=with_audit, members=members, attempts=attempts
     )
     return RunDetails(run=run, attempts=attempts, text=text, explanation=explanation)
 

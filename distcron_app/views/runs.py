@@ -20,13 +20,12 @@ from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
-from distcron_app.queries.maintenance import maintenance_behind
 from distcron_app.queries.reruns import find_rerun, is_same_call
+from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.queries.run_explanations.output import without_last_error
 from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
 from distcron_app.queries.runs import (
-    blocking_schedule,
     lock_release_entry,
     read_chain_start,
     read_run,
@@ -150,13 +149,8 @@ class RunPage(Page):
         now = self.membership.now
         may_audit = self.request.user.has_perm(audit.VIEW_PERMISSION)
         output = text.output if has_log and text else ""
-        explanation = run_explanations.explain_run(
-            run,
-            now,
-            attempts,
-            served=self._served_queues(),
-            blocking_schedule=blocking_schedule(run),
-            maintenance=maintenance_behind(run, self.membership.maintenance, with_audit=may_audit),
+        explanation = read_explanation(
+            run, now, with_audit=may_audit, members=self.membership, attempts=attempts
         )
         why, error = without_repeated_error(run, explanation.why)
         return (log_context(run, output, self.request.GET) if has_log else {}) | {
@@ -197,10 +191,6 @@ class RunPage(Page):
             return locks.lock_for_run(run, self.membership.now)
         except ConfigurationError:
             return None  # reported on the locks page
-
-    def _served_queues(self) -> frozenset[str] | None:
-        # If no node is alive, the banner already explains the wait.
-        return self.membership.served
 
     def _can_retry(self, run: Run) -> bool:
         return actions.RETRY_RUN.applies_to(run) and self._can_run(run)

@@ -1,6 +1,6 @@
 """Explain why a run is in its current state, and what the user can do about it.
 
-The dashboard and the CLI show the same text. Nothing here queries the database.
+Nothing here queries the database; interfaces call ``loading.read_explanation()``.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ class Explanation:
     warning: str = ""
     blocked_by: int | None = None
     stretch: CoalescedRange | None = None
+    blocking_schedule: str = ""
+    maintenance: MaintenancePeriod | None = None
 
 
 def explain_run(
@@ -80,7 +82,9 @@ def explain_run(
         )
     if maintenance is not None:
         explanation = _explain_maintenance(run, explanation, maintenance)
-    return dataclasses.replace(explanation, warning=warning)
+    return dataclasses.replace(
+        explanation, warning=warning, blocking_schedule=blocking_schedule, maintenance=maintenance
+    )
 
 
 def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
@@ -148,7 +152,7 @@ def _explain_state(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Expl
     if run.state in Run.ACTIVE_STATES:
         return _explain_active(run, now)
     if run.state == Run.State.QUEUED:
-        return _explain_queued(run, attempts)
+        return _explain_queued(run, now, attempts)
     return _explain_finished(run)
 
 
@@ -435,7 +439,7 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
     return Explanation(why=why, advice=describe_stopping(run, now))
 
 
-def _explain_queued(run: Run, attempts: Sequence[Attempt]) -> Explanation:
+def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Explanation:
     if run.waits_during_pause and run.schedule and run.schedule.state == Schedule.State.PAUSED:
         return Explanation(
             why=_("Waiting for the schedule to be resumed."),
@@ -476,6 +480,8 @@ def _explain_queued(run: Run, attempts: Sequence[Attempt]) -> Explanation:
             why=_("Waiting for an earlier run of this schedule to finish."),
             blocked_by=_as_int(details.get("blocked_by")),
         )
+    if run.is_jitter_pending and run.due_at > now:
+        return Explanation(why=_("Waiting: the start is delayed by start jitter."))
     return Explanation(why=_("Waiting for a node."))
 
 

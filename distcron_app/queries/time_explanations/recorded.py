@@ -13,16 +13,14 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
-from distcron_app.queries.maintenance import maintenance_behind
-from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_explanations import (
     describe_chain_parent,
     describe_trigger,
     escape_control_characters,
-    explain_run,
     node_name,
 )
-from distcron_app.queries.runs import blocking_schedule, read_chain_start
+from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.queries.runs import read_chain_start
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
 from distcron_app.queries.time_explanations.types import (
     FIELD_BY_SKIP_REASON,
@@ -93,18 +91,8 @@ def _range_end(run: Run) -> datetime:
 
 
 def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
-    is_queued = run.state == Run.State.QUEUED
-    attempts = (
-        list(run.attempts.defer("output", "traceback").order_by("number")) if is_queued else ()
-    )
-    members = read_membership() if is_queued else None
-    served = members.served if members else None
-    other = blocking_schedule(run)
-    mode = members.maintenance if members else None
-    maintenance = maintenance_behind(run, mode, with_audit=inquiry.with_audit, at=inquiry.at)
-    explanation = explain_run(
-        run, inquiry.now, attempts, served=served, blocking_schedule=other, maintenance=maintenance
-    )
+    explanation = read_explanation(run, inquiry.now, with_audit=inquiry.with_audit, at=inquiry.at)
+    other, maintenance = explanation.blocking_schedule, explanation.maintenance
     sentence, code = explanation.why, _run_code(run)
     if run.reason == Run.Reason.CALENDAR and inquiry.at != run.scheduled_at:
         # The run stores the reason for its first date, which may be a different holiday.
@@ -112,8 +100,6 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
     gap = _node_gap(inquiry) if run.reason in (Run.Reason.MISFIRE, Run.Reason.COALESCED) else ()
     if gap and run.reason == Run.Reason.MISFIRE and maintenance is None:
         sentence = _("Missed: no node was running until after the misfire grace period.")
-    if run.state == Run.State.QUEUED and run.due_at > inquiry.now and run.is_jitter_pending:
-        sentence = _("Waiting: the start is delayed by start jitter.")
     trigger = describe_trigger(run)
     if trigger:
         sentence = f"{sentence} {trigger}"

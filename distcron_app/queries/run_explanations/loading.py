@@ -1,0 +1,41 @@
+"""Load the circumstances of a run and explain it, so that every interface gives one answer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from distcron_app.models import Attempt, Run
+from distcron_app.queries.maintenance import maintenance_behind
+from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.run_explanations.states import Explanation, explain_run
+from distcron_app.queries.runs import blocking_schedule
+
+
+def read_explanation(
+    run: Run,
+    now: datetime,
+    *,
+    with_audit: bool,
+    members: Membership | None = None,
+    attempts: Sequence[Attempt] | None = None,
+    at: datetime | None = None,
+) -> Explanation:
+    """Explain ``run``. Passing ``members`` or ``attempts`` only saves the queries for them.
+
+    ``at`` is one of the times that a skipped run covers. Without ``with_audit``, the text omits
+    the users and reasons that only the audit log holds.
+    """
+    if run.state == Run.State.QUEUED:
+        members = members or read_membership()
+        if attempts is None and run.attempt:
+            attempts = list(run.attempts.defer("output", "traceback").order_by("fencing_token"))
+    mode = members.maintenance if members else None
+    return explain_run(
+        run,
+        now,
+        attempts or (),
+        served=members.served if members else None,
+        blocking_schedule=blocking_schedule(run),
+        maintenance=maintenance_behind(run, mode, with_audit=with_audit, at=at),
+    )

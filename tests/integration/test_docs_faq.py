@@ -100,6 +100,16 @@ def test_a_huey_task_is_executed_and_not_enqueued(monkeypatch: pytest.MonkeyPatc
     assert (calls, huey.pending_count()) == (["called"], 0)
 
 
+def test_a_replaced_huey_task_keeps_its_times() -> None:
+    execute("# Without Huey")
+    assert ctl("sync").code == 0
+    timetable = Schedule.objects.get(job="billing.close_books").timetable()
+    nights = [datetime(2027, 1, 1, 2, tzinfo=UTC) + timedelta(days=day) for day in range(365)]
+    in_huey = list(filter(crontab(minute=0, hour=2, day="1-7", day_of_week=0), nights))
+    assert len(in_huey) == 12
+    assert list(filter(timetable.matches, nights)) == in_huey
+
+
 def test_a_huey_task_as_a_job_gives_a_hint() -> None:
     task = MemoryHuey().periodic_task(crontab(), name="refresh_rates")(lambda: None)
     with pytest.raises(TypeError, match=r"Huey task.*call_local\(\)"):
@@ -136,3 +146,15 @@ def test_an_empty_setting_turns_the_schedule_off(monkeypatch, settings) -> None:
         execute("# With a setting")
         assert ctl("sync").code == 0
         assert Schedule.objects.get(key="backup").state == state
+
+
+@pytest.mark.parametrize("typo", ["0 24 * * *", "0 0 30 2 *", "nightly", " "])
+def test_a_typo_in_the_setting_falls_back_to_the_default(
+    settings, caplog, django_assert_num_queries, typo
+) -> None:
+    settings.BACKUP_CRON = typo
+    with django_assert_num_queries(0):
+        execute("# With a setting")
+    assert ctl("sync").code == 0
+    assert Schedule.objects.get(key="backup").cron == "@daily"
+    assert "BACKUP_CRON is invalid" in caplog.text

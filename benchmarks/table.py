@@ -9,7 +9,6 @@ needed only if a page has one of its regions.
 from __future__ import annotations
 
 import json
-import math
 import re
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -359,6 +358,10 @@ def _deploy(result: Result) -> str:
     return _table(["System", *header], rows)
 
 
+def _deploy_delay(result: Result, system: str) -> str:
+    return format_number(result["systems"][system]["delay_seconds"])
+
+
 def _hot_restart_memory(result: Result) -> str:
     hot, plain = (result["systems"][name] for name in ("distcron --hot-restart", "distcron"))
     return str(round(hot["memory_mb"] - plain["memory_mb"]))
@@ -448,7 +451,13 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},
     "failover": {"failover-times": _failover, "failover": _longest_failover},
-    "deploy": {"deploy": _deploy, "idle-hot-restart": _hot_restart_memory},
+    "deploy": {
+        "deploy": _deploy,
+        "idle-hot-restart": _hot_restart_memory,
+        "deploy-hot": lambda result: _deploy_delay(result, "distcron --hot-restart"),
+        "deploy-beat": lambda result: _deploy_delay(result, "django-celery-beat"),
+        "deploy-ox": lambda result: _deploy_delay(result, "django-ox"),
+    },
     "pages": {"pages": _pages},
 }
 

@@ -106,3 +106,9 @@ def test_example_unit_tests_pass(project: Path) -> None:
     # The Python API can be imported while the apps are still loading.
     (project / "billing/models.py").write_text("from distcron_app import schedules")
     assert "Ran 4 tests" in python(project, "manage.py", "test")
+
+
+def test_readme_has_a_part_of_the_guides_supervisor_program() -> None:
+    (program,) = code_blocks("README.md", "ini")
+    guide = (ROOT / "docs/how-to/deployment.md").read_text()
+    assert [line for line in program.splitlines() if f"\n{line}" not in guide] == []

@@ -1,4 +1,4 @@
-"""What the database itself does about a foreign key."""
+"""The database's own handling of a foreign key."""
 
 from __future__ import annotations
 

@@ -201,7 +201,7 @@ class Scheduler:
             if self._has_left:
                 return 0
             if not self._shutdown.is_stopping and self._should_drain():
-                # Otherwise, a time limit below the load time would let no run start, ever.
+                # Workers keep loading, or a time limit below their load time would start no run.
                 self._shutdown.begin_drain(keeps_loading=not self._health.is_stalled)
             if (exit_code := self._shutdown.finish_drain()) is not None:
                 return EXIT_BROKEN if self._health.is_stalled else exit_code

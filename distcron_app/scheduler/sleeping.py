@@ -32,7 +32,7 @@ _POLL_SECONDS = 0.05
 
 
 class Sleep(NamedTuple):
-    """What the parent needs to wake a node. ``seconds`` count from now."""
+    """The values that the parent needs to wake a node. ``seconds`` count from now."""
 
     node_id: UUID
     seconds: float

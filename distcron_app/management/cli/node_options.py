@@ -17,7 +17,7 @@ _RELOAD_DRAIN_SECONDS = 2.0
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions:
-    """How the process was started, followed by the flags under their names in the parser."""
+    """The role of the process, followed by the flags under their names in the parser."""
 
     role: Role = dataclasses.field(default_factory=Role)
     from_command_line: bool = False

@@ -1,4 +1,4 @@
-"""What follows a node's exit that the parent has not asked for, and how soon."""
+"""The restart policy and backoff after a node's unexpected exit."""
 
 from __future__ import annotations
 

@@ -154,7 +154,7 @@ class Claimer:
         tick = self._claim_due(turns.ahead_of_backlog)
         if tick.claimed == Claimed() and not tick.invalid:
             return None
-        # It has left the other due schedules out.
+        # This tick left out the other due schedules, so the next one must not wait.
         return dataclasses.replace(tick, wait_seconds=0.0)
 
     def _claim_due(

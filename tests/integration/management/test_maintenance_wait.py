@@ -14,7 +14,7 @@ pytestmark = pytest.mark.django_db
 
 @pytest.fixture(autouse=True)
 def events(frozen_clock, monkeypatch):
-    """Let each poll take a second, and provide the functions to call after so many seconds."""
+    """Let each poll take a second, and provide the functions to call, by elapsed seconds."""
     planned, started_at = {}, frozen_clock.monotonic()
 
     def advance(_clock, _event, _seconds):

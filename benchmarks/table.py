@@ -23,7 +23,7 @@ from benchmarks.verdicts import format_number
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ROOT / "benchmarks" / "results"
 PAGE = ROOT / "docs" / "performance.md"
-PAGES = (PAGE, ROOT / "README.md", ROOT / "README.id.md")
+PAGES = (PAGE, ROOT / "README.md", ROOT / "README.id.md", ROOT / "benchmarks" / "README.md")
 CHART = ROOT / "docs" / "images" / "throughput.svg"
 
 _REGION = re.compile(r"(<!-- bench:([\w-]+) -->).*?(<!-- /bench -->)", re.DOTALL)

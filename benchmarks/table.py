@@ -9,6 +9,7 @@ needed only if a page has one of its regions.
 from __future__ import annotations
 
 import json
+import math
 import re
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -12,7 +12,7 @@ import pytest
 from django.http import HttpResponse
 from django.urls import re_path, resolve
 
-from tests.docs import ROOT, example, schedulerctl_calls
+from tests.docs import ROOT, code_blocks, example, schedulerctl_calls
 
 QUICKSTART = "docs/quickstart.md"
 

@@ -81,7 +81,7 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
     cluster.wait_for_run(count=2, state="succeeded", attempt=3)
 
 
-def test_upgrade_from_the_last_release_under_load_doubles_and_overlaps_nothing(
+def test_upgrade_from_the_last_release_and_rollback_double_and_overlap_nothing(
     make_cluster, default_lease, tmp_path
 ):
     archive = subprocess.run(["git", "archive", "a073c855"], cwd=ROOT, capture_output=True)
@@ -98,12 +98,16 @@ def test_upgrade_from_the_last_release_under_load_doubles_and_overlaps_nothing(
     for overlap in ("skip", "queue_one"):
         delayed = {"overlap": overlap, "spread_seconds": 1}
         cluster.add(f"delayed-{overlap}", "nap", every=2, arguments={"seconds": 0.2}, **delayed)
-    new = []
-    for node in old:
+
+    def replace(node, **environment):
         cluster.pass_seconds(4)
-        new.append(cluster.start_node())
+        successor = cluster.start_node(**environment)
         cluster.pass_seconds(6)
         assert node.terminate() == 0
+        return successor
+
+    new = [replace(node) for node in old]
+    old = [*old, *(replace(node, DISTCRON_SYSTEM_CHECKOUT=str(tmp_path)) for node in new)]
     cluster.pass_seconds(4)
     assert cluster.finish_and_check() == []
     assert all(node.events("run_finished") for node in (*old, *new))

@@ -7,7 +7,7 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.lifecycle import ClaimedRun, Decision, Finished, nodes
+from distcron_app.lifecycle import ClaimedRun, Decision, Finished, ScheduleSnapshot, nodes
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Schedule
 from tests.factories import make_schedule
@@ -32,6 +32,25 @@ def make_due(schedule: Schedule, at: datetime) -> None:
 
 
 def decide(schedule: Schedule, **values: Any) -> Decision:
+    """Return a decision as a node makes it. An ordinary one takes PostgreSQL's fast path."""
+    known = {
+        name: getattr(schedule, name)
+        for name in ScheduleSnapshot._fields
+        if hasattr(schedule, name)
+    }
+    snapshot = ScheduleSnapshot(
+        schedule_id=schedule.pk, schedule_key=schedule.key, schedule_name=schedule.name, **known
+    )
+    given = decide_portably(schedule, **values)
+    return given._replace(
+        snapshot=snapshot,
+        seen_fencing_token=schedule.fencing_token,
+        due_at=given.due_at or given.run_at,
+    )
+
+
+def decide_portably(schedule: Schedule, **values: Any) -> Decision:
+    """Return a decision without a snapshot, which takes the portable path on every database."""
     seen = schedule.next_run_at
     assert seen is not None
     defaults: dict[str, Any] = {

@@ -21,6 +21,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import (
     claimed_run,
     decide,
+    decide_portably,
     due_schedule,
     kill_node,
     make_due,
@@ -29,9 +30,19 @@ from tests.integration.lifecycle.fixtures import (
     whole_second,
 )
 
+# Only PostgreSQL has two ways to claim. Elsewhere, the usual one is the portable one.
+both_claims = pytest.mark.parametrize(
+    "decide",
+    [
+        pytest.param(decide, id="usual"),
+        pytest.param(decide_portably, id="portable", marks=pytest.mark.databases("postgresql")),
+    ],
+)
+
 
 class TestClaim:
-    def test_a_claim_moves_the_schedule_and_inserts_the_run(self) -> None:
+    @both_claims
+    def test_a_claim_moves_the_schedule_and_inserts_the_run(self, decide: Any) -> None:
         node = make_node()
         schedule = due_schedule(job="project.demo.invoice_close", arguments={"batch": 3})
         decision = decide(schedule)
@@ -56,14 +67,16 @@ class TestClaim:
         assert (run.state, row.state, row.attempt) == ("running", "running", 1)
         assert row.started_at is not None
 
-    def test_a_second_claim_of_the_same_occurrence_gets_nothing(self) -> None:
+    @both_claims
+    def test_a_second_claim_of_the_same_occurrence_gets_nothing(self, decide: Any) -> None:
         schedule = due_schedule()
         first, second = make_node(), make_node()
         assert lifecycle.claim([decide(schedule)], first.pk).runs
         assert lifecycle.claim([decide(schedule)], second.pk) == lifecycle.Claimed()
         assert Run.objects.count() == 1
 
-    def test_a_claim_seen_before_an_edit_gets_nothing(self) -> None:
+    @both_claims
+    def test_a_claim_seen_before_an_edit_gets_nothing(self, decide: Any) -> None:
         schedule = due_schedule()
         decision = decide(schedule)
         schedule.notes = "changed"
@@ -71,7 +84,8 @@ class TestClaim:
         assert lifecycle.claim([decision], make_node().pk) == lifecycle.Claimed()
         assert not Run.objects.exists()
 
-    def test_a_claim_of_a_paused_schedule_gets_nothing(self) -> None:
+    @both_claims
+    def test_a_claim_of_a_paused_schedule_gets_nothing(self, decide: Any) -> None:
         schedule = due_schedule()
         decision = decide(schedule)
         Schedule.objects.filter(pk=schedule.pk).update(
@@ -79,25 +93,29 @@ class TestClaim:
         )
         assert lifecycle.claim([decision], make_node().pk) == lifecycle.Claimed()
 
-    def test_a_claim_of_a_deleted_schedule_gets_nothing(self) -> None:
+    @both_claims
+    def test_a_claim_of_a_deleted_schedule_gets_nothing(self, decide: Any) -> None:
         schedule = due_schedule()
         decision = decide(schedule)
         schedule.delete()
         assert lifecycle.claim([decision], make_node().pk) == lifecycle.Claimed()
 
     @pytest.mark.parametrize("state", ["dead", "left", "draining"])
-    def test_a_node_that_is_not_active_claims_nothing(self, state: str) -> None:
+    @both_claims
+    def test_a_node_that_is_not_active_claims_nothing(self, state: str, decide: Any) -> None:
         schedule = due_schedule()
         assert lifecycle.claim([decide(schedule)], make_node(state=state).pk).runs == ()
         schedule.refresh_from_db()
         assert schedule.next_run_at < database_now()
 
-    def test_a_node_whose_lease_expired_claims_nothing(self) -> None:
+    @both_claims
+    def test_a_node_whose_lease_expired_claims_nothing(self, decide: Any) -> None:
         node = make_node(expires_at=whole_second(-1))
         assert lifecycle.claim([decide(due_schedule())], node.pk).runs == ()
 
+    @both_claims
     def test_a_scheduled_time_that_ran_before_is_not_run_again_after_the_cursor_moved_back(
-        self,
+        self, decide: Any
     ) -> None:
         node = make_node()
         schedule = due_schedule()
@@ -109,7 +127,10 @@ class TestClaim:
         assert lifecycle.claim([decide(schedule)], node.pk).runs == ()
         assert Run.objects.count() == 1
 
-    def test_an_active_run_makes_the_next_occurrence_skipped_with_its_number(self) -> None:
+    @both_claims
+    def test_an_active_run_makes_the_next_occurrence_skipped_with_its_number(
+        self, decide: Any
+    ) -> None:
         node = make_node()
         schedule = due_schedule()
         (first,) = lifecycle.claim([decide(schedule)], node.pk).runs
@@ -122,18 +143,25 @@ class TestClaim:
         assert (row.reason, row.details) == ("overlap", {"blocked_by": first.run_id})
         assert row.owner_token == ""
 
-    def test_a_run_that_waits_for_its_second_attempt_blocks_the_next_occurrence(self) -> None:
+    @both_claims
+    def test_a_run_that_waits_for_its_second_attempt_blocks_the_next_occurrence(
+        self, decide: Any
+    ) -> None:
         schedule = due_schedule()
         waiting = make_run(schedule=schedule, state="queued", attempt=1)
         (skipped,) = lifecycle.claim([decide(schedule)], make_node().pk).skipped
         assert skipped.details == {"blocked_by": waiting.pk}
 
-    def test_a_manual_run_that_has_not_started_does_not_block_scheduled_runs(self) -> None:
+    @both_claims
+    def test_a_manual_run_that_has_not_started_does_not_block_scheduled_runs(
+        self, decide: Any
+    ) -> None:
         schedule = due_schedule()
         make_run(schedule=schedule, state="queued")
         assert lifecycle.claim([decide(schedule)], make_node().pk).runs
 
-    def test_skips_are_written_beside_the_run(self) -> None:
+    @both_claims
+    def test_skips_are_written_beside_the_run(self, decide: Any) -> None:
         schedule = due_schedule()
         skip = Skip(
             scheduled_at=whole_second(-600),
@@ -147,14 +175,16 @@ class TestClaim:
         assert row.details == {"first_at": "a", "last_at": "b", "count": 9}
         assert row.finished_at is not None
 
-    def test_the_last_scheduled_time_leaves_the_schedule_finished(self) -> None:
+    @both_claims
+    def test_the_last_scheduled_time_leaves_the_schedule_finished(self, decide: Any) -> None:
         schedule = due_schedule()
         assert lifecycle.claim([decide(schedule, next_run_at=None)], make_node().pk).runs
         schedule.refresh_from_db()
         assert (schedule.state, schedule.next_run_at) == ("exhausted", None)
         assert schedule.state_reason
 
-    def test_a_batch_is_claimed_together_and_losers_are_left_out(self) -> None:
+    @both_claims
+    def test_a_batch_is_claimed_together_and_losers_are_left_out(self, decide: Any) -> None:
         node = make_node()
         schedules = [due_schedule() for _ in range(5)]
         decisions = [decide(schedule) for schedule in schedules]
@@ -162,7 +192,8 @@ class TestClaim:
         claimed = lifecycle.claim(decisions, node.pk)
         assert {run.schedule_id for run in claimed.runs} == {s.pk for s in schedules[2:]}
 
-    def test_fencing_tokens_grow_with_every_claim(self) -> None:
+    @both_claims
+    def test_fencing_tokens_grow_with_every_claim(self, decide: Any) -> None:
         node = make_node()
         schedule = due_schedule()
         tokens = []
@@ -174,8 +205,9 @@ class TestClaim:
             tokens.append(run.fencing_token)
         assert tokens == [1, 2, 3]
 
+    @both_claims
     def test_the_number_of_statements_does_not_grow_with_the_batch(
-        self, django_assert_max_num_queries: Any
+        self, django_assert_max_num_queries: Any, decide: Any
     ) -> None:
         node = make_node()
         few = [decide(due_schedule()) for _ in range(2)]
@@ -202,7 +234,10 @@ class TestClaim:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_of_ten_threads_that_claim_the_same_batch_each_occurrence_has_one_winner() -> None:
+@both_claims
+def test_of_ten_threads_that_claim_the_same_batch_each_occurrence_has_one_winner(
+    decide: Any,
+) -> None:
     schedules = [due_schedule() for _ in range(8)]
     decisions = [[decide(schedule) for schedule in schedules] for _ in range(10)]
     members = [make_node() for _ in range(10)]

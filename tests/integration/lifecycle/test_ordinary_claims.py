@@ -10,34 +10,16 @@ from django.db import connection, models, transaction
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import Decision, ScheduleSnapshot, node_pauses
+from distcron_app.lifecycle import node_pauses
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_run
-from tests.integration.lifecycle.fixtures import decide, due_schedule
+from tests.integration.lifecycle.fixtures import decide, decide_portably, due_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
 _OWN = ("id", "schedule", "schedule_name", "owner_token", "claimed_at", "started_at")
 _TIMES = ("first_started_at", "finished_at", "details")
-
-
-def knowing(schedule: Schedule, **values: Any) -> Decision:
-    """Return the decision of a node that has read the schedule before."""
-    known = {
-        name: getattr(schedule, name)
-        for name in ScheduleSnapshot._fields
-        if hasattr(schedule, name)
-    }
-    snapshot = ScheduleSnapshot(
-        schedule_id=schedule.pk, schedule_key=schedule.key, schedule_name=schedule.name, **known
-    )
-    given = decide(schedule, **values)
-    return given._replace(
-        snapshot=snapshot,
-        seen_fencing_token=schedule.fencing_token,
-        due_at=given.due_at or given.run_at,
-    )
 
 
 def found(model: type[models.Model], *, without: tuple[str, ...], **filters: Any) -> Any:
@@ -57,7 +39,7 @@ def test_the_rows_are_the_same_either_way(
 ) -> None:
     node = make_node()
     rows = []
-    for decision_of in (decide, knowing):
+    for decision_of in (decide_portably, decide):
         schedule = due_schedule(delivery=delivery, overlap=overlap)
         if beside:
             reason, state = ("overlap", "queued") if beside == "overlap" else ("", beside)
@@ -95,7 +77,7 @@ def _anonymous(run: lifecycle.ClaimedRun, schedule: Schedule) -> dict[str, Any]:
 )
 def test_a_schedule_that_changed_since_it_was_read_is_left_alone(change: dict[str, Any]) -> None:
     schedule = due_schedule()
-    decision = knowing(schedule)
+    decision = decide(schedule)
     rows: models.QuerySet[Schedule] = models.QuerySet(Schedule)
     rows.filter(pk=schedule.pk).update(**change)
     assert lifecycle.claim([decision], make_node().pk) == lifecycle.Claimed()
@@ -104,13 +86,13 @@ def test_a_schedule_that_changed_since_it_was_read_is_left_alone(change: dict[st
 def test_a_node_whose_lease_is_over_claims_nothing() -> None:
     node = make_node()
     Node.objects.update(expires_at=node.started_at - timedelta(seconds=1))
-    assert lifecycle.claim([knowing(due_schedule())], node.pk) == lifecycle.Claimed()
+    assert lifecycle.claim([decide(due_schedule())], node.pk) == lifecycle.Claimed()
 
 
 @pytest.mark.databases(
     "postgresql"
 )  # the others only get the times that were due when they were read
-@pytest.mark.parametrize("decision_of", [decide, knowing])
+@pytest.mark.parametrize("decision_of", [decide_portably, decide])
 def test_schedule_not_yet_due_by_the_database_clock_is_not_claimed(decision_of: Any) -> None:
     schedule = due_schedule()
     rows: models.QuerySet[Schedule] = models.QuerySet(Schedule)
@@ -122,7 +104,7 @@ def test_schedule_not_yet_due_by_the_database_clock_is_not_claimed(decision_of: 
 def test_a_run_that_was_claimed_since_the_read_is_not_overlapped() -> None:
     """Its claim has moved the fencing token, whatever the statement's snapshot shows."""
     schedule = due_schedule()
-    decision = knowing(schedule)
+    decision = decide(schedule)
     queued = lifecycle.queue_manual(schedule, by="ada")
     assert lifecycle.claim_queued({queued.pk: new_owner_token()}, make_node().pk).runs
 
@@ -157,7 +139,7 @@ def test_claim_does_not_scan_all_due_schedules() -> None:
         cursor.execute("SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off")
     rows.update(next_run_at=first.next_run_at)
     with connection.execute_wrapper(explain):
-        claimed = lifecycle.claim([knowing(each) for each in wanted], make_node().pk)
+        claimed = lifecycle.claim([decide(each) for each in wanted], make_node().pk)
     assert len(claimed.runs) == len(wanted)
     assert 0 < max(rows_scanned) < 30 * len(wanted)
 
@@ -169,7 +151,7 @@ def _rows_of(plan: dict[str, Any]) -> float:
     return own + sum(map(_rows_of, plan.get("Plans", [])))
 
 
-@pytest.mark.parametrize("decision_of", [decide, knowing])
+@pytest.mark.parametrize("decision_of", [decide_portably, decide])
 def test_a_paused_node_claims_nothing_either_way(decision_of: Any) -> None:
     def claims(node: Node) -> bool:
         return bool(lifecycle.claim([decision_of(due_schedule())], node.pk).runs)

@@ -8,6 +8,7 @@ from typing import Any
 from django_redis.pool import ConnectionFactory
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
+from redis.exceptions import NoPermissionError, RedisClusterException
 from redis.retry import Retry
 
 from distcron_app.platforms import after_fork
@@ -36,7 +37,7 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
         """Return this process's client for ``url``, shared by its threads.
 
         The first call fetches the slot map, and blocks for up to one connect timeout per node.
-        Raise RedisClusterException if no node responds.
+        Raise RedisClusterException if no node responds, and NoPermissionError if an ACL forbids it.
         """
         with _mutex:
             if url not in _clusters:
@@ -52,12 +53,20 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
         # RedisCluster does not accept parser_class, and retry is set below.
         del params["parser_class"]
         params.pop("retry", None)
-        return RedisCluster(
-            startup_nodes=[_node(*address) for address in self.options.get("CLUSTER_NODES", ())],
-            require_full_coverage=False,
-            retry=Retry(NoBackoff(), 0),
-            **params,
-        )
+        nodes = [_node(*address) for address in self.options.get("CLUSTER_NODES", ())]
+        try:
+            return RedisCluster(
+                startup_nodes=nodes,
+                require_full_coverage=False,
+                retry=Retry(NoBackoff(), 0),
+                **params,
+            )
+        except RedisClusterException as error:
+            # redis-py reports every rejection of CLUSTER SLOTS as "Cluster mode is not enabled".
+            rejection = error.__cause__ and error.__cause__.__context__
+            if isinstance(rejection, NoPermissionError):
+                raise rejection from None
+            raise
 
 
 def _node(host: str, port: int) -> ClusterNode:

@@ -136,6 +136,13 @@ def cluster_caches(cluster: RedisCluster) -> dict[str, Any]:
     return caches
 
 
+def documented_acl() -> list[str]:
+    """Return the manual's command that creates the user "distcron", with the password "pw"."""
+    page = (Path(__file__).parents[2] / "docs/reference/doctor.md").read_text().replace("\\\n", " ")
+    (line,) = [line for line in page.splitlines() if line.startswith("ACL SETUSER")]
+    return line.replace("PASSWORD", "pw").split()
+
+
 def lock_backend(note: str = "node-a") -> RedisLockBackend:
     """Return a backend for the configured alias."""
     return RedisLockBackend("distcron", "test", note=note)

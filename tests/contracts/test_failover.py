@@ -5,12 +5,15 @@ from __future__ import annotations
 import pytest
 import redis.cluster
 
+from distcron_app.checks.doctor.redis import check_redis
+from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import get_backend, wakeup
 from tests.contracts.conftest import (
     LOCK_DATABASE,
     NEVER_MS,
     cluster_caches,
+    documented_acl,
     lock_backend,
     sentinel_caches,
 )
@@ -342,6 +345,10 @@ def test_large_batch_after_script_flush_in_a_cluster(lasting_cluster):
 
 
 def test_wakeup_works_in_a_cluster(lasting_cluster):
+    assert_wakeup_arrives()
+
+
+def assert_wakeup_arrives():
     calls = []
     listener = wakeup.WakeupListener(lambda: calls.append(1))
     listener.start()
@@ -349,6 +356,60 @@ def test_wakeup_works_in_a_cluster(lasting_cluster):
     wakeup.wake_nodes()
     wait_for(lambda: calls == [1], what="the announcement")
     listener.stop(timeout=60)
+
+
+@pytest.fixture
+def use_acl(shared_cluster, use_caches):
+    """Connect to the Cluster as the manual's user, without the given permissions."""
+
+    def use(*without):
+        for server in shared_cluster.servers:
+            with server.client() as client:
+                client.execute_command(*[word for word in documented_acl() if word not in without])
+        caches = cluster_caches(shared_cluster)
+        caches["distcron"]["LOCATION"] = shared_cluster.url.replace("//", "//distcron:pw@")
+        use_caches(caches)
+
+    yield use
+    for server in shared_cluster.servers:
+        with server.client() as client:
+            client.acl_deluser("distcron")
+
+
+def test_documented_acl_is_enough_for_a_cluster(use_acl):
+    use_acl()
+    backend = get_backend()
+    won = take(backend, *map(str, range(501)))
+    assert len(backend.renew(won.values(), LONG)) == len(backend.release(won.values())) == 501
+    levels = {each.code: each.level for each in check_redis(get_config())}
+    assert levels["redis.lock"] == "ok"
+    assert "redis.readable" not in levels
+    assert_wakeup_arrives()
+
+
+def test_documented_acl_allows_a_redirect_while_the_slot_moves(use_acl, lasting_cluster):
+    use_acl()
+    tag = "{distcron:lock}"
+    old = lasting_cluster.owner_of(tag)
+    new = next(server for server in lasting_cluster.servers if server is not old)
+    set_slot = ("CLUSTER SETSLOT", redis.cluster.key_slot(tag.encode()))
+    with old.client() as source, new.client() as target:
+        source.flushdb()
+        target.execute_command(*set_slot, "IMPORTING", source.execute_command("CLUSTER MYID"))
+        source.execute_command(*set_slot, "MIGRATING", target.execute_command("CLUSTER MYID"))
+        try:
+            assert get_backend().held() == []
+        finally:
+            for client in (source, target):
+                client.execute_command(*set_slot, "STABLE")
+
+
+@pytest.mark.parametrize("command", ["cluster|slots", "command"])
+def test_doctor_names_the_command_that_a_cluster_acl_lacks(use_acl, command):
+    use_acl(f"+{command}")
+    (finding,) = check_redis(get_config())
+    assert (finding.code, finding.level) == ("redis.lock", "problem")
+    assert f"no permissions to run the '{command}' command" in finding.text
 
 
 def _is_failed(asked, lost) -> bool:

@@ -8,7 +8,6 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import redis
@@ -19,7 +18,7 @@ from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.locks import Lease, get_backend, schedule_lock_name
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client
-from tests.contracts.conftest import LOCK_DATABASE
+from tests.contracts.conftest import LOCK_DATABASE, documented_acl
 from tests.contracts.lock_contract import LONG, take
 from tests.services import redis_server, tcp_proxy, wait_for
 
@@ -341,9 +340,7 @@ def test_lock_whose_ttl_was_removed_stays_listed(backend, client):
 
 
 def test_documented_acl_allows_all_that_locks_need(own_redis, client, use_redis):
-    page = (Path(__file__).parents[2] / "docs/reference/doctor.md").read_text().replace("\\\n", " ")
-    (words,) = [line.split() for line in page.splitlines() if line.startswith("ACL SETUSER")]
-    client.execute_command(*[word.replace("PASSWORD", "pw") for word in words])
+    client.execute_command(*documented_acl())
     use_redis(own_redis.url_of(LOCK_DATABASE).replace("//", "//distcron:pw@"))
     backend = RedisLockBackend("distcron", "distcron")
     # Expired locks are cleaned up on one call in sixteen.

@@ -217,6 +217,8 @@ class Scheduler:
         self._heartbeat.mark_loop_alive()
         self._flush()
         self._reconcile()
+        self._gate.recheck()
+        self._health.update_locks(self._gate.unavailable)
         if self._restarts:
             self._restarts.read_messages()
         if self._woken.is_set():

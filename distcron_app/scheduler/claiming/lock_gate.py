@@ -26,6 +26,8 @@ STUCK_MARGIN_SECONDS = 2.0
 # How long a schedule is left alone after a lost lock race, before jitter.
 BACKOFF_SECONDS = 0.3
 _MAX_LOST_RACES = 10_000
+# How long a level's error stands before the level is probed.
+_RECHECK_SECONDS = 3.0
 
 
 def backoff_seconds() -> float:
@@ -47,6 +49,7 @@ class LockGate:
         self.unavailable: dict[str, str] = {}
         # A level is available again when a circuit breaker that was seen open has closed.
         self._open_breakers: set[str] = set()
+        self._recheck_at: dict[str, float] = {}
         # By schedule id: the scheduled time that was lost, and the monotonic time to retry.
         self._lost_races: dict[int, tuple[datetime, float]] = {}
         self.refused = RefusedLocks(clock)
@@ -117,6 +120,27 @@ class LockGate:
                 del self.unavailable[name]
         return blocked
 
+    def recheck(self) -> None:
+        """Probe the levels whose circuit breaker disagrees with ``unavailable``.
+
+        A single failed claim does not open the breaker, and failed renewals open it without a
+        claim. Either way, the next claim may be a day away.
+        """
+        for name, level in self._levels.items():
+            if "file" in level.parts:
+                # Its probe succeeds even if the disk is full.
+                continue
+            agrees = (level.backend.state == "open") == (name in self.unavailable)
+            if agrees or self._clock.monotonic() < self._recheck_at.get(name, 0.0):
+                continue
+            try:
+                level.backend.ping()
+            except LockUnavailable as error:
+                self._record_error(name, error)
+            else:
+                self.unavailable.pop(name, None)
+                self._open_breakers.discard(name)
+
     def back_off(self, row: DueSchedule) -> bool:
         """Record a lost race; return True if it is the first for this scheduled time."""
         scheduled_at, _retry_at = self._lost_races.get(row.pk, (None, 0.0))
@@ -134,7 +158,11 @@ class LockGate:
         try:
             leases = level.backend.acquire(tokens, int(self._ttl_seconds * 1000))
         except LockUnavailable as error:
-            self.unavailable[level.name] = error.cause
+            self._record_error(level.name, error)
             return {}
         self.unavailable.pop(level.name, None)
         return leases
+
+    def _record_error(self, name: str, error: LockUnavailable) -> None:
+        self.unavailable[name] = error.cause
+        self._recheck_at[name] = self._clock.monotonic() + _RECHECK_SECONDS

@@ -467,6 +467,44 @@ def faketime(clock_file: Path) -> dict[str, str]:
     }
 
 
+class RedisPair:
+    """A primary and its replica behind one address, as a managed service provides."""
+
+    def __enter__(self) -> Self:
+        with contextlib.ExitStack() as stack:
+            self.primary, self.replica = (
+                stack.enter_context(RedisServer("--repl-diskless-sync-delay", "0"))
+                for _ in range(2)
+            )
+            self.address = stack.enter_context(TcpProxy(self.primary.port))
+            self.url = f"redis://{HOST}:{self.address.port}/0"
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def replicate(self) -> None:
+        """Make the replica follow the primary, and wait for its first sync."""
+        with self.replica.client() as client:
+            client.replicaof(HOST, self.primary.port)
+        wait_for(lambda: _is_in_sync(self.replica), what="the replica's first sync")
+
+    def move_address(self) -> None:
+        """Send new connections to the other server. Open ones stay where they are."""
+        self.primary, self.replica = self.replica, self.primary
+        self.address.target_port = self.primary.port
+
+    def fail_over(self) -> None:
+        """Swap the roles without losing a write, and move the address."""
+        self.replicate()
+        with self.primary.client() as client:
+            wait_for(lambda: client.info().get("slave0", {}).get("state") == "online")
+            client.execute_command("FAILOVER")
+        wait_for(lambda: _is_in_sync(self.primary), what="the old primary to follow the new one")
+        self.move_address()
+
+
 class _SentinelServer(RedisServer):
     """A sentinel, which keeps its configuration in a file that it writes itself."""
 

@@ -79,20 +79,25 @@ class RedisLockBackend(LockBackend):
 
     def held(self) -> list[LockInfo]:
         """Return the locks of this namespace in two round trips, without KEYS or SCAN."""
-        members = self._connection.command("SMEMBERS", scripts.index_key(self._namespace))
+        members = self._connection.evaluate(scripts.LIST_KEYS, scripts.index_key(self._namespace))
         names = sorted(scripts.lock_name(self._namespace, member) for member in members)
         return list(self.inspect(names).values())
 
     def force_release(self, name: str) -> bool:
-        """Delete the key of ``name`` and its entry in the index."""
-        (deleted,) = self._run(scripts.FORCE_RELEASE, [(name, "")])
+        """Delete the key of ``name`` and its entry in the index, in two round trips."""
+        info = self.inspect([name]).get(name)
+        if info is None:
+            return False
+        # By token if the value is a lock's, so that a resend cannot delete the next holder's lock.
+        script = scripts.FORCE_RELEASE if info.granted_ms is None else scripts.RELEASE
+        (deleted,) = self._run(script, [(name, info.owner_token or "")])
         return bool(deleted)
 
     def ping(self) -> float:
         """Return the duration of one write in seconds. A read-only Redis cannot hold locks."""
         sent_at = self._clock.monotonic()
         key = scripts.probe_key(self._namespace)
-        self._connection.command("SET", key, self._note, "PX", _PROBE_TTL_MS)
+        self._connection.evaluate(scripts.PROBE, key, self._note, str(_PROBE_TTL_MS))
         return self._clock.monotonic() - sent_at
 
     def close(self) -> None:

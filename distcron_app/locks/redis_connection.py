@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import os
+import re
 from collections.abc import Sequence
 from typing import Any, Protocol
 
@@ -13,6 +14,7 @@ from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
 from redis.exceptions import (
     ClusterDownError,
+    MasterDownError,
     NoScriptError,
     RedisClusterException,
     SlotNotCoveredError,
@@ -23,7 +25,7 @@ from redis.sentinel import MasterNotFoundError, SentinelConnectionPool
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.redis_clients import get_client, take_connection
-from distcron_app.locks.scripts import ScriptCall
+from distcron_app.locks.scripts import Script, ScriptCall
 
 # Retry only if the whole call still takes about one second.
 _RETRY_WITHIN_SECONDS = 0.6
@@ -34,16 +36,40 @@ _PRIMARY_CHECK_SECONDS = 1.0
 _SENTINEL_BACKOFF_SECONDS = 30.0
 # After these errors, the request may or may not have been executed.
 _CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, RedisClusterException, OSError)
+# Redis 6 wraps these codes in a script error, and redis-py has no class for NOREPLICAS.
+_FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS) ")
 
 _Command = Sequence[str | bytes | int]
 
 
-class RedisConnection:
-    """Runs scripts and commands on ``source`` (see ``redis_clients``) for the backend ``name``.
+def suggests_failover(reply: object) -> bool:
+    """Return True for a rejection by a replica, or by a primary that has lost its replicas."""
+    if not isinstance(reply, redis.ResponseError):
+        return False
+    is_replica = isinstance(reply, redis.ReadOnlyError | MasterDownError)
+    return is_replica or bool(_FORMER_PRIMARY_CODES.search(str(reply)))
 
-    Commands are resent once after a lost connection, so they must be idempotent. A Redis that is
-    down or hung blocks for at most two socket timeouts, or one if the timeout exceeds 0.6 s. All
-    Redis and network errors are raised as LockUnavailable.
+
+def publish(source: str, channel: str) -> None:
+    """Publish through the primary. Raise redis-py's errors, without a retry after a timeout."""
+    client = get_client(source)
+    if isinstance(client, RedisCluster):
+        client.publish(channel, b"1")
+        return
+    with contextlib.closing(_ServerRoute(client.connection_pool)) as route:
+        # A replica accepts PUBLISH, but does not pass it to the primary's subscribers. It rejects
+        # the DEL, whose key never exists.
+        _, reply = route.execute([("DEL", channel), ("PUBLISH", channel, 1)], now=0.0)
+    if isinstance(reply, redis.ResponseError):
+        raise reply
+
+
+class RedisConnection:
+    """Runs scripts on ``source`` (see ``redis_clients``) for the backend ``name``.
+
+    Scripts are resent after a lost connection or a failover, so they must be idempotent. A Redis
+    that is down or hung blocks for at most two socket timeouts, or one if the timeout exceeds
+    0.6 s. All Redis and network errors are raised as LockUnavailable.
 
     One connection is cached outside the pool, because a checkout for each call would cost a third
     of the lock's latency. Concurrent callers use the pool. A forked child opens its own.
@@ -62,7 +88,10 @@ class RedisConnection:
         A second round trip is needed if Redis has lost a script after a restart, a failover or
         SCRIPT FLUSH.
         """
-        replies = self._execute([call.evalsha_command() for call in calls])
+        # If Redis had only one of two scripts, the second round trip would change their order.
+        is_mixed = len({call.script for call in calls}) > 1
+        to_command = ScriptCall.eval_command if is_mixed else ScriptCall.evalsha_command
+        replies = self._execute([to_command(call) for call in calls])
         not_loaded = [i for i, reply in enumerate(replies) if isinstance(reply, NoScriptError)]
         # None of these was executed; EVAL loads the script as well.
         for i, reply in zip(
@@ -71,9 +100,9 @@ class RedisConnection:
             replies[i] = reply
         return [self._raise_for_error(reply) for reply in replies]
 
-    def command(self, *args: str | bytes | int) -> Any:
-        """Execute one command and return its reply."""
-        (reply,) = self._execute([args])
+    def evaluate(self, script: Script, key: str, *args: str | bytes) -> Any:
+        """Run a short script on one key, always in one round trip, and return its result."""
+        (reply,) = self._execute([ScriptCall(script, 1, [key, *args]).eval_command()])
         return self._raise_for_error(reply)
 
     def close(self) -> None:
@@ -99,7 +128,8 @@ class RedisConnection:
         try:
             try:
                 return self._execute_once(commands, started)
-            except _CONNECTION_ERRORS:
+            except (*_CONNECTION_ERRORS, MasterDownError):
+                # A replica without a primary may already reject redis-py's health check.
                 now = self._clock.monotonic()
                 if now - started > _RETRY_WITHIN_SECONDS:
                     raise
@@ -112,8 +142,7 @@ class RedisConnection:
         try:
             replies = route.execute(commands, now)
         except BaseException:
-            # A reply may still be in flight, and the next call would read it as its own.
-            route.close(broken=True)
+            route.close()
             raise
         if self._cached:
             route.close()
@@ -134,7 +163,7 @@ class RedisConnection:
 class _Route(Protocol):
     def execute(self, commands: Sequence[_Command], now: float) -> list[Any]: ...
 
-    def close(self, *, broken: bool = False) -> None: ...
+    def close(self) -> None: ...
 
 
 class _ServerRoute:
@@ -151,17 +180,34 @@ class _ServerRoute:
             self.close()
 
     def execute(self, commands: Sequence[_Command], now: float) -> list[Any]:
-        self._connection.send_packed_command([b"".join(map(_pack, commands))])
-        return [self._read() for _ in commands]
+        try:
+            replies = self._exchange(commands)
+            if any(map(suggests_failover, replies)):
+                # The address may lead to a new primary, while the pool's other connections are as
+                # stale as this one. All commands are resent, since the new primary may lack what
+                # the old one accepted last.
+                self._reconnect()
+                replies = self._exchange(commands)
+        except BaseException:
+            # A reply may still be in flight, and the next call would read it as its own.
+            self._connection.disconnect()
+            raise
+        return replies
 
-    def close(self, *, broken: bool = False) -> None:
+    def close(self) -> None:
         if self._is_closed:
             # A second release would take the connection away from its next user.
             return
         self._is_closed = True
-        if broken:
-            self._connection.disconnect()
         self._pool.release(self._connection)
+
+    def _reconnect(self) -> None:
+        self._connection.disconnect()
+        self._connection.connect()
+
+    def _exchange(self, commands: Sequence[_Command]) -> list[Any]:
+        self._connection.send_packed_command([b"".join(map(_pack, commands))])
+        return [self._read() for _ in commands]
 
     def _read(self) -> Any:
         try:
@@ -190,8 +236,7 @@ class _SentinelRoute(_ServerRoute):
         self._check_primary_at = now + _PRIMARY_CHECK_SECONDS
         try:
             if self._pool.get_master_address() != (connection.host, connection.port):
-                connection.disconnect()
-                connection.connect()
+                self._reconnect()
         except MasterNotFoundError:
             # No sentinel is reachable, but the server itself may be healthy.
             self._check_primary_at = now + _SENTINEL_BACKOFF_SECONDS
@@ -216,7 +261,7 @@ class _ClusterRoute:
             self._client.nodes_manager.initialize()
             raise
 
-    def close(self, *, broken: bool = False) -> None:
+    def close(self) -> None:
         """Do nothing: the client manages its own connections."""
 
     def _execute_one(self, args: _Command) -> Any:

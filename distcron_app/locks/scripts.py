@@ -58,6 +58,14 @@ class ScriptCall:
         return ("EVALSHA", self.script.sha, self.key_count, *self.values)
 
 
+# Prefix of the scripts that may end without a write. On a former primary, they would report stale
+# data. The SREM changes nothing, and other errors, such as a full disk, do not prevent reading.
+_REQUIRE_PRIMARY = """
+local probe = redis.pcall('SREM', KEYS[1], '')
+if type(probe) == 'table' and (probe.err:find('READONLY') or probe.err:find('NOREPLICAS')) then
+  return probe
+end
+"""
 # Prologue of the scripts that add to the index.
 _PROLOGUE = """
 local call = redis.call
@@ -120,7 +128,8 @@ end
 # PEXPIRE comes first: it needs no memory, and later writes may then exceed maxmemory.
 # The time of the first grant is kept, so that the lock's age is correct.
 RENEW = Script(
-    _PROLOGUE
+    _REQUIRE_PRIMARY
+    + _PROLOGUE
     + """
 local ours = {}
 for i = 2, #KEYS do
@@ -148,7 +157,8 @@ end
 # Atomic, since between GET and DEL the lock may pass to another node, whose lock
 # would then be deleted. Only commands that Redis accepts with its memory full.
 RELEASE = Script(
-    """
+    _REQUIRE_PRIMARY
+    + """
 local released, ours = {}, {}
 for i = 2, #KEYS do
   local value = redis.pcall('GET', KEYS[i])
@@ -187,7 +197,8 @@ return released
 # Returns for each key {value or false, TTL in ms, now in ms}; TTL -1 never expires, -2 absent.
 # Atomic, so that value, TTL and age belong to the same owner.
 INSPECT = Script(
-    """
+    _REQUIRE_PRIMARY
+    + """
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local found = {}
@@ -199,6 +210,13 @@ end
 return found
 """
 )
+
+# KEYS[1] index. Returns its members.
+LIST_KEYS = Script(_REQUIRE_PRIMARY + "return redis.call('SMEMBERS', KEYS[1])")
+
+# KEYS[1] probe key; ARGV[1] note; ARGV[2] TTL in ms
+# A script, so that it also fails if only scripts are rejected.
+PROBE = Script("return redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])")
 
 
 def lock_key(namespace: str, name: str) -> str:

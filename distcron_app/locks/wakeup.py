@@ -21,7 +21,10 @@ from distcron_app.locks.wakeup_pipes import wake_host
 if TYPE_CHECKING:
     import redis
     from redis import exceptions as redis_errors
+
+    from distcron_app.locks import redis_connection
 else:
+    redis_connection = deferred("distcron_app.locks.redis_connection")
     redis = deferred("redis")
     redis_errors = deferred("redis.exceptions")
 
@@ -55,7 +58,7 @@ def wake_nodes() -> None:
     if config.effective_lock_backend != "redis" or _is_muted.get():
         return
     try:
-        get_client(config.redis_source).publish(_channel(config), b"1")
+        redis_connection.publish(config.redis_source, _channel(config))
     except _errors() as error:
         logger.info("wakeup_not_sent cause=%r", str(error))
 

@@ -169,8 +169,15 @@ def fail_over_from_read_only_primary(pair):
 
 
 @fault("redis")
-def crash_redis(server):
-    yield from crash(server, 2)
+def crash_redis(pair):
+    yield from crash(pair.primary, 2)
+
+
+@fault("redis")
+def fail_over_redis(pair):
+    """The old primary stays up as a replica, and keeps its connections."""
+    pair.fail_over()
+    yield 5
 
 
 @fault("quorum")
@@ -184,8 +191,8 @@ def crash_broker(server):
 
 
 @fault("redis")
-def flush_redis(server):
-    with server.client() as client:
+def flush_redis(pair):
+    with pair.primary.client() as client:
         client.flushall()
     yield 0
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.hosts.environments import Environment
 from tests.replication import PostgresPair
-from tests.services import redis_server, tcp_proxy
+from tests.services import RedisPair, redis_server, tcp_proxy
 
 # The Redis transport of kombu imports "packaging" without requiring it.
 ENVIRONMENT = Environment("storm", ("PyMySQL", "packaging"), extras=("postgres", "celery"))
@@ -71,7 +71,7 @@ class Member:
         self.host, self.arguments = fleet.host, arguments
         self.name = f"{name}-{fleet.database.port}"
         self.database = stack.enter_context(tcp_proxy(fleet.database.port))
-        self.redis = stack.enter_context(tcp_proxy(fleet.redis.port))
+        self.redis = stack.enter_context(tcp_proxy(fleet.redis.address.port))
         self.release = "old"
         self.process = None
         self.main_pids = set()
@@ -102,16 +102,15 @@ class Member:
 class Fleet:
     def __init__(self, make_host, stack, database):
         self.database = stack.enter_context(database)
-        self.redis, self.broker, *self.quorum = (
-            stack.enter_context(redis_server()) for _ in range(5)
-        )
+        self.redis = stack.enter_context(RedisPair())
+        self.broker, *self.quorum = (stack.enter_context(redis_server()) for _ in range(4))
         self.host = make_host(
             ENVIRONMENT,
             database=database.url,
             jobs=Path(__file__).with_name("host_jobs.py").read_text(),
             settings=SETTINGS.format(
                 quorum=[server.url for server in self.quorum],
-                redis=self.redis.port,
+                redis=self.redis.address.port,
                 broker=self.broker.url,
                 lease=LEASE_SECONDS,
             ),

@@ -212,6 +212,9 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
         host.write("faults.log", "\n".join(map(str, history)))
         stack.callback(lambda: host.write("runs.log", "\n".join(map(str, host.runs()))))
         wait_for_recovery(fleet, first)
+        # During the storm, later faults cut the connections that a failover has left behind.
+        fleet.redis.fail_over()
+        wait_for_recovery(fleet, first)
         last = next_times(host)
         for member in fleet.members:
             member.process.stop()

@@ -30,7 +30,7 @@ from distcron_app.locks.redlock.restart_guard import (
     with_guard_arguments,
 )
 from distcron_app.locks.redlock.voters import InstanceStatus, Voter
-from distcron_app.locks.scripts import Owner, Script, ScriptCall, build_calls
+from distcron_app.locks.scripts import Owner, ScriptCall, build_calls
 
 # The instances' clock rates may differ by 1%, and their expiry has a precision of 2 ms.
 _DRIFT_FACTOR = 0.01
@@ -40,9 +40,6 @@ _JITTER = 0.5
 _PROBE_TTL_MS = 1000
 # A shorter extension may be over before the votes arrive, and would look like a lost lease.
 _MIN_HOLD_MS = 250
-
-# KEYS[1] index. Returns the keys of all locks. A script, because channels only run scripts.
-_LIST = Script("return redis.call('SMEMBERS', KEYS[1])\n")
 
 
 def quorum_size(instance_count: int) -> int:
@@ -198,7 +195,7 @@ class RedlockBackend(LockBackend):
 
     def held(self) -> list[LockInfo]:
         """Return the locks of this namespace, using the indexes of all instances."""
-        call = ScriptCall(_LIST, 1, [scripts.index_key(self._namespace)])
+        call = ScriptCall(scripts.LIST_KEYS, 1, [scripts.index_key(self._namespace)])
         keys = set(itertools.chain(*self._require_quorum(self._instances.broadcast([call]))))
         names = sorted(scripts.lock_name(self._namespace, key) for key in keys)
         return list(self.inspect(names).values())

@@ -18,6 +18,7 @@ import redis
 
 from distcron_app.clock import Clock
 from distcron_app.locks.redis_clients import get_client
+from distcron_app.locks.redis_connection import suggests_failover
 from distcron_app.locks.scripts import ScriptCall
 
 # Bounds the queue while the instance hangs. Socket timeouts do not apply to DNS lookups.
@@ -138,6 +139,9 @@ class InstanceChannel:
             self._send()
             raise
         errors = [result for result in results if isinstance(result, Exception)]
+        if any(map(suggests_failover, errors)):
+            # Handled as a broken connection, since the address may lead to another server by now.
+            raise errors[0]
         self._in_flight.popleft().on_reply(errors[0] if errors else results)
 
     def _read_result(self) -> Any:

@@ -22,6 +22,7 @@ from django.db import connection, transaction
 
 from distcron_app import GiveUp, JobContext, RetryLater, job
 from distcron_app.errors import RunStopped
+from distcron_app.locks import lock
 from tests.system.app import (
     evidence_jobs,  # noqa: F401
     failpoints,
@@ -96,6 +97,14 @@ def hold(context: JobContext, gate: str) -> str:
     with traced(context):
         _wait_for(gate, context.attempt)
         return "held"
+
+
+@job
+def hold_named_lock(context: JobContext, gate: str) -> None:
+    """Hold a ``lock()`` until the file ``gate`` exists, and fail if it was lost."""
+    with lock(f"job-{context.schedule_id}") as held, traced(context):
+        _wait_for(gate, context.attempt)
+    held.check()
 
 
 @job

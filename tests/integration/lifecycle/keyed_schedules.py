@@ -7,7 +7,7 @@ from typing import Any
 from distcron_app import job, lifecycle
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_run
-from tests.integration.lifecycle.fixtures import decide, due_schedule
+from tests.integration.lifecycle.fixtures import decide_portably, due_schedule
 
 KEY = "invoices-{customer}"
 
@@ -25,7 +25,7 @@ def due(customer: str = "acme", **values: Any) -> Schedule:
 
 
 def claim(node: Node, *schedules: Schedule) -> lifecycle.Claimed:
-    return lifecycle.claim([decide(schedule) for schedule in schedules], node.pk)
+    return lifecycle.claim([decide_portably(schedule) for schedule in schedules], node.pk)
 
 
 def run_of(schedule: Schedule) -> Run:

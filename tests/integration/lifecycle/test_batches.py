@@ -22,7 +22,7 @@ from distcron_app.models import ChainLink, Node, Run, RunOutput, Schedule, Scope
 from distcron_app.models.scopes import SCOPE_BUCKETS
 from distcron_app.scheduler.due.queries import ScheduleFilter, due_in_shard
 from tests.factories import make_node, make_run
-from tests.integration.lifecycle.fixtures import decide, due_schedule, report
+from tests.integration.lifecycle.fixtures import decide_portably, due_schedule, report
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -55,7 +55,7 @@ def due_schedules(count: int, **values: Any) -> list[Schedule]:
 
 
 def claim_all(schedules: list[Schedule], node: Node) -> list[ClaimedRun]:
-    runs = lifecycle.claim([decide(each) for each in schedules], node.pk).runs
+    runs = lifecycle.claim([decide_portably(each) for each in schedules], node.pk).runs
     return sorted(runs, key=lambda run: run.schedule.schedule_id)
 
 
@@ -303,7 +303,7 @@ def test_a_claim_sees_the_run_of_the_previous_lock_holder(node: Node) -> None:
         return execute(sql, *args)
 
     with connection.execute_wrapper(overtake):
-        (skipped,) = lifecycle.claim([decide(schedule)], node.pk).skipped
+        (skipped,) = lifecycle.claim([decide_portably(schedule)], node.pk).skipped
     assert skipped.details == {"blocked_by": manual.pk}
 
 

@@ -23,7 +23,14 @@ from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, S
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.concurrency import at_once
-from tests.integration.lifecycle.fixtures import decide, due_schedule, make_due, report, start_next
+from tests.integration.lifecycle.fixtures import (
+    decide,
+    decide_portably,
+    due_schedule,
+    make_due,
+    report,
+    start_next,
+)
 from tests.sizes import sample, size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -705,7 +712,7 @@ class TestCost:
         node = make_node()
         schedules = [due_schedule() for _ in range(3)]
         make_run(schedule=schedules[0], state="running", attempt=1)
-        decisions = [decide(schedule) for schedule in schedules]
+        decisions = [decide_portably(schedule) for schedule in schedules]
         found = self.statements(lambda: lifecycle.claim(decisions, node.pk))
         # One of them checks whether the skipped run was catching up.
         assert len(found) == (11 if connection.vendor == "postgresql" else 12)

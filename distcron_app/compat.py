@@ -42,6 +42,7 @@ MOVED_MODULES = {
 _NOT_ALIASED = {
     "audit": {"wake_host_on_commit"},
     "nodes": {"current_environment", "presume_dead", "project_directory", "retire", "wakeup_pipes"},
+    "wakeup": {"redis_connection"},
 }
 
 # By old module: the new name, or "module:name" if the name has also left the module.

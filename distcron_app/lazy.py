@@ -26,7 +26,10 @@ _NOT_FOR_NODES = (
 )
 # These import redis-py, which takes a tenth of a node's start.
 _FOR_REDIS = (
-    *(f"distcron_app.locks.{name}." for name in ("cluster", "redis", "redlock")),
+    *(
+        f"distcron_app.locks.{name}."
+        for name in ("cluster", "redis", "redis_connection", "redlock")
+    ),
     *("django_redis.", "redis."),
 )
 # Jobs reach this one through ``schedules``. It imports the rest of what that needs.

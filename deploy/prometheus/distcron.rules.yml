@@ -8,7 +8,7 @@ groups:
   - name: distcron
     rules:
       - alert: NoNodeAlive
-        expr: sum by (job) (distcron_nodes{state=~"alive|suspect|draining|waiting"}) == 0
+        expr: min by (job) (distcron_health_problems{check="no_nodes"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -32,7 +32,7 @@ groups:
           runbook: BASE/docs/how-to/runbooks.md#tickstale
 
       - alert: OverdueRuns
-        expr: distcron_schedules_overdue > 0 unless on (instance) distcron_maintenance == 1
+        expr: distcron_health_problems{check="overdue"} > 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -96,11 +96,11 @@ groups:
           runbook: BASE/docs/how-to/runbooks.md#stucklock
 
       - alert: LocksUnavailable
-        expr: distcron_lock_level_up == 0
+        expr: distcron_lock_level_up == 0 or on (instance) distcron_health_problems{check="locks_unavailable"} > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The backend for lock level {{ $labels.level }} is unreachable.
+          summary: Locks are unavailable {{ with $labels.level }}at level {{ . }}{{ else }}on a node{{ end }}.
           runbook: BASE/docs/how-to/runbooks.md#locksunavailable
 
       - alert: FailureStreak

@@ -8,16 +8,14 @@ tests:
     input_series:
       - {series: 'up{job="distcron"}', values: '1x60'}
       - {series: 'distcron_database_up{job="distcron"}', values: '1x60'}
-      - {series: 'distcron_nodes{job="distcron", state="alive"}', values: '3x60'}
-      - {series: 'distcron_nodes{job="distcron", state="suspect"}', values: '0x60'}
-      - {series: 'distcron_nodes{job="distcron", state="draining"}', values: '0x60'}
+      - {series: 'distcron_health_problems{job="distcron", check="no_nodes"}', values: '0x60'}
       - {series: 'distcron_node_heartbeat_timestamp_seconds{node="web-1"}', values: '-5+60x60'}
       - {series: 'distcron_node_tick_lag_seconds{node="web-1"}', values: '0.01x60'}
       - {series: 'distcron_health_problems{check="invalid"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="blocked"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="undelivered"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="cannot_alert"}', values: '0x60'}
-      - {series: 'distcron_schedules_overdue', values: '0x60'}
+      - {series: 'distcron_health_problems{check="overdue"}', values: '0x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x60'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x60'}
       - {series: 'distcron_locks{verdict="stuck"}', values: '0x60'}
@@ -34,9 +32,7 @@ tests:
   - name: no node is alive
     interval: 1m
     input_series:
-      - {series: 'distcron_nodes{job="distcron", state="alive"}', values: '3 0x9'}
-      - {series: 'distcron_nodes{job="distcron", state="suspect"}', values: '0x10'}
-      - {series: 'distcron_nodes{job="distcron", state="dead"}', values: '0 3x9'}
+      - {series: 'distcron_health_problems{job="distcron", check="no_nodes"}', values: '0 1x9'}
     alert_rule_test:
       - {eval_time: 0m, alertname: NoNodeAlive, exp_alerts: []}
       - eval_time: 3m
@@ -53,12 +49,13 @@ tests:
       - {series: 'distcron_database_up{job="distcron"}', values: '0x60'}
       - {series: 'distcron_node_heartbeat_timestamp_seconds{node="web-1"}', values: '0x60'}
       - {series: 'distcron_node_tick_lag_seconds{node="web-2"}', values: '30x60'}
-      - {series: 'distcron_schedules_overdue{instance="a"}', values: '4x60'}
+      - {series: 'distcron_health_problems{check="overdue"}', values: '4x60'}
       - {series: 'distcron_health_problems{check="invalid"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="blocked"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="undelivered"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="cannot_alert"}', values: '1x60'}
-      - {series: 'distcron_maintenance{instance="a"}', values: '0x60'}
+      - {series: 'distcron_health_problems{check="locks_unavailable"}', values: '1x60'}
+      - {series: 'distcron_health_problems{check="locks_unavailable", instance="b"}', values: '1x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x50 8x9'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x50 3x9'}
       - {series: 'distcron_locks{verdict="stuck"}', values: '1x60'}
@@ -84,17 +81,17 @@ tests:
           - {labels: '{alertname="LostRuns"}', value: 1}
           - {labels: '{alertname="LeasesLost"}', value: 1}
           - {labels: '{alertname="StuckLock"}', value: 1}
-          - {labels: '{alertname="LocksUnavailable"}', value: 1}
+          - {labels: '{alertname="LocksUnavailable"}', value: 2}
           - {labels: '{alertname="FailureStreak"}', value: 1}
           - {labels: '{alertname="LagP99"}', value: 1}
           - {labels: '{alertname="ScheduleSilent"}', value: 1}
           - {labels: '{alertname="RedisEvictionPolicy"}', value: 1}
           - {labels: '{alertname="ClockSkew"}', value: 1}
 
-  - name: maintenance is no alarm
+  - name: schedules that wait their turn or for maintenance do not alert
     interval: 1m
     input_series:
       - {series: 'distcron_schedules_overdue{instance="a"}', values: '4x10'}
-      - {series: 'distcron_maintenance{instance="a"}', values: '1x10'}
+      - {series: 'distcron_health_problems{check="overdue"}', values: '0x10'}
     alert_rule_test:
       - {eval_time: 10m, alertname: OverdueRuns, exp_alerts: []}

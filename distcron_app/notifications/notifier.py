@@ -73,6 +73,8 @@ class Notifier:
         # A separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
+        # A paused node does not ping, so that the monitor notices if no other node is left.
+        self.is_node_paused = False
         self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
         self._ping_at = 0.0
         self._flushing = _BackgroundTask("flush", kept.borrowed()(_notify_now))
@@ -165,7 +167,7 @@ class Notifier:
     def _start_due(self, *, check_stalls: bool, ping: bool) -> None:
         self._recheck_recipients()
         now = self._clock.monotonic()
-        if ping and self._config.ping_url and now >= self._ping_at:
+        if ping and self._config.ping_url and now >= self._ping_at and not self.is_node_paused:
             self._ping_at = now + self._config.ping_seconds / _PING_CHECKS
             self._pinging.start(self._config)
         if not self._has_recipients:
@@ -180,7 +182,7 @@ class Notifier:
     def flush(self) -> None:
         """Start all the work that later polls would do, because the node is about to exit."""
         config = self._config
-        if config.ping_url:
+        if config.ping_url and not self.is_node_paused:
             # A trigger that comes just before the ping is due must not skip it.
             self._pinging.start(dataclasses.replace(config, ping_seconds=config.ping_seconds // 2))
         self._flushing.start(config)

@@ -390,7 +390,7 @@ class Scheduler:
     def _apply_pause(self, is_paused: bool) -> None:
         if is_paused != self._is_paused:
             self._log("node_paused" if is_paused else "node_resumed")
-        self._is_paused = is_paused
+        self._is_paused = self._sweeper.notifier.is_node_paused = is_paused
 
     @property
     def _is_on_hold(self) -> bool:

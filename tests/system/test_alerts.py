@@ -16,6 +16,7 @@ from tests.receivers import mail_server, webhook_server
 from tests.services import redis_server, wait_for
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, manage
+from tests.system.schedulerctl import ctl
 
 DAY = 86_400
 SHORTENED = {"MISFIRE_GRACE_SECONDS": 2, "NOTIFY_GATHER_SECONDS": 0, "DRAIN_SECONDS": 1}
@@ -128,6 +129,22 @@ def test_rows_left_in_the_future_by_a_clock_step(cluster, hook):
     cluster.start_node()
     cluster.add("broken", "fail", every=1)
     wait_for_alert(hook, "broken", "failed")
+
+
+def test_a_paused_node_does_not_ping(make_cluster, hook):
+    cluster = make_cluster(config={"PING_URL": hook.url, "PING_SECONDS": 1})
+    node = cluster.start_node("--name", "web")
+    wait(lambda: hook.paths, "a ping")
+    ctl(cluster, "pause-node", "web", "--reason", "kernel", "--yes")
+    node.wait_for_event("node_paused")
+    cluster.pass_seconds(2)
+    before = len(hook.paths)
+
+    assert cluster.launch_node("--once", "--name", "web").wait() == 0
+    cluster.pass_seconds(4)
+    assert len(hook.paths) == before
+    ctl(cluster, "resume-node", "web")
+    wait(lambda: len(hook.paths) > before, "the next ping")
 
 
 def test_dead_mans_switch_is_pinged_for_the_cluster_and_each_run(make_cluster, hook):

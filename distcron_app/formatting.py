@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from django.utils import formats
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import ngettext, pgettext_lazy
 
 _MINUTE, _HOUR, _DAY, _WEEK = 60, 3_600, 86_400, 604_800
 _MONTH, _YEAR = 30.44 * _DAY, 365.25 * _DAY
@@ -37,6 +37,11 @@ _DELAYED = StateIcon("○", "yellow", _CLOCK)
 _PAUSED = StateIcon("⏸", "yellow", '<path d="M5.5 3.5v9M10.5 3.5v9"/>')
 _UNKNOWN = StateIcon("○", "grey", _RING)
 
+LATENESS_LABELS = {
+    "overdue": pgettext_lazy("state", "overdue"),
+    "in_turn": pgettext_lazy("state", "waiting its turn"),
+    "in_maintenance": pgettext_lazy("state", "in maintenance"),
+}
 STATE_ICONS = {
     # Schedules and backfills
     "active": StateIcon("●", "green", _CHECK),
@@ -46,6 +51,8 @@ STATE_ICONS = {
     "invalid": StateIcon("⚠", "red", _CROSS),
     "failing": _ERROR,
     "overdue": _WARNING,
+    "in_turn": _WAITING,
+    "in_maintenance": _PAUSED,
     "blocked": _WARNING,
     "dropped": _WARNING,
     "elsewhere": StateIcon("○", "grey", f'{_RING}<path d="M5.5 8h5"/>'),

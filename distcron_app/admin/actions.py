@@ -325,7 +325,7 @@ def _requested_batch(
     if ids is None and request.method == "POST":
         batch = Batch.from_form(request.POST)
     elif ids is None and "ids" not in request.GET:
-        batch = selected_batch(request.GET, database_now())
+        batch = selected_batch(request.GET)
     else:
         batch = Batch(ids=parse_ids(request.GET["ids"]) if ids is None else list(ids))
         batch.is_by_filter = request.POST.get("select_across") == "1"

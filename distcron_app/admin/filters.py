@@ -13,18 +13,20 @@ from django.http import HttpRequest
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy
 
-from distcron_app.conf import get_config
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.lazy import deferred
 from distcron_app.models import Node, Schedule, ScheduleQuerySet
 from distcron_app.models.job_targets import job_name
 
 if TYPE_CHECKING:
-    from distcron_app.queries import command_search
+    from distcron_app.queries import command_search, nodes, stalls
     from distcron_app.queries import schedules as schedule_queries
     from distcron_app.templatetags import distcron as distcron_tags
 else:
     command_search = deferred("distcron_app.queries.command_search")
+    nodes = deferred("distcron_app.queries.nodes")
+    stalls = deferred("distcron_app.queries.stalls")
     schedule_queries = deferred("distcron_app.queries.schedules")
     distcron_tags = deferred("distcron_app.templatetags.distcron")
 
@@ -57,7 +59,11 @@ class _MappedFilter(_Filter):
 
 
 def _overdue(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
-    return schedules.overdue(get_config().allowed_delay_seconds())
+    if not Schedule.objects.due().exists():
+        return schedules.none()
+    # The admin has no filter for blocked schedules, so this one includes those that are late.
+    verdicts = stalls.classify_schedules(nodes.read_membership())
+    return schedules.filter(pk__in=inline_ids(verdicts.late_ids(stalls.Lateness.STALLED)))
 
 
 class DistinctValuesFilter(admin.AllValuesFieldListFilter):

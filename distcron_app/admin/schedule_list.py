@@ -133,12 +133,13 @@ class ScheduleChangeList(StableSortChangeList):
         ids = [schedule.pk for schedule in schedules]
         runs, failures = run_queries.newest_runs(ids), statistics.recent_failures(ids)
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
-        dropped = dropped_children.find_dropped(ids)
+        parents.load_parents(schedules, self.root_queryset)
+        followers = [each.pk for each in schedules if each.distcron_parents]
+        dropped = dropped_children.find_dropped(followers)
         last = run_queries.runs_by_id(
             run_queries.last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()
         )
         last_of = {run.schedule_id: run for run in last.values()}
-        parents.load_parents(schedules, self.root_queryset)
         lost = lost_parents.lost_parents_of(schedules)
         with_buttons = [] if self.is_popup else schedules
         offered = actions.offered_actions(self.model_admin, request, with_buttons)

@@ -498,7 +498,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         """Export the schedules that were selected in the dashboard."""
         if not self.has_view_permission(request):
             raise PermissionDenied
-        selected = selection.selected_schedules(request.GET, database_now()).order_by().values("pk")
+        selected = selection.selected_schedules(request.GET).order_by().values("pk")
         return self.export_selected(request, self.get_queryset(request).filter(pk__in=selected))
 
     def preview_view(self, request: HttpRequest) -> HttpResponse:

@@ -16,6 +16,7 @@ from django.utils import timezone
 from django.utils.translation import gettext, pgettext_lazy
 from django.utils.translation import gettext_lazy as _
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
 from distcron_app.forms.list_filters import ListFilters
 from distcron_app.jobs.output import output_lines
@@ -35,7 +36,7 @@ from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_search import RunListPage, RunSearch
 from distcron_app.queries.schedule_names import id_of_key, name_in_history, with_id
 from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
-from distcron_app.queries.stalls import find_blocked
+from distcron_app.queries.stalls import Verdicts, classify_schedules
 
 # Long enough for a management command with its options.
 _JOB_LENGTH = 500
@@ -390,6 +391,9 @@ class ScheduleFilters(SharedFilters):
         ("blocked", pgettext_lazy("state", "blocked")),
         ("never", _("never ran")),
     )
+    VERDICT_STATES: tuple[str, ...] = (Incident.Problem.BLOCKED,)
+    # A page sets those that its rows show.
+    verdicts: Verdicts | None = None
     EXACT_FIELDS = ("exact_job", "schedule_id", "schedule_key")
     LINKED_FIELDS = EXACT_FIELDS
     FILTER_FIELDS = ("q", "state", "job", *EXACT_FIELDS, *SHARED_FILTERS, "queue", "node")
@@ -436,26 +440,26 @@ class ScheduleFilters(SharedFilters):
         required=False, min_value=1, max_value=100_000, widget=forms.HiddenInput
     )
 
-    def schedules(self, now: datetime) -> ScheduleQuerySet:
+    def schedules(self) -> ScheduleQuerySet:
         """Return the schedules that match the valid form, in the selected order."""
-        matches = self._matching(now, text=self.cleaned_data["q"])
+        matches = self._matching(text=self.cleaned_data["q"])
         return matches.order_by(*self.ORDERS[self.cleaned_data["sort"]])
 
-    def _matching(self, now: datetime, text: str = "") -> ScheduleQuerySet:
+    def _matching(self, text: str = "") -> ScheduleQuerySet:
         data = self.cleaned_data
-        is_blocked = data["state"] == Incident.Problem.BLOCKED
+        is_verdict = data["state"] in self.VERDICT_STATES
         schedules = schedules_matching(
             text=text,
-            state="" if is_blocked else data["state"],
+            state="" if is_verdict else data["state"],
             queue=data["queue"],
             job=data["job"],
             node=data["node"],
-            now=now,
             **self.shared(),
             **{name: data[name] for name in self.EXACT_FIELDS},
         )
-        if is_blocked:
-            schedules = schedules.filter(pk__in=list(find_blocked(read_membership())))
+        if is_verdict:
+            ids = (self.verdicts or classify_schedules(read_membership())).ids(data["state"])
+            schedules = schedules.filter(pk__in=inline_ids(ids))
         return schedules
 
     def query(self, **overrides: str) -> str:
@@ -468,10 +472,12 @@ class ScheduleFilters(SharedFilters):
 class ScheduleListFilters(ScheduleFilters):
     """The filters of the schedule list and its bulk actions. ``q`` is a search by words."""
 
-    def schedules(self, now: datetime) -> ScheduleQuerySet:
+    VERDICT_STATES = (Incident.Problem.BLOCKED, Incident.Problem.OVERDUE)
+
+    def schedules(self) -> ScheduleQuerySet:
         text, sort = self.cleaned_data["q"], self.cleaned_data["sort"]
         first = [schedule_search.relevance(text)] if text and not sort else []
-        matches = self._matching(now).filter(schedule_search.search_condition(text))
+        matches = self._matching().filter(schedule_search.search_condition(text))
         return matches.order_by(*first, *self.ORDERS[sort])
 
     def searched_tag(self) -> dict[str, str] | None:

@@ -16,7 +16,7 @@ from distcron_app.models.schedules import Schedule
 class BaseIncident(PrimaryModel):
     """A stalled schedule in one environment, from the check that found it until it is resolved.
 
-    Health is never read from here: it must also be correct while no node is running.
+    Health must also be correct while no node is running, so an incident can only prolong a stall.
     """
 
     class Problem(Choices):

@@ -89,6 +89,8 @@ class Node(PrimaryModel):
     MEMBER_STATES = ("active", "draining")
     # The log event of a node that cannot send alerts. Its ``alert`` names it in every language.
     ALERTS_FAILED = "notifications_failed"
+    # The same for a lock outage that is still going on.
+    LOCKS_FAILED = "locks_away"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     name = models.CharField(_("name"), max_length=100)
@@ -193,6 +195,11 @@ class Node(PrimaryModel):
     def cannot_alert(self) -> bool:
         """Return whether the node reports that it cannot detect or record alerts."""
         return self.ALERTS_FAILED in self.alert
+
+    @property
+    def has_lock_outage(self) -> bool:
+        """Return whether this is a current node of this environment that cannot take locks."""
+        return self.LOCKS_FAILED in self.alert and self.is_here and not self.retired_at
 
     def serves(self, queue: str) -> bool:
         """Return whether the node takes runs from ``queue``."""

@@ -42,7 +42,13 @@ from distcron_app.notifications.scanner import (
     with_targets,
 )
 from distcron_app.queries.nodes import Membership, read_membership
-from distcron_app.queries.stalls import Cause, Stall, find_stalls, may_have_stalls
+from distcron_app.queries.stalls import (
+    WITHOUT_NODE,
+    Cause,
+    Stall,
+    classify_schedules,
+    may_have_stalls,
+)
 
 Event = Notification.Event
 
@@ -118,8 +124,7 @@ def next_change_at(config: Config) -> datetime | None:
 def _compare(members: Membership, config: Config) -> _Changes:
     now, changes = members.now, _Changes()
     incidents, taken = _read_incidents()
-    stalled = {pk for pk, each in incidents.items() if each.alerted_at and not each.cleared_at}
-    stalls = find_stalls(members, config, alerted=stalled)
+    stalls = classify_schedules(members, config).stalls
     if not (stalls or incidents):
         return changes
     due: dict[int, BaseIncident] = {}
@@ -175,7 +180,7 @@ def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: dat
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
     # These occur briefly when a node restarts or a job is being stopped.
-    if stall.cause in (Cause.UNSERVED_QUEUE, Cause.TIMEOUT):
+    if stall.cause in (*WITHOUT_NODE, Cause.TIMEOUT):
         return bool(now - incident.opened_at >= timedelta(seconds=config.misfire_grace_seconds))
     return True
 

@@ -13,12 +13,12 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
+from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction
 from distcron_app.queries.dropped_children import find_dropped
 from distcron_app.queries.runs import newest_runs
 from distcron_app.queries.schedule_health import read_last_outcomes
-from distcron_app.queries.schedules import overdue_cutoff
 from distcron_app.queries.statistics import count_consecutive_failures
 
 _RUNS_READ = 20
@@ -45,9 +45,9 @@ def is_signed(name: str, schedule: Schedule, candidate: str) -> bool:
     return True
 
 
-def badge(schedule: Schedule, now: datetime, *, is_blocked: bool = False) -> SafeString:
-    """Render the schedule's name and status in the active language. At most three queries."""
-    state, colour = (pgettext("state", "blocked"), _RED) if is_blocked else _state(schedule, now)
+def badge(schedule: Schedule, verdict: str = "") -> SafeString:
+    """Render the schedule's name and status, given its ``Verdicts.state_of()``. Three queries."""
+    state, colour = _state(schedule, verdict)
     name = schedule.name
     if len(name) > _MAX_NAME_LENGTH:
         name = f"{name[: _MAX_NAME_LENGTH - 1]}…"
@@ -110,23 +110,24 @@ def _folded(line: str) -> str:
     return "\r\n ".join(parts)
 
 
-def _state(schedule: Schedule, now: datetime) -> tuple[str, str]:
+def _state(schedule: Schedule, verdict: str) -> tuple[str, str]:
     """Return the most important status and its color."""
+    if verdict == "blocked":
+        return pgettext("state", "blocked"), _RED
     if not schedule.runs_here:
         return pgettext("state", "other environment"), _GREY
     if schedule.state == Schedule.State.INVALID:
         return str(schedule.get_state_display()), _RED
     if schedule.state == Schedule.State.PAUSED:
-        return str(schedule.get_state_display()), _GREY
+        return str(schedule.state_label), _GREY
     last = read_last_outcomes(schedule.pk)
     if last.is_failing:
         runs = newest_runs([schedule.pk], _RUNS_READ).get(schedule.pk, [])
         failures = count_consecutive_failures(runs)
         text = pgettext("state", "failing")
         return (f"{text} ×{failures}" if failures > 1 else text), _RED
-    at = schedule.next_run_at
-    if schedule.state == Schedule.State.ACTIVE and at and at < overdue_cutoff(now):
-        return pgettext("state", "overdue"), _AMBER
+    if verdict:
+        return str(LATENESS_LABELS[verdict]), _AMBER if verdict == "overdue" else _GREY
     if find_dropped([schedule.pk]):
         return pgettext("state", "runs dropped"), _AMBER
     if schedule.state == Schedule.State.EXHAUSTED:

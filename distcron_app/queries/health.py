@@ -12,7 +12,6 @@ from django.db import connections
 from django.db.models import Count, Exists, Max, OuterRef, Q, Subquery
 from django.utils.translation import gettext_lazy
 
-from distcron_app.conf import get_config
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import get_backend
@@ -20,7 +19,7 @@ from distcron_app.models import Incident, Notification, Run, Schedule
 from distcron_app.models.failing import latest_outcome, outcomes, unacknowledged_failures
 from distcron_app.queries.locks import STUCK, LockReport, held_locks
 from distcron_app.queries.nodes import Membership
-from distcron_app.queries.stalls import Stall, find_stalls
+from distcron_app.queries.stalls import Verdicts, classify_schedules
 from distcron_app.queries.statistics import RECENT_PERIOD
 
 # Bounds the search for undelivered notifications.
@@ -46,7 +45,7 @@ class Health:
 
     # The number of problems that each check found, the most serious check first.
     checks: Mapping[str, int]
-    stalls: Mapping[int, Stall] = dataclasses.field(default_factory=dict)
+    verdicts: Verdicts = dataclasses.field(default_factory=Verdicts)
     # Schedule id to the id of its latest run.
     failing: Mapping[int, int] = dataclasses.field(default_factory=dict)
 
@@ -73,31 +72,30 @@ def read_health(
     ``locks`` and ``failing`` are read unless the caller has them.
     """
     locks = locks or held_locks(members.now)
-    stalls = find_stalls(members, get_config())
-    stalled = Counter(stall.problem for stall in stalls.values())
+    verdicts = classify_schedules(members)
     failing = failing_runs() if failing is None else failing
     checks = {
-        "locks_unavailable": len(locks.unknown),
+        "locks_unavailable": len(locks.unknown) or int(bool(members.without_locks)),
         "no_nodes": int(not members.has_scheduler),
         "cannot_alert": len(members.unable_to_alert),
-        **{problem.value: stalled[problem] for problem in Incident.Problem},
+        **{problem.value: len(verdicts.ids(problem)) for problem in Incident.Problem},
         "failing": len(failing),
         "stuck_locks": sum(lock.verdict == STUCK for lock in locks.locks),
         "undelivered": len(_undelivered()),
     }
-    return Health(checks=checks, stalls=stalls, failing=failing)
+    return Health(checks=checks, verdicts=verdicts, failing=failing)
 
 
-def read_scheduler_health(members: Membership, *, locks_answer: bool, lost: int) -> Health:
+def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:
     """Run the checks of the scheduler alone, which no job's failure affects.
 
-    The arguments come from ``ping_locks()`` and ``count_recent_failures()``.
+    The arguments come from ``read_health()``, ``ping_locks()`` and ``count_recent_failures()``.
     """
     checks = {
         "locks_unavailable": int(not locks_answer),
-        "no_nodes": int(not members.has_scheduler),
-        "cannot_alert": len(members.unable_to_alert),
-        "overdue": Schedule.objects.overdue(get_config().allowed_delay_seconds()).count(),
+        "no_nodes": health.checks["no_nodes"],
+        "cannot_alert": health.checks["cannot_alert"],
+        "overdue": len(health.verdicts.late),
         "lost": lost,
     }
     return Health(checks=checks)

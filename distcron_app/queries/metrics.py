@@ -31,7 +31,6 @@ from distcron_app.queries.run_counts import (
     count_outcomes,
 )
 from distcron_app.queries.runs import newest_runs
-from distcron_app.queries.schedules import overdue_cutoff
 from distcron_app.queries.statistics import count_consecutive_failures
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -190,6 +189,11 @@ def health_families(health: Health) -> list[Family]:
             "Problems found by each health check.",
             health.checks,
         ),
+        Family.gauge(
+            "distcron_schedules_overdue",
+            "Schedules that have been due and unclaimed for longer than MISFIRE_GRACE_SECONDS.",
+            len(health.verdicts.late),
+        ),
     ]
 
 
@@ -254,7 +258,6 @@ def _schedules(now: datetime) -> Iterator[Family]:
     counts = Schedule.objects.here().aggregate(
         **states,
         due=Count("pk", filter=active & Q(next_run_at__lte=now)),
-        overdue=Count("pk", filter=active & Q(next_run_at__lt=overdue_cutoff(now))),
     )
     yield Family.by(
         "state",
@@ -264,11 +267,6 @@ def _schedules(now: datetime) -> Iterator[Family]:
     )
     yield Family.gauge(
         "distcron_schedules_due", "Schedules that are due and unclaimed.", counts["due"]
-    )
-    yield Family.gauge(
-        "distcron_schedules_overdue",
-        "Schedules that have been due and unclaimed for longer than MISFIRE_GRACE_SECONDS.",
-        counts["overdue"],
     )
 
 

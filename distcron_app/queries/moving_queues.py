@@ -1,4 +1,4 @@
-"""Tell overdue work that only waits for its turn from work that is stalled.
+"""Tell late work that only waits for its turn from work that is stalled.
 
 Work waits for its turn if a node that can run it has, within the grace period, started or finished
 a run that was due no later. Claims do not count, because a claimed run may never start.
@@ -6,6 +6,7 @@ a run that was due no later. Claims do not count, because a claimed run may neve
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
@@ -15,14 +16,19 @@ from uuid import UUID
 
 from django.db.models import Count, Min, Q
 
+from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
-from distcron_app.models import Node, Run, Schedule
+from distcron_app.errors import TimetableError
+from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
+from distcron_app.models.environments import is_own_alert
 from distcron_app.queries.nodes import Membership
 
 # In grace periods: the time over which a backlog must shrink, and the longest wait in any queue.
 _TREND_PERIODS = 10
 _LONGEST_WAIT_PERIODS = 120
+# After the trend period, a schedule is starved if this many later times have passed.
+_STARVED_TIMES = 3
 
 
 class _Waiting(NamedTuple):
@@ -33,16 +39,16 @@ class _Waiting(NamedTuple):
     queue: str
     job: str
     due_at: datetime
-    # The wait has already made the schedule's own options skip this time.
+    # The wait has already made the schedule's own options skip this time, or several.
     is_lost: bool = False
 
 
 def awaiting_turn(
     schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
 ) -> set[tuple[int, int]]:
-    """Of overdue schedules and runs, return (schedule id, run id or 0) for those not stalled."""
+    """Of late schedules and runs, return (schedule id, run id or 0) for those not stalled."""
     nodes = members.claiming
-    if not (nodes and (schedule_ids or run_ids)):
+    if members.maintenance or not (nodes and (schedule_ids or run_ids)):
         return set()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     oldest = now - _LONGEST_WAIT_PERIODS * grace
@@ -66,8 +72,21 @@ def awaiting_turn(
             for node in nodes
         )
     ]
-    behind = _falling_behind(waiting, oldest, now, grace) if moving else set()
-    return {(each.schedule_id, each.run_id) for each in moving if each.queue not in behind}
+    if not moving:
+        return set()
+    behind, alerted = _falling_behind(waiting, oldest, now, grace), _alerted()
+    return {
+        (each.schedule_id, each.run_id)
+        for each in moving
+        if each.queue not in behind and each.schedule_id not in alerted
+    }
+
+
+def _alerted() -> set[int]:
+    """Return the schedules with an open alert, which must not flap as a queue stops and moves."""
+    is_open = Q(is_own_alert(), alerted_at__isnull=False, cleared_at=None)
+    first = Incident.objects.filter(is_open).values_list("schedule", flat=True)
+    return set(first.union(ParallelIncident.objects.filter(is_open).values("schedule")))
 
 
 def _read_waiting(
@@ -79,15 +98,34 @@ def _read_waiting(
     )
     schedules = Schedule.objects.filter(pk__in=inline_ids(schedule_ids), next_run_at__lt=now)
     options = ("misfire_grace_seconds", "catchup_window_seconds", "start_deadline_seconds")
+    timing = ("kind", "interval_seconds", "cron_canonical", "timezone")
     rows = schedules.order_by().values_list(
-        "pk", "queue", "job", "next_run_at", "misfire", *options
+        "pk", "queue", "job", "next_run_at", "misfire", *options, *timing
     )
-    for pk, queue, job, due_at, misfire, grace, window, deadline in rows:
+    period = config.allowed_delay_seconds()
+    count_times = functools.cache(_count_times)
+    for pk, queue, job, due_at, misfire, grace, window, deadline, *rule in rows:
         allowed = config.allowed_delay_seconds(grace)
         limit = allowed if misfire == Schedule.Misfire.SKIP else window and max(window, allowed)
         seconds = (now - due_at).total_seconds()
-        is_lost = any(seconds > each for each in (limit, deadline) if each)
+        is_lost = seconds > (limit or seconds) or seconds > (deadline or seconds)
+        may_starve = _TREND_PERIODS < seconds / period <= _LONGEST_WAIT_PERIODS
+        if may_starve and not is_lost and misfire == Schedule.Misfire.RUN_LATEST:
+            is_lost = count_times(due_at, now, *rule) >= _STARVED_TIMES
         yield _Waiting(pk, 0, queue, job, due_at, is_lost)
+
+
+def _count_times(
+    after: datetime, until: datetime, kind: str, interval_seconds: int | None, cron: str, zone: str
+) -> float:
+    """Estimate the number of scheduled times. Other kinds are at least a day apart."""
+    if kind == Schedule.Kind.INTERVAL and interval_seconds:
+        return (until - after).total_seconds() / interval_seconds
+    try:
+        rules = [timetable.build(kind=kind, cron=line, timezone=zone) for line in cron.splitlines()]
+    except TimetableError:
+        return 0
+    return sum(rule.count(after, until) for rule in rules)
 
 
 def _reached(

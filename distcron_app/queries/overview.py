@@ -26,7 +26,7 @@ from distcron_app.queries.schedule_summary import (
     summarize_failures,
     summarize_schedules,
 )
-from distcron_app.queries.stalls import Cause
+from distcron_app.queries.stalls import Cause, Lateness
 from distcron_app.queries.statistics import (
     RECENT_PERIOD,
     count_consecutive_failures,
@@ -189,15 +189,21 @@ def overview(
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
     newest = newest_runs([pk for pk in ids if pk is not None], _RUNS_READ)
     # Many overdue schedules usually share one cause, and would hide the other problems.
-    is_many = summary.counts["overdue"] > _MAX_OVERDUE_ROWS
-    broken = [*(() if is_many else summary.overdue), *summary.invalid, *summary.auto_paused]
+    is_many = health.checks["overdue"] > _MAX_OVERDUE_ROWS
+    overdue_ids = [] if is_many else health.verdicts.ids(Incident.Problem.OVERDUE)
+    overdue = Schedule.objects.filter(pk__in=overdue_ids).order_by("next_run_at", "pk")
+    broken = [*overdue, *summary.invalid, *summary.auto_paused]
     misses = unresolved_misses(Run).select_related("schedule").only(*_MISSED_COLUMNS)
     missed = list(misses.order_by("-id")[: _MAX_ROWS + 1])
     return Overview(
         health=health,
         locks=locks,
         blocked=_blocked(health),
-        numbers=summary.counts,
+        numbers={
+            **summary.counts,
+            "overdue": health.checks["overdue"],
+            "in_turn": len(health.verdicts.late_ids(Lateness.IN_TURN)),
+        },
         active=[_progress(run, newest.get(run.schedule_id or 0, ()), now) for run in running],
         upcoming=summary.upcoming[:_MAX_UPCOMING_ROWS],
         successes=[run for run in successes if run.pk in success_ids],
@@ -206,14 +212,14 @@ def overview(
         problem_count=sum(group.total for group in recent),
         broken=broken[:_MAX_ROWS],
         paused=summary.paused[:_MAX_PAUSED_NAMES],
-        many_overdue=summary.counts["overdue"] if is_many else 0,
+        many_overdue=health.checks["overdue"] if is_many else 0,
         claimed=claimed,
         has_silent_nodes=bool(members.silent),
         unserved=unserved_queues(members.served),
         unreached=health.checks["undelivered"],
         missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
-        dropped=_dropped(),
+        dropped=_dropped() if summary.has_chains else [],
     )
 
 
@@ -239,13 +245,10 @@ def _group_by_error(
 
 
 def _blocked(health: Health) -> list[tuple[Schedule, str]]:
-    ids = [
-        pk
-        for pk, stall in health.stalls.items()
-        if stall.problem == Incident.Problem.BLOCKED and stall.cause != Cause.UNSERVED_QUEUE
-    ]
+    stalls, blocked = health.verdicts.stalls, health.verdicts.ids(Incident.Problem.BLOCKED)
+    ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE]
     schedules = Schedule.objects.filter(pk__in=ids[:_MAX_ROWS])
-    return [(schedule, health.stalls[schedule.pk].describe(schedule)) for schedule in schedules]
+    return [(schedule, stalls[schedule.pk].describe(schedule)) for schedule in schedules]
 
 
 def _dropped() -> list[Run]:

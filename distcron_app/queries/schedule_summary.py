@@ -8,14 +8,15 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Max, Min, OuterRef, Q
+from django.db.models import Count, Exists, Max, Min, OuterRef, Q
 
+from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
-from distcron_app.models import FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
+from distcron_app.models import ChainLink, FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
 from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.environments import runs_here
 from distcron_app.models.job_targets import job_target
-from distcron_app.queries.schedules import next_effective_run, overdue_cutoff
+from distcron_app.queries.schedules import next_effective_run
 from distcron_app.queries.statistics import RECENT_PERIOD
 
 _DUE_SOON = timedelta(hours=1)
@@ -68,13 +69,13 @@ class ScheduleFailures(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleSummary:
-    """``counts`` has the keys "schedules", "paused", "auto_paused", "invalid", "overdue", "soon".
+    """``counts`` has the keys "schedules", "paused", "auto_paused", "invalid" and "soon".
 
     ``paused`` schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
     """
 
     counts: Mapping[str, int]
-    overdue: Sequence[Schedule]
+    has_chains: bool
     invalid: Sequence[Schedule]
     paused: Sequence[Schedule]
     auto_paused: Sequence[Schedule]
@@ -83,7 +84,7 @@ class ScheduleSummary:
 
 def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
     """Count the schedules by status, and list up to ``limit`` of each."""
-    active, cutoff = Q(state=Schedule.State.ACTIVE) & runs_here(), overdue_cutoff(now)
+    active = Q(state=Schedule.State.ACTIVE) & runs_here()
     paused = Q(state=Schedule.State.PAUSED) & runs_here()
     is_automatic = Q(state_by=Schedule.SCHEDULER_ACTOR)
     conditions = {
@@ -91,7 +92,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         "auto_paused": paused & is_automatic,
         "resuming": paused & Q(paused_until__isnull=False),
         "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
-        "overdue": active & Q(next_run_at__lt=cutoff),
+        "has_chains": Q(Exists(ChainLink.objects.order_by())),
         "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
     }
     counts = Schedule.objects.aggregate(
@@ -99,10 +100,11 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         **{status: Count("pk", filter=condition) for status, condition in conditions.items()},
     )
 
-    def first(status: str, order: str) -> list[Schedule]:
-        schedules = Schedule.objects.filter(conditions[status]).order_by(order, "pk")
+    def first(status: str) -> list[Schedule]:
+        schedules = Schedule.objects.filter(conditions[status]).order_by("name", "pk")
         return list(schedules[:limit]) if counts[status] else []
 
+    cutoff = now - timedelta(seconds=get_config().allowed_delay_seconds())
     upcoming = _upcoming(Schedule.objects.filter(active, next_run_at__gte=cutoff))
     if counts.pop("resuming"):
         resuming = Schedule.objects.filter(conditions["resuming"]).order_by("paused_until", "name")
@@ -114,10 +116,10 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         upcoming = _merged([*upcoming, *resumed])
     return ScheduleSummary(
         counts=counts,
-        overdue=first("overdue", "next_run_at"),
-        invalid=first("invalid", "name"),
-        paused=first("paused", "name"),
-        auto_paused=first("auto_paused", "name"),
+        has_chains=bool(counts.pop("has_chains")),
+        invalid=first("invalid"),
+        paused=first("paused"),
+        auto_paused=first("auto_paused"),
         upcoming=upcoming[:limit],
     )
 

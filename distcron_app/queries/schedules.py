@@ -58,12 +58,12 @@ def schedules_matching(
     schedule_key: str = "",
     key_prefix: str = "",
     pause_reason: str = "",
-    now: datetime | None = None,
 ) -> ScheduleQuerySet:
     """Return the schedules that match all given conditions.
 
-    ``state`` also accepts the computed states ``overdue``, ``failing``, ``unacknowledged`` (the
-    failing ones that the health check counts) and ``never``. ``job`` is a part of the job's name.
+    ``state`` also accepts the computed states ``overdue`` (every late schedule, as in the HTTP
+    API), ``failing``, ``unacknowledged`` (the failing ones that the health check counts) and
+    ``never``. ``job`` is a part of the job's name.
     ``schedule_key``, ``key_prefix`` and the whole ``pause_reason`` are case-sensitive.
     """
     schedules = Schedule.objects.all()
@@ -96,7 +96,7 @@ def schedules_matching(
     if node:
         schedules = schedules.last_ran_on(node)
     if state == "overdue":
-        return schedules.here().filter(_overdue(now or database_now()))
+        return schedules.overdue(get_config().allowed_delay_seconds())
     if state == "failing":
         return schedules.failing()
     if state == "unacknowledged":
@@ -210,15 +210,6 @@ def calendar_warnings(schedule: Schedule, now: datetime) -> list[TimetableWarnin
         "calendar_date": at and schedule.calendar.date_warning(at, schedule.timezone),
     }
     return [TimetableWarning(code=code, text=text) for code, text in texts.items() if text]
-
-
-def overdue_cutoff(now: datetime) -> datetime:
-    """Return the time before which an unclaimed scheduled run counts as overdue."""
-    return now - timedelta(seconds=get_config().allowed_delay_seconds())
-
-
-def _overdue(now: datetime) -> Q:
-    return Q(state=Schedule.State.ACTIVE, next_run_at__lt=overdue_cutoff(now))
 
 
 def _count_simultaneous(schedule: Schedule) -> int:

@@ -1,9 +1,13 @@
-"""Stalled schedules: invalid, overdue or blocked, so that no failed run reveals the problem."""
+"""Stalled schedules: invalid, overdue or blocked, so that no failed run reveals the problem.
+
+Every page, command, metric and alert takes its verdict from ``classify_schedules()``.
+"""
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,10 +25,11 @@ from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.moving_queues import awaiting_turn
-from distcron_app.queries.nodes import Membership
+from distcron_app.queries.nodes import Membership, stranded_by_pauses
 from distcron_app.queries.queue_lines import leading_run_ids
 from distcron_app.queries.reasons import translate_reason
 
@@ -50,6 +55,7 @@ class Cause(enum.IntEnum):
     INVALID = enum.auto()
     LOST_PARENT = enum.auto()
     UNSERVED_QUEUE = enum.auto()
+    PAUSED_NODE = enum.auto()
     FOREIGN_LOCK = enum.auto()
     UNCLAIMED = enum.auto()
     TIMEOUT = enum.auto()
@@ -58,11 +64,23 @@ class Cause(enum.IntEnum):
     SKIPPED = enum.auto()
 
 
+class Lateness(enum.Enum):
+    """The verdict on a schedule that no node has claimed within the grace period."""
+
+    STALLED = "overdue"
+    IN_TURN = "in_turn"
+    IN_MAINTENANCE = "in_maintenance"
+
+
+WITHOUT_NODE = (Cause.UNSERVED_QUEUE, Cause.PAUSED_NODE)
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
 _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
-_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
+_EXPECTED_IN_MAINTENANCE = (*WITHOUT_NODE, Cause.FOREIGN_LOCK, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
+    Cause.PAUSED_NODE: gettext_lazy(
+        "No node of this environment serves the queue %(queue)s. Check for paused nodes."
+    ),
     Cause.FOREIGN_LOCK: gettext_lazy(
         "The run waits for a lock that has outlived its run or belongs to another database. If "
         "this persists, give each database its own NAMESPACE."
@@ -138,29 +156,62 @@ class Stall(NamedTuple):
         return f"{text} {report % {'node': self.node_alert[0], 'alert': self.node_alert[1]}}"
 
 
-@without_jit()
-def find_stalls(
-    members: Membership, config: Config, *, alerted: Collection[int] = ()
-) -> dict[int, Stall]:
-    """Return the stalled schedules by id. Takes two queries, and more to confirm suspects.
+class Verdicts(NamedTuple):
+    """The stalled schedules and the late ones, by id. A schedule can be both."""
 
-    The ``alerted`` ones stay stalled while they wait, so that a queue that moves now and then does
-    not alert again and again.
-    """
-    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    rows = _read_candidates(members.served, now, config)
+    stalls: Mapping[int, Stall] = {}
+    late: Mapping[int, Lateness] = {}
+
+    def ids(self, problem: str) -> list[int]:
+        """Return the invalid, the overdue or the blocked schedules."""
+        causes = {each for each in Cause if _PROBLEMS.get(each, Problem.BLOCKED) == problem}
+        return [pk for pk, stall in self.stalls.items() if stall.cause in causes]
+
+    def late_ids(self, lateness: Lateness) -> list[int]:
+        return [pk for pk, each in self.late.items() if each is lateness]
+
+    def state_of(self, pk: int) -> str:
+        """Return "blocked", the value of a ``Lateness``, or ""."""
+        if pk in self.stalls and self.stalls[pk].problem == Problem.BLOCKED:
+            return Problem.BLOCKED.value
+        return self.late[pk].value if pk in self.late else ""
+
+
+@without_jit()
+def classify_schedules(members: Membership, config: Config | None = None) -> Verdicts:
+    """Find the stalled and the late schedules. Takes two queries, and more to confirm suspects."""
+    config = config or get_config()
+    rows = _read_candidates(members.served, members.now, config)
+    rows += _rows(Cause.PAUSED_NODE, stranded_by_pauses(members)) if members.pauses else ()
     if not rows:
-        return {}
+        return Verdicts()
+    candidates = defaultdict[int, list[tuple[int, int]]](list)
+    for cause, pk, run_id in sorted(rows):
+        candidates[cause].append((pk, run_id))
+    stalls = _confirm(candidates, members, config)
+    excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
+    unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
+    return Verdicts(stalls, {pk: Lateness.STALLED if pk in stalls else excuse for pk in unclaimed})
+
+
+def _confirm(
+    candidates: Mapping[int, list[tuple[int, int]]], members: Membership, config: Config
+) -> dict[int, Stall]:
+    """Return the stalls among the candidates, which are (schedule id, run id or 0) by cause."""
+    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     in_turn = awaiting_turn(
-        [pk for cause, pk, _run in rows if cause == Cause.UNCLAIMED],
-        [run_id for cause, _pk, run_id in rows if cause == Cause.NOT_STARTED],
+        [pk for pk, _run in candidates[Cause.UNCLAIMED]],
+        [run_id for _pk, run_id in candidates[Cause.NOT_STARTED]],
         members,
         config,
     )
     suspects: dict[int, dict[int, int]] = {cause: {} for cause in Cause}
-    for cause, pk, run_id in sorted(rows):
-        if cause not in _WAITING or pk in alerted or (pk, run_id) not in in_turn:
-            suspects[cause].setdefault(pk, run_id)
+    for cause in Cause:
+        if members.maintenance and cause in _EXPECTED_IN_MAINTENANCE:
+            continue
+        for pk, run_id in candidates[cause]:
+            if cause not in _WAITING or (pk, run_id) not in in_turn:
+                suspects[cause].setdefault(pk, run_id)
     suspects[Cause.CLOCK_STEP] = dict.fromkeys(_delayed(list(suspects[Cause.CLOCK_STEP]), now), 0)
     if waiting := suspects[Cause.FOREIGN_LOCK]:
         suspects[Cause.FOREIGN_LOCK] = {pk: waiting[pk] for pk in foreign.held_up(waiting)}
@@ -171,9 +222,8 @@ def find_stalls(
     suspects[Cause.LOST_PARENT] = dict.fromkeys(lost, 0)
     stalls: dict[int, Stall] = {}
     for cause in Cause:
-        if not (members.maintenance and cause in _EXPECTED_IN_MAINTENANCE):
-            for pk, run_id in suspects[cause].items():
-                stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
+        for pk, run_id in suspects[cause].items():
+            stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
     _add_node_alerts(stalls, members)
     _add_running_runs(stalls)
     _add_celery_queues(stalls)
@@ -181,24 +231,20 @@ def find_stalls(
 
 
 def may_have_stalls(now: datetime, config: Config) -> bool:
-    """Return False only if ``find_stalls()`` would find nothing. It needs no ``Membership``.
+    """Return False only if no schedule is stalled. It needs no ``Membership``.
 
     Only for nodes, whose connections have JIT compilation off.
     """
     # Nodes that wait for a trigger are left out, which can only add suspects.
-    queue_lists = [queues for (queues,) in _served_queues().rows()]
-    return not queue_lists or bool(_read_candidates(merge_queues(queue_lists), now, config))
+    rows = _served_queues().rows()
+    if not rows or any(has_pauses for _queues, has_pauses in rows):
+        return True
+    return bool(_read_candidates(merge_queues([queues for queues, _pauses in rows]), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().not_paused().order_by().values_list("queues")
-
-
-def find_blocked(members: Membership) -> dict[int, Stall]:
-    """Return the blocked schedules by id."""
-    stalls = find_stalls(members, get_config())
-    return {pk: stall for pk, stall in stalls.items() if stall.problem == Problem.BLOCKED}
+    return Node.objects.accepting().order_by().values_list("queues", Exists(NodePause.objects.on()))
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:

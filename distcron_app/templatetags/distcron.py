@@ -24,6 +24,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import admin_url, page_url, period_query
 from distcron_app.formatting import (
+    LATENESS_LABELS,
     STATE_ICONS,
     format_approximate,
     format_duration,
@@ -71,7 +72,7 @@ _TRANSLATED_LANGUAGES = ("en", "id")
 # Labels of computed states, which have no model choices.
 _STATE_LABELS = {
     "silent": pgettext_lazy("state", "unresponsive"),
-    "overdue": pgettext_lazy("state", "overdue"),
+    **LATENESS_LABELS,
     "blocked": pgettext_lazy("state", "blocked"),
     "pause_ended": pgettext_lazy("state", "pause ended"),
     "elsewhere": pgettext_lazy("state", "other environment"),

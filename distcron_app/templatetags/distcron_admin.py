@@ -74,8 +74,8 @@ def _tile_context(perms: Any) -> dict[str, Any]:
     return {
         "can": perms,
         "has_scheduler": members.has_scheduler,
-        "alive": len(members.alive) + len(members.sleeping),
-        "known": len(members.alive) + len(members.sleeping) + len(members.silent),
+        "alive": members.alive_count,
+        "known": members.alive_count + len(members.silent),
         "overview": summary,
         "is_healthy": summary.is_healthy,
     }

@@ -19,7 +19,7 @@ from distcron_app.models import Schedule
 from distcron_app.queries.badges import badge, feed, is_signed
 from distcron_app.queries.nodes import read_membership
 from distcron_app.views.access import sessionless
-from distcron_app.views.stalls import cached_blocked
+from distcron_app.views.stalls import cached_verdicts
 
 _CACHE_SECONDS = 30
 _HEADERS = {
@@ -64,8 +64,7 @@ def show_badge(request: HttpRequest, key: str) -> HttpResponse:
         message = _("Unsupported lang “%(given)s”. Use one of: %(allowed)s.")
         return _text(message % {"given": language, "allowed": ", ".join(known)}, 400)
     with translation.override(language):
-        members = read_membership()
-        svg = badge(schedule, members.now, is_blocked=schedule.pk in cached_blocked(members))
+        svg = badge(schedule, cached_verdicts(read_membership()).state_of(schedule.pk))
     return HttpResponse(svg, content_type="image/svg+xml; charset=utf-8", headers=_HEADERS)
 
 

@@ -36,8 +36,8 @@ class OverviewPage(Page):
             "overview": cached.value,
             "held": cached.value.locks if may_view_locks else None,
             "read_at": self.read_at(cached),
-            "alive": len(members.alive) + len(members.sleeping),
-            "known": len(members.alive) + len(members.sleeping) + len(members.silent),
+            "alive": members.alive_count,
+            "known": members.alive_count + len(members.silent),
             "old_code": find_old_code([*members.alive, *members.sleeping]),
             "chart": last_hour.runs_chart(members, zone_or_default(self.display.zone)),
         }

@@ -47,11 +47,11 @@ from distcron_app.queries.schedule_health import LastOutcomes, read_last_outcome
 from distcron_app.queries.schedules import (
     Chains,
     next_effective_run,
-    overdue_cutoff,
     read_chains,
     recent_changes,
     schedule_warnings,
 )
+from distcron_app.queries.stalls import Verdicts
 from distcron_app.queries.statistics import (
     count_consecutive_failures,
     daily_counts,
@@ -63,7 +63,7 @@ from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import sparklines, trends
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import SLOW_POLL_SECONDS, Page
-from distcron_app.views.stalls import cached_blocked
+from distcron_app.views.stalls import cached_verdicts
 
 _UPCOMING_COUNT = 3
 # Frequent schedules chart fewer days, to bound the number of runs counted.
@@ -142,8 +142,9 @@ class SchedulesPage(Page):
             return {"form": form, "rows": None, "status": 400}
         number = form.cleaned_data["page"] or 1
         first, last = (number - 1) * PAGE_SIZE, number * PAGE_SIZE
+        form.verdicts = verdicts = cached_verdicts(self.membership)
         # Sorting is the expensive part, so one query provides both the page and the count.
-        matches = form.schedules(self.membership.now).values_list("pk", flat=True)
+        matches = form.schedules().values_list("pk", flat=True)
         ids = list(matches[: max(_MAX_COUNT, last) + 1])
         rows = Schedule.objects.with_failing().select_related("calendar").in_bulk(ids[first:last])
         in_admin = bool(
@@ -159,7 +160,7 @@ class SchedulesPage(Page):
                     self.request.user.has_perm, (operations.RUN_SCHEDULE, operations.PAUSE_SCHEDULE)
                 )
             ),
-            "rows": self._rows([rows[pk] for pk in ids[first:last] if pk in rows]),
+            "rows": self._rows([rows[pk] for pk in ids[first:last] if pk in rows], verdicts),
             "count": len(ids),
             "most": _MAX_COUNT,
             "previous": number - 1,
@@ -170,17 +171,16 @@ class SchedulesPage(Page):
             "by_next": form.query(sort="next"),
         }
 
-    def _rows(self, schedules: Sequence[Schedule]) -> list[ScheduleRow]:
+    def _rows(self, schedules: Sequence[Schedule], verdicts: Verdicts) -> list[ScheduleRow]:
         runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
         load_parents(schedules)
-        dropped = find_dropped(list(runs))
+        dropped = find_dropped([each.pk for each in schedules if each.distcron_parents])
         last = {pk: last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()}
         listed = runs_by_id(last.values())
-        blocked, now = cached_blocked(self.membership), self.membership.now
         return [
             ScheduleRow(
                 schedule=schedule,
-                hindrance="blocked" if schedule.pk in blocked else _hindrance(schedule, now),
+                hindrance=_hindrance(schedule, verdicts, self.membership.now),
                 runs=runs.get(schedule.pk, ()),
                 last=listed.get(last.get(schedule.pk, 0)),
                 is_last_dropped=last.get(schedule.pk) in dropped.values(),
@@ -207,16 +207,18 @@ class SchedulePage(Page):
         states = _RUN_TABS.get(shown, [])
         runs = recent_runs(schedule.pk, states)
         page = run_page(runs if can_view_runs else Run.objects.none())
-        stall = cached_blocked(self.membership).get(schedule.pk)
+        verdicts = cached_verdicts(self.membership)
+        hindrance = _hindrance(schedule, verdicts, self.membership.now)
+        stall = verdicts.stalls[schedule.pk] if hindrance == "blocked" else None
         last = read_last_outcomes(schedule.pk)
         problems = problems_of(schedule)
         chains = read_chains([schedule.pk])
         schedule.distcron_parents = as_parents(chains.started_by.get(schedule.pk, ()))
         is_active = schedule.state == Schedule.State.ACTIVE and schedule.runs_here
-        is_blocked = stall or (is_active and any(problem.is_fatal for problem in problems))
+        is_blocked = is_active and any(problem.is_fatal for problem in problems)
         context = {
             "schedule": schedule,
-            "health": "blocked" if is_blocked else _health(schedule, last, self.membership.now),
+            "health": "blocked" if is_blocked else hindrance or _health(schedule, last),
             "last": last,
             "queued": count_queued(schedule.pk, _MAX_COUNT + 1) if can_view_runs else 0,
             "most": _MAX_COUNT,
@@ -311,26 +313,22 @@ class SchedulePage(Page):
             return None  # reported on the locks page
 
 
-def _hindrance(schedule: Schedule, now: datetime) -> str:
+def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
     """Return the state that keeps a schedule from running on time, or ""."""
+    if verdict := verdicts.state_of(schedule.pk):
+        return verdict
     if schedule.pause_ended_at(now):
         return "pause_ended"
     if schedule.state != Schedule.State.ACTIVE:
         return str(schedule.state)
-    if not schedule.runs_here:
-        return "elsewhere"
-    if schedule.next_run_at and schedule.next_run_at < overdue_cutoff(now):
-        return "overdue"
-    return ""
+    return "" if schedule.runs_here else "elsewhere"
 
 
-def _health(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
-    """Return the state that leads the schedule page. Only a successful run makes it healthy."""
-    if hindrance := _hindrance(schedule, now):
-        return hindrance
+def _health(schedule: Schedule, last: LastOutcomes) -> str:
+    """Return the state of a schedule that runs on time. Only a successful run makes it healthy."""
     if last.is_failing:
         return "failed"
-    if find_dropped([schedule.pk]):
+    if schedule.distcron_parents and find_dropped([schedule.pk]):
         return "dropped"
     # A failure is over only if a run has succeeded, even one that is no longer retained.
     return "healthy" if last.success or last.failure else "waiting"

@@ -327,7 +327,7 @@ class TestVerdicts:
         assert ctl("status").code == 0
         assert backlog(now).is_empty
         summary = summarize_schedules(now, 5)
-        assert not (summary.overdue or summary.invalid or summary.upcoming)
+        assert not (summary.invalid or summary.upcoming)
         assert summarize_failures(now) == []
         for state in ("overdue", "failing", "unacknowledged"):
             assert not schedules_matching(state=state).exists()

@@ -8,10 +8,12 @@ from datetime import UTC, datetime
 
 import pytest
 
+from distcron_app.management.cli.exits import DEPENDENCY_DOWN
 from tests.messages import assert_mentions
-from tests.services import RedisServer, wait_for
+from tests.services import RedisServer, TcpProxy, wait_for
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster
 from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, under_load
+from tests.system.schedulerctl import ctl
 
 OUTAGE_SECONDS = SECONDS / 3
 
@@ -97,3 +99,19 @@ def claims_with_redis(cluster: Cluster) -> None:
         wait_for(
             lambda: client.keys("{distcron:lock}:*"), PATIENCE_SECONDS, "a lock in Redis again"
         )
+
+
+def test_status_fails_while_only_a_node_is_cut_off_from_redis(cluster: Cluster) -> None:
+    assert cluster.redis is not None
+    with TcpProxy(cluster.redis.port) as proxy:
+        cluster.start_node(REDIS_URL=f"redis://127.0.0.1:{proxy.port}/0")
+        cluster.add("quick", "touch", every=1)
+        proxy.refuse()
+        wait_for(lambda: "[locks_away]" in alerts(cluster)[0], PATIENCE_SECONDS, "the outage")
+        status = ctl(cluster, "status", codes=(DEPENDENCY_DOWN,))
+        assert status["locks"]["answers"]
+        assert "locks unavailable" in status["locks"]["problem"]
+
+        proxy.accept()
+        wait_for(lambda: not any(alerts(cluster)), PATIENCE_SECONDS, "the end of the outage")
+        assert ctl(cluster, "status")["healthy"]

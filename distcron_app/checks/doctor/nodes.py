@@ -243,7 +243,7 @@ def _mixed_tzdata(text: str) -> list[Finding]:
 def _alert(node: Node) -> Finding:
     return Finding(
         code="nodes.alert",
-        level=PROBLEM if node.cannot_alert else WARNING,
+        level=PROBLEM if node.cannot_alert or node.has_lock_outage else WARNING,
         subject=node.name,
         text=node.alert,
         consequence=_("Failures may go unnoticed.")

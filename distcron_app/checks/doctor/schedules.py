@@ -13,6 +13,7 @@ from distcron_app.checks.doctor.deployment import check_deployed_code
 from distcron_app.checks.doctor.environments import check_environment
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.db import is_separate
 from distcron_app.errors import LockUnavailable
@@ -21,12 +22,12 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
-from distcron_app.models import Maintenance, Run, Schedule
+from distcron_app.models import Incident, Maintenance, Run, Schedule
 from distcron_app.queries.health import failing_runs
-from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.nodes import read_membership, unserved_queues
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import describe_unserved_queue
-from distcron_app.queries.stalls import find_blocked
+from distcron_app.queries.stalls import Verdicts, classify_schedules
 from distcron_app.transfer.deploy_problems import sync_advice
 
 _MAX_RETENTION_CHECKS = 200  # schedules with unlimited retention; each costs an index scan
@@ -47,19 +48,18 @@ def check_schedules(config: Config) -> list[Finding]:
         by_level.setdefault(level, []).append(key)
     invalid = live.filter(state=Schedule.State.INVALID)
     fixes = {row.key: _fix_in_code(row) for row in invalid[:_MAX_LISTED] if row.is_in_code}
-    overdue = Schedule.objects.overdue(config.allowed_delay_seconds()).values_list("key", flat=True)
     problems = {
         level: level_problem(level, config) or _session_problem(level, config) for level in by_level
     }
     members = read_membership()
+    verdicts = classify_schedules(members, config)
+    overdue = Schedule.objects.filter(pk__in=inline_ids(verdicts.ids(Incident.Problem.OVERDUE)))
+    overdue_keys = list(overdue.order_by("next_run_at").values_list("key", flat=True))
     findings = [
         *evaluate_invalid(list(invalid.values_list("key", "state_reason")), fixes),
-        *(
-            [_maintenance(members.maintenance)]
-            if members.maintenance
-            else evaluate_overdue(list(overdue), config.allowed_delay_seconds())
-        ),
-        *_blocked(members),
+        *([_maintenance(members.maintenance)] if members.maintenance else []),
+        *evaluate_overdue(overdue_keys, config.allowed_delay_seconds()),
+        *_blocked(verdicts),
         *_failing(),
         *evaluate_queues(unserved_queues(members.served)),
         *evaluate_levels([(by_level[level], text) for level, text in problems.items() if text]),
@@ -106,9 +106,8 @@ def _maintenance(mode: Maintenance) -> Finding:
     )
 
 
-def _blocked(members: Membership) -> list[Finding]:
-    stalls = find_blocked(members)
-    ids = list(stalls)
+def _blocked(verdicts: Verdicts) -> list[Finding]:
+    stalls, ids = verdicts.stalls, verdicts.ids(Incident.Problem.BLOCKED)
     findings = [
         Finding(
             code="schedules.blocked",

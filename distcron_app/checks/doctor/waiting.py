@@ -10,10 +10,11 @@ from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
-from distcron_app.conf import get_config, setting_errors
-from distcron_app.models import Schedule, served_queues
+from distcron_app.conf import setting_errors
+from distcron_app.models import served_queues
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.old_code import find_old_code
+from distcron_app.queries.stalls import WITHOUT_NODE, Lateness, classify_schedules
 
 _POLL_SECONDS = 0.5
 
@@ -61,7 +62,6 @@ def _has_settled(members: Membership) -> bool:
         return False
     if find_old_code([*members.alive, *members.sleeping]):
         return False
-    overdue = Schedule.objects.overdue(get_config().allowed_delay_seconds())
-    if members.served is not None:
-        overdue = overdue.filter(queue__in=members.served)
-    return members.maintenance is not None or not overdue.exists()
+    verdicts = classify_schedules(members)
+    causes = {verdicts.stalls[pk].cause for pk in verdicts.late_ids(Lateness.STALLED)}
+    return members.maintenance is not None or causes.issubset(WITHOUT_NODE)

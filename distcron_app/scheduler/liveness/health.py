@@ -14,6 +14,7 @@ from distcron_app.database.failures import describe_failure, is_contention, is_o
 from distcron_app.database.rejections import escaped
 from distcron_app.db import connection
 from distcron_app.errors import ConfigurationError
+from distcron_app.models import Node
 from distcron_app.scheduler.claiming.refused_locks import REMEMBER_SECONDS, Sharing
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.scheduler.logging.console import EventLog
@@ -119,7 +120,7 @@ class NodeHealth:
     def alert(self, *, clock_offset_ms: int, broker_error: str, connection_error: str = "") -> str:
         """Return the node's problems as one line, or "" if it has none."""
         problems = [
-            describe_lock_outage(name, cause, waits=self._waits(name))
+            self._outage_code(name) + describe_lock_outage(name, cause, waits=self._waits(name))
             for name, cause in self._unavailable_locks.items()
         ]
         problems += [
@@ -152,6 +153,14 @@ class NodeHealth:
             self.is_stalled = True
             cause = self.database_error or "every write was rejected"
             logger.error("loop_stalled seconds=%.0f cause=%s", now - since, cause)
+
+    def _outage_code(self, name: str) -> str:
+        """Mark an outage for the health checks. The last error may be old, unlike the breaker."""
+        try:
+            is_open = self._find_level(name).backend.state == "open"
+        except ConfigurationError:
+            return ""
+        return f"[{Node.LOCKS_FAILED}] " if is_open else ""
 
     def _waits(self, name: str) -> bool:
         """Return True if the level's schedules stay due until its lock is available."""

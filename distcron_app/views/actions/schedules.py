@@ -40,20 +40,20 @@ from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import add_message
 
 
-def selected_schedules(query: QueryDict, now: datetime) -> ScheduleQuerySet:
+def selected_schedules(query: QueryDict) -> ScheduleQuerySet:
     """Return the selection of the schedule list: an ``id`` per row, or ``all`` and the filters."""
     filters = ScheduleListFilters(query)
     if _filter_errors(filters):
         return Schedule.objects.none()
     if query.get("all"):
-        return filters.schedules(now)
+        return filters.schedules()
     schedules = schedules_matching(pause_reason=filters.cleaned_data["pause_reason"])
     return schedules.filter(pk__in=parse_ids(",".join(query.getlist("id"))))
 
 
-def selected_batch(query: QueryDict, now: datetime) -> Batch:
+def selected_batch(query: QueryDict) -> Batch:
     """Return the selected schedules, ordered by name."""
-    schedules = selected_schedules(query, now).order_by("name", "pk")
+    schedules = selected_schedules(query).order_by("name", "pk")
     reason = query.get("pause_reason", "").strip()
     return select_schedules(schedules, reason, is_by_filter=bool(query.get("all")))
 
@@ -86,7 +86,7 @@ class BatchActionView(BatchView):
         return Batch(ids=[self.schedule.pk]) if self.schedule else super().get_target()
 
     def select(self) -> Batch:
-        return selected_batch(self.request.GET, self.membership.now)
+        return selected_batch(self.request.GET)
 
     def filter_errors(self) -> list[tuple[str, str]]:
         return _filter_errors(ScheduleListFilters(self.request.GET))

@@ -14,7 +14,6 @@ from django.core import signing
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.utils.translation import gettext as _
 
-from distcron_app.database.instants import database_now
 from distcron_app.forms.actions import action_form
 from distcron_app.forms.filters import RunFilters, ScheduleFilters
 from distcron_app.models import Run
@@ -93,7 +92,7 @@ class _SchedulesEndpoint(_BulkEndpoint):
     filters = ScheduleFilters
 
     def select(self, form: ScheduleFilters) -> tuple[Batch, dict[str, Any]]:
-        schedules = form.schedules(database_now())
+        schedules = form.schedules()
         batch = selections.select_schedules(schedules, form.cleaned_data["pause_reason"])
         return batch, {"jobs": _counts("job", count_jobs(batch.ids))}
 

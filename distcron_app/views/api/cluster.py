@@ -88,7 +88,7 @@ class Health(Endpoint):
     def get(self, request: HttpRequest) -> HttpResponse:
         members, lost = read_membership(), count_recent_failures()[Run.State.LOST]
         health, (ping_ms, _cause) = read_health(members), ping_locks()
-        scheduler = read_scheduler_health(members, locks_answer=ping_ms is not None, lost=lost)
+        scheduler = read_scheduler_health(health, locks_answer=ping_ms is not None, lost=lost)
         findings = diagnosis.get().value
         problems = sum(finding.level == PROBLEM for finding in findings)
         return json_response(

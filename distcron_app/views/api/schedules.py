@@ -15,7 +15,6 @@ from distcron_app.models import EDITABLE_FIELDS, OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries import run_explanations
-from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_search import run_page, runs_matching
 from distcron_app.queries.schedules import recent_changes
 from distcron_app.queries.serializers import (
@@ -50,7 +49,7 @@ class ScheduleList(Endpoint):
         form = self.valid_filters(ScheduleQuery)
         number, size = form.cleaned_data["page"] or 1, form.cleaned_data["limit"]
         first, last = (number - 1) * size, number * size
-        matching = form.schedules(read_membership().now).values_list("pk", flat=True)
+        matching = form.schedules().values_list("pk", flat=True)
         ids = list(matching[first : last + 1])
         page_ids = ids[:size]
         statuses = read_schedule_statuses(

@@ -100,7 +100,7 @@ def test_a_host_with_only_a_retired_node_is_named():
     node = make_hot_node()
     nodes.retire(node.pk)
     assert "Only retired nodes are left of web-1." in restart().error
-    assert "1 alive, 1 of them retired" in ctl("status").out
+    assert "0 alive, 1 retired" in ctl("status").out
     make_node(node.name, parent_id=node.parent_id)
     assert "Only retired" not in restart().error
 

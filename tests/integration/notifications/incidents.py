@@ -28,9 +28,8 @@ def repair(schedule):
 
 
 def check_once():
-    NotificationLook.objects.update_or_create(
-        pk=1, defaults={"until": database_now(), "checked_at": None}
-    )
+    NotificationLook.objects.update_or_create(pk=1, defaults={"until": database_now()})
+    NotificationLook.objects.update(checked_at=None)
     check_incidents(get_config())
 
 

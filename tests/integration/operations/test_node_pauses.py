@@ -14,7 +14,7 @@ from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT
 from distcron_app.models import AuditEntry, Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import Cause, find_stalls, may_have_stalls
+from distcron_app.queries.stalls import Cause, classify_schedules, may_have_stalls
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
@@ -79,7 +79,7 @@ def test_a_queue_without_another_node_is_named_beforehand_and_then_stalls(admin_
     assert not NodePause.objects.exists()
     assert pause("--yes").code == 0
     assert may_have_stalls(database_now(), get_config())
-    stalls = find_stalls(read_membership(), get_config())
+    stalls = classify_schedules(read_membership()).stalls
     assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNSERVED_QUEUE}
 
 

@@ -153,7 +153,7 @@ def test_every_interface_agrees(admin_client, admin_user):
     assert found == dict.fromkeys(found, expected)
     # A badge has room for one word, and "paused" comes first.
     active = where(lambda each: each.state == "active")
-    assert where(lambda each: ": failing" in badge(each, database_now())) == expected & active
+    assert where(lambda each: ": failing" in badge(each)) == expected & active
     expected -= ACKNOWLEDGED
     assert where(lambda each: each.pk in failing_runs()) == expected
     # Only active schedules have their own series.

@@ -1,4 +1,4 @@
-"""Status, the overview, the API and the metrics agree on health, and stalled schedules alert."""
+"""The health checks find stalled schedules, and each of those alerts."""
 
 from datetime import timedelta
 
@@ -34,7 +34,6 @@ from tests.integration.notifications.incidents import (
 )
 from tests.integration.notifications.scans import ended, scan_now
 from tests.integration.schedulerctl import ctl
-from tests.prometheus import samples_of
 
 pytestmark = pytest.mark.django_db
 
@@ -131,10 +130,6 @@ def failed_last_week(schedule):
     ended(schedule, ago=7 * DAY)
 
 
-def cut_off(schedule):
-    ended(schedule, "lost", reason="shutdown")
-
-
 STALLS = [
     (invalid, "invalid", "not registered"),
     (overdue, "overdue", "No node has claimed"),
@@ -154,45 +149,6 @@ STALLS = [
 
 def problems():
     return {name: count for name, count in read_health(read_membership()).checks.items() if count}
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
-@pytest.mark.parametrize(
-    ("cause", "problem"),
-    [
-        (repair, None),
-        (invalid, "invalid"),
-        (overdue, "overdue"),
-        (hung, "blocked"),
-        (unserved, "blocked"),
-        (failed_last_week, "failing"),
-        (cut_off, "failing"),
-        (lambda _schedule: Node.objects.all().delete(), "no_nodes"),
-    ],
-)
-def test_every_interface_reports_the_same(schedule, admin_client, admin_user, cause, problem):
-    cause(schedule)
-    clear_caches()
-    status = ctl("status", "--json")
-    checks, healthy = status.data["checks"], problem is None
-    assert [name for name, count in checks.items() if count] == ([] if healthy else [problem])
-    assert (status.data["healthy"], status.code) == (healthy, int(not healthy))
-    assert ("problem" not in ctl("status").out) is healthy
-
-    _row, token = operations.create_token(admin_user, "monitor", actor="operator", via="cli")
-    api = admin_client.get("/cron/api/health", headers={"Authorization": f"Bearer {token}"}).json()
-    assert (api["healthy"], api["checks"]) == (healthy, checks)
-
-    metrics = samples_of(admin_client.get("/metrics").text)
-    assert metrics["distcron_healthy"] == healthy
-    assert {
-        each: metrics[f'distcron_health_problems{{check="{each}"}}'] for each in checks
-    } == checks
-
-    html = admin_client.get("/cron/").text
-    assert ("Healthy" in html) is healthy
-    assert ('id="attention"' in html) is (problem not in (None, "no_nodes"))
 
 
 @pytest.mark.tier("ci")

@@ -4,10 +4,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from distcron_app.conf import get_config
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import find_stalls
+from distcron_app.queries.stalls import classify_schedules
 from distcron_app.testing import frozen_clock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check
@@ -47,7 +46,7 @@ def unclaimed(due, **values):
 
 
 def stalled():
-    return set(find_stalls(read_membership(), get_config()))
+    return set(classify_schedules(read_membership()).stalls)
 
 
 @pytest.mark.parametrize("wait", [queued, unclaimed])
@@ -108,6 +107,23 @@ class TestWaiting:
 def test_a_wait_that_costs_the_run_is_a_stall(node, values):
     served(node, due=100, started=5)
     assert {unclaimed(100, **values).pk} == stalled()
+
+
+@pytest.mark.parametrize(
+    ("due", "values", "is_stalled"),
+    [
+        (400, {"kind": "interval", "interval_seconds": 10, "cron": ""}, True),
+        (400, {"cron": "* * * * *"}, True),
+        (400, {"cron": "30 2 * * *\n*/2 * * * *"}, True),
+        (400, {"cron": "*/5 * * * *"}, False),
+        (400, {"cron": "* * * * *", "misfire": "run_all"}, False),
+        (250, {"cron": "* * * * *"}, False),
+    ],
+)
+def test_a_schedule_that_keeps_losing_times_is_stalled(node, due, values, is_stalled):
+    served(node, due=due, started=5)
+    unclaimed(due, **values)
+    assert bool(stalled()) is is_stalled
 
 
 def test_an_alert_stays_open_until_its_run_starts(node):

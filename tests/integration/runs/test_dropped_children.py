@@ -5,7 +5,6 @@ from django.urls import reverse
 
 from distcron_app import lifecycle, operations, schedules
 from distcron_app.conf import get_config
-from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, Run
 from distcron_app.notifications import scanner
 from distcron_app.queries.badges import badge
@@ -103,7 +102,7 @@ def test_a_later_success_hides_it_nowhere(node, admin_client):
     urls = [*map(reverse, names), dropped.schedule.get_absolute_url()]
 
     texts = [admin_client.get(url).text for url in urls]
-    texts += [ctl("list").out, badge(dropped.schedule, database_now())]
+    texts += [ctl("list").out, badge(dropped.schedule)]
 
     assert ["runs dropped" in text for text in texts] == [True] * 6
     assert "Healthy" not in texts[0]

@@ -10,7 +10,7 @@ from distcron_app.models import Run
 from distcron_app.queries.backlog import backlog
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.run_explanations import explain_run
-from distcron_app.queries.stalls import find_stalls
+from distcron_app.queries.stalls import classify_schedules
 from distcron_app.scheduler.due.pending import pending_work
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run
@@ -43,12 +43,12 @@ def test_waiting_runs_start_only_after_the_resume(seen):
     tokens = {run.pk: f"{run.pk:032}" for run in Run.objects.all()}
     assert not lifecycle.claim_queued(tokens, node.pk).runs
     assert (seen, pending_work(get_config()), backlog(NINE).waiting) == ([], None, 0)
-    assert not find_stalls(read_membership(), get_config())
+    assert not classify_schedules(read_membership()).stalls
     assert "resumed" in explain_run(Run.objects.first(), NINE).why
 
     answer = ctl("resume", "sync")
     assert "3 queued runs" in answer.out + answer.error
-    assert not find_stalls(read_membership(), get_config())
+    assert not classify_schedules(read_membership()).stalls
     run_due()
     assert [ctx.scheduled_at for ctx in seen] == TIMES
 

@@ -33,7 +33,7 @@ from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks import get_level, schedule_lock_name
 from distcron_app.models import Node, Run, RunOutput, Schedule
 from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import find_stalls
+from distcron_app.queries.stalls import classify_schedules
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
 from distcron_app.scheduler.celery.consumer import Consumer
 from distcron_app.scheduler.celery.delivery import Delivery
@@ -642,5 +642,5 @@ def test_a_message_without_a_sender_is_executed_or_briefly_returned(deliver: Any
 def test_the_alert_for_a_run_that_no_worker_starts_names_the_queue() -> None:
     run = dispatched()
     Run.objects.filter(pk=run.pk).update(due_at=database_now() - timedelta(hours=1))
-    (stall,) = find_stalls(read_membership(), get_config()).values()
+    (stall,) = classify_schedules(read_membership()).stalls.values()
     assert f"Celery queue {QUEUE}." in stall.describe(run.schedule)

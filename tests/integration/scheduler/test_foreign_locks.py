@@ -24,7 +24,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.locks import held_locks
 from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import Cause, find_stalls
+from distcron_app.queries.stalls import Cause, classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.pending import left_behind
 from distcron_app.scheduler.liveness.health import NodeHealth
@@ -242,7 +242,7 @@ class TestStalls:
         take(backend, scope_lock_name("reports"))
         frozen_clock.advance(4)
         make_node()
-        stalls = find_stalls(read_membership(), get_config())
+        stalls = classify_schedules(read_membership()).stalls
         assert {pk: (each.cause, each.run_id) for pk, each in stalls.items()} == {
             scheduled.pk: (Cause.FOREIGN_LOCK, None),
             manual.schedule_id: (Cause.FOREIGN_LOCK, manual.pk),

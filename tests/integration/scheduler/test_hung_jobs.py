@@ -11,7 +11,7 @@ from distcron_app.jobs.execution.placement import Placement
 from distcron_app.models import AuditEntry, Node, Run
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.serializers import read_run_details
-from distcron_app.queries.stalls import find_blocked
+from distcron_app.queries.stalls import classify_schedules
 from tests.factories import make_past_run, make_run
 from tests.integration.notifications.incidents import HOUR, MINUTE, check, update
 from tests.integration.scheduler.running_job import RunningJob
@@ -44,7 +44,7 @@ def advice(job):
 
 
 def is_blocked(job):
-    return job.run.schedule_id in find_blocked(read_membership())
+    return job.run.schedule_id in classify_schedules(read_membership()).ids("blocked")
 
 
 @pytest.mark.every_database

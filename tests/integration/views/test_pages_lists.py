@@ -302,7 +302,7 @@ FIRST = {
     "/cron/calendar/": 5,
     "/cron/queue/": 7,
     "/cron/failures/": 9,
-    "/cron/health/": 51,
+    "/cron/health/": 52,
     "/cron/": 21,
     "/cron/schedules/": 12,
     "/cron/latency/": 5,

@@ -6,7 +6,6 @@ import pytest
 from django.http import QueryDict
 from django.urls import reverse
 
-from distcron_app.database.instants import database_now
 from distcron_app.forms.filters import ScheduleFilters
 from distcron_app.models import Schedule
 from distcron_app.views.actions.schedules import selected_schedules
@@ -62,7 +61,7 @@ def test_both_lists_and_their_bulk_actions_find_the_same(admin_client, text, exp
     assert in_admin(admin_client, q=text) == expected
     query = QueryDict(mutable=True)
     query.update({"q": text, "all": "yes"})
-    assert {each.key for each in selected_schedules(query, database_now())} == set(expected)
+    assert {each.key for each in selected_schedules(query)} == set(expected)
 
 
 @pytest.mark.every_database
@@ -87,7 +86,7 @@ def test_a_chosen_order_outranks_relevance(admin_client):
 def test_the_api_still_matches_a_phrase(text, count):
     form = ScheduleFilters({"q": text})
     assert form.is_valid()
-    assert form.schedules(database_now()).count() == count
+    assert form.schedules().count() == count
 
 
 @pytest.mark.tier("ci")

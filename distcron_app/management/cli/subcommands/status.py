@@ -18,6 +18,7 @@ import distcron_app
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
+from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.locks import get_backend
 from distcron_app.management.cli import states
@@ -49,6 +50,7 @@ from distcron_app.queries.json_schema import (
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
+from distcron_app.queries.stalls import Lateness
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")
@@ -116,7 +118,6 @@ class _Status:
     unserved: list[str]
     members: Membership
     is_waiting: bool
-    unable_to_alert: list[Node]
     schedules: dict[str, int]
     health: Health
     scheduler_health: Health
@@ -159,24 +160,24 @@ def _read() -> _Status:
     alive = [node for node, state in nodes if state in ALIVE]
     locks_ms, locks_problem = ping_locks()
     run_counts, members = count_recent_failures(), read_membership()
+    health = read_health(members)
     return _Status(
         now=now,
         database=_database_label(),
         database_ms=round(database_ms, 1),
         locks=backend.name,
         locks_ms=locks_ms,
-        locks_problem=locks_problem,
+        locks_problem=locks_problem or next((node.alert for node in members.without_locks), ""),
         retired=sum(bool(node.retired_at) for node in alive),
-        nodes=Counter(state for _node, state in nodes),
+        nodes=Counter(state for node, state in nodes if not node.retired_at),
         warning=zone_data_warning(alive),
         unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.served)],
         members=members,
         is_waiting=bool(members.waiting),
-        unable_to_alert=members.unable_to_alert,
         schedules=_schedule_states(),
-        health=read_health(members),
+        health=health,
         scheduler_health=read_scheduler_health(
-            members, locks_answer=locks_ms is not None, lost=run_counts[Run.State.LOST]
+            health, locks_answer=locks_ms is not None, lost=run_counts[Run.State.LOST]
         ),
         running=Run.objects.filter(state__in=Run.ACTIVE_STATES).count(),
         over_limit=Run.objects.over_limit().count(),
@@ -212,6 +213,8 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
     checks = status.health.checks
     if checks["locks_unavailable"] and status.locks_ms is not None:
         locks = _("a lock level is unavailable. See: python manage.py schedulerctl locks")
+        if names := [node.name for node in status.members.without_locks]:
+            locks = _("unavailable on these nodes: %s") % ", ".join(names)
     rare = (("stuck_locks", _("stuck locks")), ("undelivered", _("unreachable recipients")))
     warnings: list[list[Cell | str]] = []
     mark = states.cell("warn", _("warning"))
@@ -227,7 +230,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
         _row(True, _("database"), database),
         _row(not checks["locks_unavailable"], _("locks"), locks),
         _row(not checks["no_nodes"], _("nodes"), _node_summary(status)),
-        *(_row(False, node.name, node.alert) for node in status.unable_to_alert),
+        *_alert_rows(status.members),
         *warnings,
         *(_row(False, label, str(checks[name])) for name, label in rare if checks[name]),
         _row(not checks["invalid"], _("schedules"), _schedule_summary(status)),
@@ -238,10 +241,21 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
     ]
 
 
+def _alert_rows(members: Membership) -> Iterator[list[Cell | str]]:
+    for node in dict.fromkeys([*members.alive, *members.unable_to_alert]):
+        if node.cannot_alert or node.has_lock_outage:
+            yield _row(False, node.name, node.alert)
+        elif node.alert:
+            yield [states.cell("warn", _("warning")), node.name, node.alert]
+
+
 def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
     for problem in Incident.Problem:
-        ids = [pk for pk, stall in health.stalls.items() if stall.problem == problem]
+        ids = health.verdicts.ids(problem)
         yield _row(not ids, str(problem.label), _count_and_keys(ids))
+    for lateness in (Lateness.IN_TURN, Lateness.IN_MAINTENANCE):
+        if ids := health.verdicts.late_ids(lateness):
+            yield _row(True, str(LATENESS_LABELS[lateness.value]), _count_and_keys(ids))
     failing = sorted(health.failing)
     yield _row(not failing, pgettext("state", "failing"), _count_and_keys(failing))
 
@@ -270,10 +284,10 @@ def _node_summary(status: _Status) -> str:
     text = _("%d alive") % status.alive
     if sleeping := status.nodes.get("sleeping"):
         text += ", " + _("%d of them sleeping") % sleeping
-    if status.retired:
-        text += ", " + _("%d of them retired") % status.retired
     if status.nodes.get("suspect"):
         text += ", " + _("%d of them suspect") % status.nodes["suspect"]
+    if status.retired:
+        text += ", " + _("%d retired") % status.retired
     return text
 
 

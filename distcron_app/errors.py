@@ -15,6 +15,7 @@ DistcronError
 │   └── LeaseLost           the lock was lost while in use (also a RunStopped)
 ├── RetryLater              raised by a job to retry after a delay
 ├── GiveUp                  raised by a job to fail without further retries
+├── LoggedError             a job logged an error, and its schedule has fail_on_logged_error
 ├── RunStopped              the run was cancelled, or its node is shutting down
 │   └── RunTimedOut         the run exceeded its timeout
 ├── NotCommitted            a transactional run was rolled back
@@ -53,6 +54,7 @@ __all__ = [
     "LockError",
     "LockNotAcquired",
     "LockUnavailable",
+    "LoggedError",
     "NodeGone",
     "NotCommitted",
     "NotYet",
@@ -227,6 +229,17 @@ class RetryLater(DistcronError):
 
 class GiveUp(DistcronError):
     """Raised by a job to fail permanently, regardless of the retry policy."""
+
+
+class LoggedError(DistcronError):
+    """A job logged an error, which fails its run. ``__cause__`` is the logged exception, if any."""
+
+    def __init__(self, exception_name: str = "") -> None:
+        if exception_name:
+            super().__init__(_("The job logged an error (%s).") % exception_name)
+        else:
+            super().__init__(_("The job logged an error."))
+        self.exception_name = exception_name
 
 
 class NotCommitted(DistcronError):

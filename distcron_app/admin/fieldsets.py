@@ -55,7 +55,7 @@ _RETRIES = (
 )
 _POLICIES = (
     (gettext_lazy("Retries and timeout"), _RETRIES),
-    (gettext_lazy("Alerts"), ("notify", "notify_on", "alert_after")),
+    (gettext_lazy("Alerts"), ("notify", "notify_on", "alert_after", "fail_on_logged_error")),
 )
 _ADVANCED = (
     (

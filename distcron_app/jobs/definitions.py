@@ -88,6 +88,7 @@ class ScheduleOptions(TypedDict, total=False):
     notify: str | Sequence[str]
     notify_on: str | Sequence[str]
     alert_after: int
+    fail_on_logged_error: bool
     notes: str
     owner: str
     tags: str

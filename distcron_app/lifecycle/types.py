@@ -55,6 +55,7 @@ class ScheduleSnapshot(NamedTuple):
     memory_limit_mb: int | None = None
     queue: str = "default"
     environments: str = ""
+    fail_on_logged_error: bool = False
 
     @property
     def runs_here(self) -> bool:
@@ -261,6 +262,8 @@ class Finished(NamedTuple):
     committed: bool = False
     # Set if the attempt may be retried, which the schedule's retry policy decides.
     failure: Failure | None = None
+    logged_error_count: int = 0
+    first_logged_error: str = ""
 
     @property
     def stored_fingerprint(self) -> str | None:

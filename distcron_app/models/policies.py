@@ -321,6 +321,15 @@ class Policies(PrimaryModel):
     )
     # Django's messages name the column's range. As an argument, these would need a migration.
     alert_after.error_messages.update(ALERT_AFTER_ERRORS)
+    fail_on_logged_error = models.BooleanField(
+        _("fail if the job logs an error"),
+        default=False,
+        db_default=False,
+        help_text=_(
+            "The job runs to its end, and then fails as if it had raised an exception. Use this "
+            "for jobs that catch and log their exceptions."
+        ),
+    )
 
     class Meta:
         abstract = True

@@ -424,6 +424,8 @@ class Run(PrimaryModel):
     MISSED = "missed"
     # A further key if its schedule runs every time, so that no later run does its work either.
     NEEDS_BACKFILL = "needs_backfill"
+    # The key of ``logged_error_count``. Every release clears the details for a new attempt.
+    LOGGED_ERRORS = "logged_errors"
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
@@ -746,6 +748,11 @@ class Run(PrimaryModel):
         return isinstance(self.details, dict) and self.NEEDS_BACKFILL in self.details
 
     @property
+    def logged_error_count(self) -> int:
+        """Return how many errors the job logged in the last attempt, once that has ended."""
+        return self.details.get(self.LOGGED_ERRORS, 0) if isinstance(self.details, dict) else 0
+
+    @property
     def is_final(self) -> bool:
         """Return whether the run has ended. The owner of a lost run may still report late."""
         return self.state not in self.OPEN_STATES
@@ -786,6 +793,7 @@ class RunOutput(PrimaryModel):
     )
     output = models.TextField(_("output"), blank=True)
     traceback = models.TextField(_("traceback"), blank=True)
+    first_logged_error = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     class Meta:
         verbose_name = _("run output")
@@ -827,6 +835,8 @@ class Attempt(PrimaryModel):
         _("late report"), max_length=10, choices=Run.State.pairs, blank=True, default=""
     )
     late_at = InstantField(_("late report at"), null=True)
+    logged_error_count = models.BigIntegerField(default=0, db_default=0, editable=False)
+    first_logged_error = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     class Meta:
         verbose_name = _("attempt")
@@ -898,4 +908,5 @@ def ended_attempt(run: Run, reason: str, at: datetime, error: str = "") -> Attem
         error=error,
         progress_percent=run.progress_percent,
         progress_message=run.progress_message,
+        logged_error_count=run.logged_error_count,
     )

@@ -52,6 +52,7 @@ RUN = record(
     state=enum(*Run.State.values),
     reason=STRING,
     error=STRING,
+    logged_error_count=COUNT,
     cancel_requested_at=nullable(DATETIME),
     cancel_cause=STRING,
     attempt=COUNT,
@@ -109,7 +110,12 @@ SCHEDULE = record(
     failures_in_a_row=COUNT,
     last_outcome=nullable(
         record(
-            run=INTEGER, state=STRING, reason=STRING, finished_at=nullable(DATETIME), error=STRING
+            run=INTEGER,
+            state=STRING,
+            reason=STRING,
+            finished_at=nullable(DATETIME),
+            error=STRING,
+            logged_error_count=COUNT,
         )
     ),
 )
@@ -135,6 +141,8 @@ ATTEMPT = record(
     reason=STRING,
     error=STRING,
     traceback=STRING,
+    logged_error_count=COUNT,
+    first_logged_error=STRING,
 )
 RUN_DETAILS = record(
     run=RUN,
@@ -143,6 +151,7 @@ RUN_DETAILS = record(
     warning=STRING,
     attempts=array(ATTEMPT),
     traceback=STRING,
+    first_logged_error=STRING,
 )
 FINISHING = array(record(id=INTEGER, schedule=STRING))
 NODE = record(

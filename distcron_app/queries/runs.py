@@ -145,7 +145,7 @@ def last_outcome_id(runs: Sequence[BriefRun], dropped_id: int | None = None) -> 
 def runs_by_id(run_ids: Iterable[int]) -> dict[int, Run]:
     """Return these runs by id, with only the columns that a schedule list shows."""
     times = ("due_at", "first_started_at", "started_at", "finished_at")
-    columns = ("schedule_id", "state", *times, "error")
+    columns = ("schedule_id", "state", *times, "error", "details")
     return Run.objects.only(*columns).in_bulk(list(run_ids))
 
 

@@ -183,6 +183,7 @@ def serialize_schedule(status: ScheduleStatus) -> dict[str, Any]:
             "reason": run.reason,
             "finished_at": iso(run.finished_at),
             "error": run.error,
+            "logged_error_count": run.logged_error_count,
         },
     }
 
@@ -277,6 +278,7 @@ def serialize_run(run: Run) -> dict[str, Any]:
         "finished_at": iso(run.finished_at),
         "duration_seconds": run.duration_seconds,
         "result": run.result,
+        "logged_error_count": run.logged_error_count,
     }
 
 
@@ -288,6 +290,13 @@ class RunDetails:
     attempts: Sequence[Attempt]
     text: RunOutput | None  # the output column is deferred
     explanation: Explanation
+
+    @property
+    def first_logged_error(self) -> str:
+        # A run that waits for a retry still has the text of its earlier attempt.
+        if self.text is None or not self.run.logged_error_count:
+            return ""
+        return self.text.first_logged_error or ""
 
 
 def read_run_details(run_id: int, *, with_audit: bool = True) -> RunDetails | None:
@@ -306,7 +315,7 @@ def read_run_details(run_id: int, *, with_audit: bool = True) -> RunDetails | No
 
 
 def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -> dict[str, Any]:
-    """Serialize a run's details. Tracebacks are null unless ``with_traceback`` is set."""
+    """Serialize a run's details. Tracebacks and logged text need ``with_traceback``."""
     traceback = details.text.traceback if details.text else ""
     return {
         "run": serialize_run(details.run),
@@ -315,6 +324,7 @@ def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -
         "warning": details.explanation.warning,
         "attempts": [_serialize_attempt(attempt, with_traceback) for attempt in details.attempts],
         "traceback": traceback if with_traceback else None,
+        "first_logged_error": details.first_logged_error if with_traceback else None,
     }
 
 
@@ -328,6 +338,8 @@ def _serialize_attempt(attempt: Attempt, with_traceback: bool) -> dict[str, Any]
         "reason": attempt.reason,
         "error": attempt.error,
         "traceback": (attempt.traceback or "") if with_traceback else None,
+        "logged_error_count": attempt.logged_error_count,
+        "first_logged_error": (attempt.first_logged_error or "") if with_traceback else None,
     }
 
 

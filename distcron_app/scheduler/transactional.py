@@ -237,6 +237,8 @@ def _write(assignment: Assignment, context: JobContext, fields: OutcomeFields) -
         finished_at=context.clock.now(),
         result=fields.get("result"),
         output=context.output(),
+        logged_error_count=fields.get("logged_error_count", 0),
+        first_logged_error=fields.get("first_logged_error", ""),
     )
     try:
         return lifecycle.finish_in_transaction(report)

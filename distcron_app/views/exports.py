@@ -94,6 +94,7 @@ _COLUMNS = (
     *("id", "schedule", "schedule_name", "job", "arguments", "state", "reason", "error"),
     *("attempt", "node", "queue", "trigger", "triggered_by", "backfill", "scheduled_at"),
     *("due_at", "started_at", "finished_at", "duration_seconds", "scheduled_time", "node_id"),
+    "logged_error_count",
 )
 
 

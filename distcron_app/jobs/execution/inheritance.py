@@ -72,6 +72,8 @@ def _current_values() -> _Values:
 
 
 def _call_with(values: _Values, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    # For the future's callbacks, which this thread calls afterwards.
+    setattr(threading.current_thread(), _THREAD_ATTRIBUTE, values)
     tokens = {variable: variable.set(value) for variable, value in values.items()}
     try:
         return function(*args, **kwargs)

@@ -59,10 +59,11 @@ from distcron_app.jobs.execution.error_text import (
     with_hint,
 )
 from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.results import cleaned, storable_result
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
-from distcron_app.jobs.output.capture import captured, write
+from distcron_app.jobs.output.capture import OutputBuffer, captured, write
 from distcron_app.jobs.secrets.masking import MASK, masker
 
 # Keyword arguments for Outcome.
@@ -105,6 +106,7 @@ class Assignment(NamedTuple):
     dedicated_process: bool = False
     recovered_from: EarlierAttempt | None = None
     parent: ParentRun | None = None
+    fail_on_logged_error: bool = False
 
     def __repr__(self) -> str:
         # The other fields may contain secrets.
@@ -117,9 +119,9 @@ class Assignment(NamedTuple):
         else:
             wire = list(self)
             if self.recovered_from is not None:
-                wire[-2] = dataclasses.asdict(self.recovered_from)
+                wire[_RECOVERED_INDEX] = dataclasses.asdict(self.recovered_from)
             if self.parent is not None:
-                wire[-1] = self.parent.to_wire()
+                wire[_PARENT_INDEX] = self.parent.to_wire()
         wire[_SCHEDULED_AT_INDEX] = _format_datetime(self.scheduled_at)
         return wire
 
@@ -128,10 +130,10 @@ class Assignment(NamedTuple):
         """Deserialize the result of ``to_wire``. Modifies ``wire``."""
         wire[_SCHEDULED_AT_INDEX] = _parse_datetime(wire[_SCHEDULED_AT_INDEX])
         if len(wire) > _EXTRAS:
-            if wire[-2] is not None:
-                wire[-2] = EarlierAttempt(**wire[-2])
-            if wire[-1] is not None:
-                wire[-1] = ParentRun.from_wire(wire[-1])
+            if wire[_RECOVERED_INDEX] is not None:
+                wire[_RECOVERED_INDEX] = EarlierAttempt(**wire[_RECOVERED_INDEX])
+            if wire[_PARENT_INDEX] is not None:
+                wire[_PARENT_INDEX] = ParentRun.from_wire(wire[_PARENT_INDEX])
         return cls(*wire)
 
     def context(
@@ -182,6 +184,8 @@ TRANSACTIONAL = "transactional"
 
 
 _SCHEDULED_AT_INDEX = Assignment._fields.index("scheduled_at")
+_RECOVERED_INDEX = Assignment._fields.index("recovered_from")
+_PARENT_INDEX = Assignment._fields.index("parent")
 # The index of the first field that ``to_wire`` may omit.
 _EXTRAS = Assignment._fields.index("transaction_lock")
 _NO_EXTRAS = tuple(Assignment._field_defaults[name] for name in Assignment._fields[_EXTRAS:])
@@ -217,6 +221,9 @@ class Outcome(NamedTuple):
     is_logged: bool = False
     # The job failed because it tried to install a signal handler in a thread.
     needs_main_thread: bool = False
+    # The job's own log records of level ERROR and above.
+    logged_error_count: int = 0
+    first_logged_error: str = ""
 
     def to_wire(self) -> Sequence[Any]:
         """Serialize to a sequence, omitting the optional fields if all are unset."""
@@ -276,10 +283,10 @@ def _execute(
         with captured(output_limit_bytes, mask) as output, use_context(context):
             context.attach_output(lambda: mask(output.text()), lambda: output.total_bytes)
             if middleware := get_config().job_middleware:
-                run_job = functools.partial(_attempt_with_delivery, assignment, context, transact)
+                run_job = functools.partial(_counted_attempt, assignment, context, transact, output)
                 fields = attempt_with_middleware(middleware, assignment, context, run_job)
             else:
-                fields = _attempt_with_delivery(assignment, context, transact)
+                fields = _counted_attempt(assignment, context, transact, output)
     finally:
         clean_up_connections(outer_transactions)
     seconds = context.clock.monotonic() - started
@@ -353,11 +360,20 @@ def attempt_with_middleware(
     return fields
 
 
+def _counted_attempt(
+    assignment: Assignment, context: JobContext, transact: Transact | None, output: OutputBuffer
+) -> OutcomeFields:
+    """Run the attempt and count its logged errors, including those of ``on_commit`` callbacks."""
+    with LoggedErrors(output, fails_run=assignment.fail_on_logged_error) as logged:
+        fields = _attempt_with_delivery(assignment, context, transact, logged)
+    return fields | logged.fields() if logged.count else fields
+
+
 def _attempt_with_delivery(
-    assignment: Assignment, context: JobContext, transact: Transact | None
+    assignment: Assignment, context: JobContext, transact: Transact | None, logged: LoggedErrors
 ) -> OutcomeFields:
     """Run the attempt, inside a transaction if its delivery is transactional."""
-    attempt = functools.partial(_attempt, assignment, context)
+    attempt = functools.partial(_attempt, assignment, context, logged)
     if assignment.delivery != TRANSACTIONAL:
         return attempt()
     if transact is None:
@@ -371,13 +387,29 @@ def _attempt_with_delivery(
         return _failure("error", error, assignment, with_traceback=True)
 
 
-def _attempt(assignment: Assignment, context: JobContext) -> dict[str, Any]:
+def _attempt(assignment: Assignment, context: JobContext, logged: LoggedErrors) -> dict[str, Any]:
     """Look up the job, validate its arguments and call it."""
     call = bind_job(assignment, context)
     if isinstance(call, dict):
         return call
     started, pid = context.clock.monotonic(), os.getpid()
-    return final_fields(_call(call, assignment, context), context, started=started, pid=pid)
+    fields = final_fields(_call(call, assignment, context), context, started=started, pid=pid)
+    return with_logged_errors(fields, logged, assignment, context)
+
+
+def with_logged_errors(
+    fields: OutcomeFields, logged: LoggedErrors, assignment: Assignment, context: JobContext
+) -> OutcomeFields:
+    """Add the errors that an ended job has logged, and apply ``fail_on_logged_error``."""
+    if not logged.count:
+        return fields
+    if logged.fails_run and fields["state"] == "succeeded":
+        if context.cancel_reason and isinstance(logged.exception, RunStopped):
+            # The job's "except Exception" has caught the request to stop.
+            fields = _stopped(logged.exception, assignment, context)
+        else:
+            fields = logged.failure()
+    return fields | logged.fields()
 
 
 def bind_job(assignment: Assignment, context: JobContext) -> Callable[[], Any] | OutcomeFields:

@@ -66,6 +66,9 @@ def clean_text(text: str) -> str:
 class OutputBuffer:
     """A thread-safe buffer that keeps the head and tail of a text, ``limit_bytes`` in total."""
 
+    # Receives each record of level ERROR and above with its text, whatever the limit is.
+    on_error: Callable[[logging.LogRecord, str], None] | None = None
+
     def __init__(self, limit_bytes: int, mask: Callable[[str], str] = str) -> None:
         self.mask = mask
         self.limit_bytes = limit_bytes
@@ -75,7 +78,7 @@ class OutputBuffer:
         self._tail = bytearray()
         self._total = 0
         self._lines = 0
-        self._lock = threading.RLock()  # a job's signal handler may print
+        self.lock = threading.RLock()  # a job's signal handler may print
         self.is_closed = False
         self.takes_records = True
 
@@ -87,14 +90,14 @@ class OutputBuffer:
     def write(self, text: str) -> None:
         for start in range(0, len(text), _SLICE_LENGTH):
             encoded = clean_text(text[start : start + _SLICE_LENGTH]).encode()
-            with self._lock:
+            with self.lock:
                 self._append(encoded)
 
     def text(self) -> str:
         """Return the buffered text, with a marker line if the middle was truncated."""
         if not self._total:
             return ""
-        with self._lock:
+        with self.lock:
             head, tail, total, lines = (
                 bytes(self._head),
                 bytes(self._tail),
@@ -389,10 +392,13 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
     def capture_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
         buffer = _active_buffer()
         storing: contextlib.AbstractContextManager[None] = _NOTHING
-        if buffer is not None and buffer.takes_records and (line := _mask_record(buffer, record)):
-            if buffer is _process_buffer and _descriptors is not None and not _is_forked:
+        if buffer is not None and buffer.takes_records:
+            line = _mask_record(buffer, record)
+            if (record.levelno or 0) >= logging.ERROR:
+                _report_error(record, line)
+            if line and buffer is _process_buffer and _descriptors is not None and not _is_forked:
                 storing = _stored_once(buffer, _descriptors, line, record.message)
-            else:
+            elif line:
                 _append(buffer, line)
         token = _in_log_handler.set(True)
         try:
@@ -405,6 +411,13 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 
 
 _PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *inheritance.PATCHES)
+
+
+def _report_error(record: logging.LogRecord, line: str) -> None:
+    # Not the process's buffer, which also takes the records of threads that the job did not start.
+    buffer = _active.get()
+    if buffer is not None and not _is_forked and (on_error := buffer.on_error):
+        on_error(record, line)
 
 
 @contextlib.contextmanager

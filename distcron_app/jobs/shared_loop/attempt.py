@@ -17,6 +17,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext, use_context
 from distcron_app.jobs.execution import finished_threads, results, runner
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
+from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.runner import Assignment, Outcome, OutcomeFields
 from distcron_app.jobs.output.capture import captured
 from distcron_app.jobs.shared_loop.scope import JobScope
@@ -28,6 +29,8 @@ _CANCEL_POLL_SECONDS = 1.0
 
 
 class LoopAttempt:
+    _logged: LoggedErrors
+
     def __init__(
         self, assignment: Assignment, context: JobContext, *, scope: JobScope, threads: LoopThreads
     ) -> None:
@@ -46,6 +49,7 @@ class LoopAttempt:
         started = context.clock.monotonic()
         with captured(output_limit_bytes, mask) as output, use_context(context):
             context.attach_output(lambda: mask(output.text()), lambda: output.total_bytes)
+            self._logged = LoggedErrors(output, fails_run=assignment.fail_on_logged_error)
             if paths := get_config().job_middleware:
                 fields = await sync_to_async(
                     self._run_middleware, thread_sensitive=False, executor=threads.middleware
@@ -108,11 +112,13 @@ class LoopAttempt:
 
     async def _run(self) -> OutcomeFields:
         started, pid = self._context.clock.monotonic(), os.getpid()
-        try:
-            fields = await self._scope.run(self._call_job())
-        except BaseException as error:  # noqa: BLE001 - whatever a job raises ends this run only
-            fields = runner.error_fields(error, self._assignment, self._context)
-        return runner.final_fields(fields, self._context, started=started, pid=pid)
+        with self._logged as logged:
+            try:
+                fields = await self._scope.run(self._call_job())
+            except BaseException as error:  # noqa: BLE001 - it ends this run only
+                fields = runner.error_fields(error, self._assignment, self._context)
+            fields = runner.final_fields(fields, self._context, started=started, pid=pid)
+            return runner.with_logged_errors(fields, logged, self._assignment, self._context)
 
     async def _call_job(self) -> OutcomeFields:
         if self._has_validator():  # which may use the ORM

@@ -34,7 +34,7 @@ from distcron_app.lifecycle.arrays import (
     datetime_array_literal,
     force_index_scan,
 )
-from distcron_app.lifecycle.attempts.output import store_output
+from distcron_app.lifecycle.attempts.output import store_logged_errors, store_output
 from distcron_app.lifecycle.attempts.ownership import lock_owned, lock_owned_rows, tokens_of
 from distcron_app.lifecycle.attempts.retrying import queue_retries
 from distcron_app.lifecycle.attempts.starting import start_batch
@@ -157,6 +157,7 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         )
         written = accepted.keys() | retried.keys()
         _store_output(report for report in reports if report.run_id in written)
+        store_logged_errors(report for report in final if report.run_id in accepted)
         rejected = [report for report in final if report.run_id not in accepted]
         rejected += [
             each._replace(state="failed") for each in missing if each.run_id not in uncommitted
@@ -169,6 +170,8 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
                 late_at=DatabaseNow(),
                 output=report.output or F("output"),
                 traceback=report.traceback or F("traceback"),
+                logged_error_count=report.logged_error_count or F("logged_error_count"),
+                first_logged_error=report.first_logged_error or F("first_logged_error"),
             )
     return FinishResult(
         accepted=frozenset(accepted) | committed,
@@ -182,7 +185,9 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
 
 def _finish_alone(report: Finished) -> bool:
     """Write a success that changes no other row, without a transaction. Return whether it did."""
-    if report.state != Run.State.SUCCEEDED or report.committed or report.output or report.traceback:
+    if report.state != Run.State.SUCCEEDED or report.committed:
+        return False
+    if report.output or report.traceback or report.logged_error_count:
         return False
     connection = connections[db_alias()]
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
@@ -207,6 +212,7 @@ def _store_committed_output(reports: Sequence[Finished]) -> frozenset[int]:
         return frozenset()
     accepted = frozenset(lock_owned(tokens_of(reports), ["succeeded"]))
     _store_output(report for report in reports if report.run_id in accepted)
+    store_logged_errors(report for report in reports if report.run_id in accepted)
     return accepted
 
 
@@ -329,6 +335,7 @@ def finish_in_transaction(report: Finished) -> bool:
         store_output(
             [RunOutput(run_id=report.run_id, output=report.output, traceback=report.traceback)]
         )
+    store_logged_errors([report])
     if is_followed:
         queue_followers([report.run_id])
     return True

@@ -8,21 +8,40 @@ from distcron_app.database.bulk import (
     batches,
     inline_ids,
     insert_instances,
+    update_instances,
 )
 from distcron_app.db import connection
-from distcron_app.models import Attempt, RunOutput
+from distcron_app.lifecycle.types import Finished
+from distcron_app.models import Attempt, Run, RunOutput
 
 
-def store_output(rows: Iterable[RunOutput]) -> None:
-    """Replace the output and traceback of runs."""
-    for batch in batches(rows, lambda row: len(row.output) + len(row.traceback)):
+def store_output(
+    rows: Iterable[RunOutput], fields: Sequence[str] = ("output", "traceback")
+) -> None:
+    """Replace these texts of runs."""
+    for batch in batches(rows, _text_length):
         unique = None if connection.vendor == "mysql" else ["run"]
         RunOutput.objects.bulk_create(
             batch,
             update_conflicts=True,
-            update_fields=["output", "traceback"],
+            update_fields=fields,
             unique_fields=unique,
         )
+
+
+def store_logged_errors(reports: Iterable[Finished]) -> None:
+    """Store the logged errors of runs that the caller has locked. Other runs cost no query."""
+    logged = {report.run_id: report for report in reports if report.logged_error_count}
+    if not logged:
+        return
+    runs = list(Run.objects.filter(pk__in=inline_ids(logged)).order_by().only("details"))
+    for run in runs:
+        run.details = (run.details or {}) | {Run.LOGGED_ERRORS: logged[run.pk].logged_error_count}
+    update_instances(runs, ["details"])
+    texts = [
+        RunOutput(run_id=pk, first_logged_error=logged[pk].first_logged_error) for pk in logged
+    ]
+    store_output(texts, ["first_logged_error"])
 
 
 def store_attempts(attempts: Sequence[Attempt]) -> None:
@@ -33,6 +52,11 @@ def store_attempts(attempts: Sequence[Attempt]) -> None:
         if text := texts.get(attempt.run_id):
             attempt.output = attempt.output or text.output
             attempt.traceback = attempt.traceback or text.traceback
+            attempt.first_logged_error = attempt.first_logged_error or text.first_logged_error
     # Not bulk_create(), which needs a statement for every 80 rows on SQLite.
-    for batch in batches(attempts, lambda each: len(each.output or "") + len(each.traceback or "")):
+    for batch in batches(attempts, _text_length):
         insert_instances(batch)
+
+
+def _text_length(row: Attempt | RunOutput) -> int:
+    return len(row.output or "") + len(row.traceback or "") + len(row.first_logged_error or "")

@@ -42,6 +42,9 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
         report = by_id[run.pk]
         attempt = ended_attempt(run, report.reason, now, report.error)
         attempt.output, attempt.traceback = report.output, report.traceback
+        if report.logged_error_count:
+            attempt.logged_error_count = report.logged_error_count
+            attempt.first_logged_error = report.first_logged_error
         attempts.append(attempt)
         run.state, run.reason = Run.State.QUEUED, Run.Reason.RETRY
         run.postpone(due_at)
@@ -99,7 +102,7 @@ def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
 _RETRY_INPUTS = (
     *Run.SCHEDULED_TIME_FIELDS,
     *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
-    *("started_at", "first_started_at", "cancel_requested_at"),
+    *("started_at", "first_started_at", "cancel_requested_at", "details"),
     *(f"schedule__{name}" for name in RETRY_POLICY_FIELDS),
     *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
 )

@@ -35,6 +35,7 @@ def store_reduced(report: Finished, cause: str, write: Callable[[Finished], obje
         fingerprint=escaped(report.fingerprint)[: len(report.fingerprint)],
         output=f"{escaped(report.output).rstrip()}\n{note}\n".lstrip("\n"),
         traceback=escaped(report.traceback),
+        first_logged_error=escaped(report.first_logged_error),
     )
     bare = report._replace(
         result=report.result if is_receipt else None,
@@ -42,6 +43,7 @@ def store_reduced(report: Finished, cause: str, write: Callable[[Finished], obje
         fingerprint="",
         output="",
         traceback="",
+        first_logged_error="",
     )
     if not rejection(lambda: write(in_ascii)) or not rejection(lambda: write(bare)):
         return True

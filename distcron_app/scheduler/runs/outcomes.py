@@ -264,6 +264,8 @@ def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> F
         output=outcome.output,
         traceback=outcome.traceback,
         committed=outcome.committed,
+        logged_error_count=outcome.logged_error_count,
+        first_logged_error=outcome.first_logged_error,
         failure=_retryable_failure(run, outcome) if outcome.state == "failed" else None,
     )
 

@@ -130,7 +130,10 @@ SCHEDULE_DETAILS = optional(
 RUN_DETAILS = optional(
     shared.RUN_DETAILS,
     traceback=nullable(STRING),
-    attempts=array(optional(shared.ATTEMPT, traceback=nullable(STRING))),
+    first_logged_error=nullable(STRING),
+    attempts=array(
+        optional(shared.ATTEMPT, traceback=nullable(STRING), first_logged_error=nullable(STRING))
+    ),
 )
 # Client generators create one class for each of these.
 NAMED = {

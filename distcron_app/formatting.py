@@ -182,3 +182,8 @@ def field_error(model: Any, name: str, message: object) -> str:
     """Put the name that a model's field has in code and files before its error."""
     titles = (field.verbose_name for field in model._meta.fields if field.name == name)
     return labelled_error(name, message, synonym=next(titles, ""))
+
+
+def format_logged_errors(count: int | None) -> str:
+    """Return "logged 2 errors", or "" if there are none."""
+    return ngettext("logged %d error", "logged %d errors", count) % count if count else ""

@@ -24,7 +24,7 @@ from distcron_app.admin.read_only import (
 )
 from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_duration
+from distcron_app.formatting import format_duration, format_logged_errors
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.lazy import deferred
 from distcron_app.models import Attempt, Run, RunOutput
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.queries import attempts as attempt_queries
     from distcron_app.queries import run_explanations, run_search
-    from distcron_app.queries.run_explanations import loading, stopping
+    from distcron_app.queries.run_explanations import loading, output, stopping
     from distcron_app.timetable.text import phrases
 
     _RunAdmin = admin.ModelAdmin[Run]
@@ -49,11 +49,14 @@ else:
     attempt_queries = deferred("distcron_app.queries.attempts")
     run_explanations = deferred("distcron_app.queries.run_explanations")
     loading = deferred("distcron_app.queries.run_explanations.loading")
+    output = deferred("distcron_app.queries.run_explanations.output")
     stopping = deferred("distcron_app.queries.run_explanations.stopping")
     run_search = deferred("distcron_app.queries.run_search")
     _RunAdmin = base.ModelAdmin
     _AttemptAdmin = base.ModelAdmin
     _AttemptInline = base.TabularInline
+
+_TEXTS = ("output", "traceback", "first_logged_error")
 
 
 class StateFilter(admin.ChoicesFieldListFilter):
@@ -108,7 +111,7 @@ class AttemptInline(ReadOnlyMixin, _AttemptInline):
     )
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Attempt]:
-        return super().get_queryset(request).select_related("node").defer("output", "traceback")
+        return super().get_queryset(request).select_related("node").defer(*_TEXTS)
 
 
 class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
@@ -188,6 +191,11 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         outcome += ["checkpoint_shown", "details_shown"]
         if request.user.has_perm(operations.VIEW_OUTPUT):
             outcome += ["output_shown", "traceback_shown"]
+        if obj is not None and obj.logged_error_count:
+            logged = ["logged_errors_shown"]
+            if request.user.has_perm(operations.VIEW_OUTPUT):
+                logged.append("first_logged_error_shown")
+            outcome[1:1] = logged
         job = ["schedule_shown", "job_shown", "arguments_shown", "delivery", "trigger"]
         timing = [
             "scheduled_shown",
@@ -257,7 +265,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("reason"))
     def reason_shown(self, run: Run) -> str:
-        return str(run.get_reason_display()) or "–"
+        parts = [str(run.get_reason_display()), format_logged_errors(run.logged_error_count)]
+        return " · ".join(filter(None, parts)) or "–"
 
     @admin.display(description=gettext_lazy("reported late"))
     def late_shown(self, run: Run) -> str:
@@ -286,6 +295,15 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     @admin.display(description=gettext_lazy("error"))
     def error_shown(self, run: Run) -> str:
         return run.error or "–"
+
+    @admin.display(description=gettext_lazy("logged errors"))
+    def logged_errors_shown(self, run: Run) -> str:
+        parts = [str(run.logged_error_count), output.logged_error_advice(run)]
+        return " · ".join(filter(None, parts))
+
+    @admin.display(description=gettext_lazy("First logged error"))
+    def first_logged_error_shown(self, run: Run) -> str:
+        return _output_block(run, "first_logged_error")
 
     @admin.display(description=gettext_lazy("output"))
     def output_shown(self, run: Run) -> str:
@@ -324,7 +342,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
         css = {"all": ["distcron_app/admin/admin.css"]}
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Attempt]:
-        return super().get_queryset(request).defer("output", "traceback")
+        return super().get_queryset(request).defer(*_TEXTS)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
         fields = super().get_fields(request, obj)

@@ -29,7 +29,7 @@ from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.sort_numbers import StableSortChangeList
-from distcron_app.formatting import format_duration
+from distcron_app.formatting import format_duration, format_logged_errors
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
@@ -286,6 +286,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
             detail = display.named_state(Run.State.FAILED, pgettext("state", "failing"))
         else:
             detail = display.relative(run.finished_at or run.due_at, display.display_zone(schedule))
+        if logged := format_logged_errors(run.logged_error_count):
+            detail = format_html("{}<br>{}", detail, logged)
         return format_html("{} <div>{}</div>", state, detail)
 
     @admin.display(description=gettext_lazy("next run"), ordering=_NullsLast("next_run_at"))

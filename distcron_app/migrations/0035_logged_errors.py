@@ -21,7 +21,7 @@ class Migration(YieldingMigration):
         migrations.AddField(
             model_name='attempt',
             name='logged_error_count',
-            field=models.BigIntegerField(db_default=0, default=0, editable=False),
+            field=models.BigIntegerField(blank=True, editable=False, null=True),
         ),
         migrations.AddField(
             model_name='runoutput',

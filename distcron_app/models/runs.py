@@ -835,7 +835,7 @@ class Attempt(PrimaryModel):
         _("late report"), max_length=10, choices=Run.State.pairs, blank=True, default=""
     )
     late_at = InstantField(_("late report at"), null=True)
-    logged_error_count = models.BigIntegerField(default=0, db_default=0, editable=False)
+    logged_error_count = models.BigIntegerField(null=True, blank=True, editable=False)
     first_logged_error = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     class Meta:

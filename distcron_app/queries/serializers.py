@@ -338,7 +338,7 @@ def _serialize_attempt(attempt: Attempt, with_traceback: bool) -> dict[str, Any]
         "reason": attempt.reason,
         "error": attempt.error,
         "traceback": (attempt.traceback or "") if with_traceback else None,
-        "logged_error_count": attempt.logged_error_count,
+        "logged_error_count": attempt.logged_error_count or 0,
         "first_logged_error": (attempt.first_logged_error or "") if with_traceback else None,
     }
 

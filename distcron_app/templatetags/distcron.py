@@ -28,6 +28,7 @@ from distcron_app.formatting import (
     STATE_ICONS,
     format_approximate,
     format_duration,
+    format_logged_errors,
     format_relative,
     labelled_error,
     split_command,
@@ -442,6 +443,7 @@ register.filter("inert", lambda text: run_explanations.escape_control_characters
 register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
 register.filter("error_text", translate_error)
+register.filter("logged_errors", format_logged_errors)
 register.filter("grouped", group_digits)
 register.filter("data_size", data_size)
 register.filter("app_frames", lambda text: run_explanations.app_frames(text))

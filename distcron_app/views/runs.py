@@ -22,7 +22,7 @@ from distcron_app.queries import failures, locks, run_explanations
 from distcron_app.queries.attempts import masked_checkpoint
 from distcron_app.queries.reruns import find_rerun, is_same_call
 from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.queries.run_explanations.output import without_last_error
+from distcron_app.queries.run_explanations.output import logged_error_advice, without_last_error
 from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
 from distcron_app.queries.runs import (
@@ -162,6 +162,8 @@ class RunPage(Page):
             "attempts": attempts,
             "text": text,
             "frames": text and without_last_error(run_explanations.app_frames(text.traceback)),
+            "has_raised": text and text.traceback not in ("", text.first_logged_error),
+            "logged_error_advice": logged_error_advice(run),
             "checkpoint": masked_checkpoint(run),
             "concurrency_key": masked_key(run.concurrency_key, run.job, run.arguments),
             "explanation": explanation,

@@ -117,7 +117,8 @@ class Assignment(NamedTuple):
         if self[_EXTRAS:] == _NO_EXTRAS:
             wire = list(self[:_EXTRAS])
         else:
-            wire = list(self)
+            # After a rollback, a spawned worker does not know the last field.
+            wire = list(self if self.fail_on_logged_error else self[:-1])
             if self.recovered_from is not None:
                 wire[_RECOVERED_INDEX] = dataclasses.asdict(self.recovered_from)
             if self.parent is not None:
@@ -225,9 +226,11 @@ class Outcome(NamedTuple):
     logged_error_count: int = 0
     first_logged_error: str = ""
 
-    def to_wire(self) -> Sequence[Any]:
+    def to_wire(self, *, with_logged_errors: bool = True) -> Sequence[Any]:
         """Serialize to a sequence, omitting the optional fields if all are unset."""
-        return self[:_DETAILS] if self[_DETAILS:] == _NO_DETAILS else self
+        if self[_DETAILS:] == _NO_DETAILS:
+            return self[:_DETAILS]
+        return self if with_logged_errors and self.logged_error_count else self[:_LOGGED]
 
     @classmethod
     def from_wire(cls, wire: Iterable[Any]) -> Outcome:
@@ -243,6 +246,9 @@ class Outcome(NamedTuple):
 # The index of the first field that ``to_wire`` may omit.
 _DETAILS = Outcome._fields.index("reason")
 _NO_DETAILS = tuple(Outcome._field_defaults[name] for name in Outcome._fields[_DETAILS:])
+_LOGGED = Outcome._fields.index("logged_error_count")
+# The fields that the nodes and workers of every release know. Later ones are sent only if set.
+COMMON_FIELDS = (*Assignment._fields[:-1], *Outcome._fields[:_LOGGED])
 
 
 def execute(

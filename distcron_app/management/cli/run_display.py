@@ -8,7 +8,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.formatting import format_duration
+from distcron_app.formatting import format_duration, format_logged_errors
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.models import Run
@@ -37,8 +37,14 @@ def run_row(run: Run, zone_name: str, now: datetime) -> list[Cell | str]:
         times.format_short_datetime(run.scheduled_time, zone_name, now),
         "-" if duration is None else format_duration(duration),
         run_explanations.node_label(run) or "-",
-        run.error or str(run.get_reason_display() if run.reason else ""),
+        error_summary(run),
     ]
+
+
+def error_summary(run: Run) -> str:
+    """Return the run's error or reason, and the number of errors that it logged."""
+    cause = run.error or str(run.get_reason_display() if run.reason else "")
+    return " · ".join(filter(None, [cause, format_logged_errors(run.logged_error_count)]))
 
 
 def schedule_key(run: Run) -> str:
@@ -54,6 +60,8 @@ def show_run(console: Console, verb: str, run: Run, **data: Any) -> None:
     parts = [_("run %d") % run.pk, state_cell.text]
     if run.duration_seconds is not None:
         parts.append(format_duration(run.duration_seconds))
+    if run.logged_error_count:
+        parts.append(format_logged_errors(run.logged_error_count))
     console.line(" · ".join(parts), state_cell.colour)
 
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import re
 
+from django.utils.translation import gettext as _
+
 from distcron_app.jobs.execution.error_text import is_library
 from distcron_app.jobs.output.redraws import ANSI_SEQUENCE
+from distcron_app.models import Run
 
 _FRAME = re.compile(r'^  File "(?P<path>[^"]*)", line ')
 # Control characters, including bidirectional overrides.
@@ -36,6 +39,18 @@ def without_last_error(text: str) -> str:
         if is_source or _FRAME.match(line):
             end = number + 1
     return "\n".join(lines[:end])
+
+
+def logged_error_advice(run: Run) -> str:
+    """Suggest ``fail_on_logged_error`` if it would have failed the run."""
+    if run.state != Run.State.SUCCEEDED or not run.logged_error_count:
+        return ""
+    if run.schedule is None or run.schedule.fail_on_logged_error:
+        return ""
+    return _(
+        "Logged errors cause no retry or alert. To treat them as failures, turn on the schedule's "
+        "option “Fail if the job logs an error” (fail_on_logged_error)."
+    )
 
 
 def escape_control_characters(text: str) -> str:

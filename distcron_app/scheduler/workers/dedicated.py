@@ -93,7 +93,7 @@ class DedicatedWorker(Worker):
 
     def _report(self, outcome: Outcome) -> None:
         # There is nothing to batch it with, and waking the sender takes longer than a short job.
-        self._events.send(["ended", *outcome.to_wire()])
+        self._events.send(self._ended_event(outcome))
 
     def _handle(self, command: str, payload: list[Any]) -> None:
         super()._handle(command, payload)

@@ -177,7 +177,7 @@ class WindowsWorker(Worker):
         outcome = self._execute(assignment)
         if outcome.state == "succeeded":
             join_threads()
-        self._events.send(["retire"], ["ended", *outcome.to_wire()])
+        self._events.send(["retire"], self._ended_event(outcome))
         if assignment.memory_limit_mb is not None:
             note = _("The memory limit is not enforced on Windows.")
             capture.write(f"[{note}]\n")

@@ -25,7 +25,7 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.connections import reuse_connections
 from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
-from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact, execute
+from distcron_app.jobs.execution.runner import COMMON_FIELDS, Assignment, Outcome, Transact, execute
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import deferred
 from distcron_app.scheduler.logging.log_files import follow_rotations
@@ -38,7 +38,7 @@ from distcron_app.scheduler.workers.leaks import LeakDetector
 from distcron_app.scheduler.workers.progress import ProgressReporter
 
 # A spawned worker loads the code that is on disk, which may be newer than the node's.
-_PROTOCOL = " ".join(("2", *Assignment._fields, *Outcome._fields))
+_PROTOCOL = " ".join(("2", *COMMON_FIELDS))
 # Its nodes send fewer commands and options, and know no "broken" event.
 _PREVIOUS_PROTOCOL = f"1{_PROTOCOL[1:]}"
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
@@ -58,11 +58,12 @@ class WorkerOptions(NamedTuple):
     relays_log: bool = False
     reports_leaks: bool = True
     is_fresh: bool = False
+    reports_logged_errors: bool = True
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
         path = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
-        flags = self.relays_log, self.is_fresh
+        flags = self.relays_log, self.is_fresh, self.reports_logged_errors
         return [_PROTOCOL, self.threads, self.output_limit_bytes, path, *flags]
 
     @classmethod
@@ -73,9 +74,10 @@ class WorkerOptions(NamedTuple):
         threads, output_limit_bytes, path = values[1:4]
         is_current = values[0] == _PROTOCOL
         transact = path and deferred(":".join(path.rsplit(".", 1)))
-        # Nodes up to 0.4.0 do not send the last value, and their workers ignore it.
+        # Older nodes do not send the last values, and their workers ignore them.
         relays_log, is_fresh = is_current and values[4], any(values[5:6])
-        return cls(threads, output_limit_bytes, transact, relays_log, is_current, is_fresh)
+        flags = relays_log, is_current, is_fresh, any(values[6:7])
+        return cls(threads, output_limit_bytes, transact, *flags)
 
 
 class Worker(abc.ABC):
@@ -216,7 +218,10 @@ class Worker(abc.ABC):
         return outcome._replace(error=with_hint(outcome.error, f"{hint}."))
 
     def _report(self, outcome: Outcome) -> None:
-        self._events.put(["ended", *outcome.to_wire()])
+        self._events.put(self._ended_event(outcome))
+
+    def _ended_event(self, outcome: Outcome) -> list[Any]:
+        return ["ended", *outcome.to_wire(with_logged_errors=self._options.reports_logged_errors)]
 
 
 class SharedWorker(Worker):

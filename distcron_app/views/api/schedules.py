@@ -121,7 +121,10 @@ class ScheduleDetail(Endpoint):
     def _update(self, key: str, *, replace: bool) -> HttpResponse:
         payload: dict[str, Any] = {"changed": ()}
         if not self.is_replay:
-            fields = _writable_fields(self.body, self._lock(key))
+            schedule = self._lock(key)
+            # A PUT from a client that predates this option must not silence the schedule's alerts.
+            kept = {"fail_on_logged_error": schedule.fail_on_logged_error} if replace else {}
+            fields = _writable_fields({**kept, **self.body}, schedule)
             saved = _save(self, key, fields, mode="update", replace=replace)
             payload = {"changed": saved.changed, **_warnings(saved)}
         return _schedule_response(self, "edit", find_schedule(key), **payload)

@@ -27,7 +27,7 @@ EXEMPT = {
         *("state", "state_reason", "state_by", "state_at", "paused_until"),
     ),
     "Applies to the process of a run that has started.": (
-        *("isolation", "memory_limit_mb", "kill_grace_seconds"),
+        *("isolation", "memory_limit_mb", "kill_grace_seconds", "fail_on_logged_error"),
     ),
     "Applies to runs that have ended.": ("keep_days", "keep_succeeded", "keep_failed", "notify_on"),
     "Selects lock servers. Scenarios vary whether the nodes' one level is strict.": ("lock_level",),

@@ -26,6 +26,7 @@ from distcron_app.locks import lock
 from tests.system.app import (
     evidence_jobs,  # noqa: F401
     failpoints,
+    logging_jobs,  # noqa: F401
 )
 
 LOOK_SECONDS = 0.02

@@ -5,6 +5,7 @@ import pytest
 from distcron_app.scheduler.workers.worker import WorkerOptions
 
 CURRENT = WorkerOptions(4, 1000, None, relays_log=True)
+OLDER = CURRENT._replace(reports_logged_errors=False)
 
 
 def test_options_reach_a_worker_of_the_same_release():
@@ -13,7 +14,7 @@ def test_options_reach_a_worker_of_the_same_release():
 
 def test_a_worker_serves_a_node_of_the_previous_protocol_without_new_events():
     protocol = CURRENT.to_json()[0].replace("2", "1", 1)
-    expected = WorkerOptions(4, 1000, None, relays_log=False, reports_leaks=False)
+    expected = OLDER._replace(relays_log=False, reports_leaks=False)
     assert WorkerOptions.from_json([protocol, 4, 1000, None]) == expected
 
 
@@ -25,4 +26,4 @@ def test_a_worker_refuses_an_unknown_protocol():
 def test_a_worker_is_fresh_only_if_its_node_says_so():
     values = CURRENT._replace(is_fresh=True).to_json()
     assert WorkerOptions.from_json(values).is_fresh
-    assert WorkerOptions.from_json(values[:5]) == CURRENT  # as 0.4.0 sends them
+    assert WorkerOptions.from_json(values[:5]) == OLDER  # as 0.4.0 sends them

@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
 
-from distcron_app.formatting import format_duration, format_relative
+from distcron_app.formatting import format_duration, format_logged_errors, format_relative
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
@@ -130,7 +130,10 @@ def _last(status: ScheduleStatus) -> Cell:
     shown = states.cell(run.state, states.run_label(run.state))
     if run.finished_at is None:
         return shown
-    return Cell(f"{shown.text} {times.format_age(run.finished_at, status.now)}", shown.colour)
+    text = f"{shown.text} {times.format_age(run.finished_at, status.now)}"
+    if run.state == "succeeded" and run.logged_error_count:
+        return Cell(f"{text}, {format_logged_errors(run.logged_error_count)}", "yellow")
+    return Cell(text, shown.colour)
 
 
 def _streak(failures: int) -> Cell:

@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.errors import TimetableError
-from distcron_app.formatting import format_duration, format_relative
+from distcron_app.formatting import format_duration, format_logged_errors, format_relative
 from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
 from distcron_app.lifecycle import audit
@@ -41,6 +41,7 @@ from distcron_app.queries.json_schema import (
 )
 from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import upcoming_runs
+from distcron_app.queries.run_explanations.output import logged_error_advice
 from distcron_app.queries.run_search import run_page, runs_matching
 from distcron_app.queries.schedules import recent_changes
 from distcron_app.queries.serializers import (
@@ -203,8 +204,8 @@ def _show_run(console: Console, run_id: int) -> None:
     )
     console.details(list(_run_details(details, zone_name)))
     tracebacks = {attempt.number: attempt.traceback for attempt in details.attempts}
-    if text and text.traceback:
-        tracebacks[run.attempt] = text.traceback
+    if text and (latest := text.traceback or details.first_logged_error):
+        tracebacks[run.attempt] = latest
     for number, traceback in tracebacks.items():
         if traceback:
             console.line("")
@@ -225,7 +226,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
         return times.format_datetime(at, zone_name) if at else ""
 
     yield _("summary"), explanation.why
-    yield _("advice"), explanation.advice
+    yield _("advice"), explanation.advice or logged_error_advice(run)
     yield _("warning"), explanation.warning
     yield _("triggered by"), run_explanations.describe_trigger(run)
     yield _("scheduled time"), format_time(run.scheduled_time)
@@ -244,6 +245,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     if run.progress_percent is not None and not run.is_final:
         yield _("progress"), f"{run.progress_percent:.0f} % {run.progress_message}"
     yield _("error"), run.error
+    yield _("logged errors"), str(run.logged_error_count or "")
     if run.attempt > 1 or attempts:
         yield _("attempt"), str(run.attempt)
     yield _("earlier attempts"), "\n".join(_attempt_text(item, zone_name) for item in attempts)
@@ -257,6 +259,7 @@ def _attempt_text(attempt: Attempt, zone_name: str) -> str:
         run_explanations.node_label(attempt),
         times.format_datetime(attempt.ended_at, zone_name),
         attempt.error or str(attempt.get_reason_display()),
+        format_logged_errors(attempt.logged_error_count),
     ]
     return " · ".join(filter(None, parts))
 

@@ -22,7 +22,12 @@ from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs, since_option
-from distcron_app.management.cli.run_display import appended_text, outcome_message, schedule_key
+from distcron_app.management.cli.run_display import (
+    appended_text,
+    error_summary,
+    outcome_message,
+    schedule_key,
+)
 from distcron_app.management.cli.width import pad
 from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
 from distcron_app.queries.json_schema import (
@@ -231,7 +236,7 @@ class _Tail:
         if run.node is not None:
             parts.append(str(run.node))
         if event != "started":
-            parts.append(run.error or str(run.get_reason_display() if run.reason else ""))
+            parts.append(error_summary(run))
         out = self._console.out
         label = out.colourize(pad(out.escape(state_cell.text), _STATE_CELLS), state_cell.colour)
         out.write(f"{self._time(at)}  {label}  {out.escape(' · '.join(filter(None, parts)))}")

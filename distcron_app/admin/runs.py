@@ -192,9 +192,9 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         if request.user.has_perm(operations.VIEW_OUTPUT):
             outcome += ["output_shown", "traceback_shown"]
         if obj is not None and obj.logged_error_count:
-            logged = ["logged_errors_shown"]
+            logged = ["advice_shown"] if output.logged_error_advice(obj) else []
             if request.user.has_perm(operations.VIEW_OUTPUT):
-                logged.append("first_logged_error_shown")
+                logged.insert(0, "first_logged_error_shown")
             outcome[1:1] = logged
         job = ["schedule_shown", "job_shown", "arguments_shown", "delivery", "trigger"]
         timing = [
@@ -229,6 +229,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, run: Run) -> SafeString:
+        if logged := format_logged_errors(run.logged_error_count):
+            return format_html("{}<div>{}</div>", display.state(run), logged)
         return display.state(run)
 
     @admin.display(description=gettext_lazy("schedule"))
@@ -265,8 +267,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("reason"))
     def reason_shown(self, run: Run) -> str:
-        parts = [str(run.get_reason_display()), format_logged_errors(run.logged_error_count)]
-        return " · ".join(filter(None, parts)) or "–"
+        return str(run.get_reason_display()) or "–"
 
     @admin.display(description=gettext_lazy("reported late"))
     def late_shown(self, run: Run) -> str:
@@ -296,10 +297,9 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     def error_shown(self, run: Run) -> str:
         return run.error or "–"
 
-    @admin.display(description=gettext_lazy("logged errors"))
-    def logged_errors_shown(self, run: Run) -> str:
-        parts = [str(run.logged_error_count), output.logged_error_advice(run)]
-        return " · ".join(filter(None, parts))
+    @admin.display(description=gettext_lazy("advice"))
+    def advice_shown(self, run: Run) -> str:
+        return output.logged_error_advice(run)
 
     @admin.display(description=gettext_lazy("First logged error"))
     def first_logged_error_shown(self, run: Run) -> str:

@@ -287,7 +287,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         else:
             detail = display.relative(run.finished_at or run.due_at, display.display_zone(schedule))
         if logged := format_logged_errors(run.logged_error_count):
-            detail = format_html("{}<br>{}", detail, logged)
+            detail = format_html("{}<div>{}</div>", detail, logged)
         return format_html("{} <div>{}</div>", state, detail)
 
     @admin.display(description=gettext_lazy("next run"), ordering=_NullsLast("next_run_at"))

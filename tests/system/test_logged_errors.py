@@ -37,7 +37,7 @@ def check(cluster, gate):
 @pytest.mark.parametrize(
     ("flags", "config", "values"),
     [
-        pytest.param([], {}, {}, id="threads"),
+        pytest.param([], {}, {}, id="threads", marks=pytest.mark.tier("ci")),
         pytest.param([], {}, {"isolation": "own"}, id="own"),
         pytest.param([], {}, {"run_timeout_seconds": 600}, id="timeout"),
         pytest.param([], {}, {"delivery": "transactional"}, id="transactional"),

@@ -106,6 +106,7 @@ class Assignment(NamedTuple):
     dedicated_process: bool = False
     recovered_from: EarlierAttempt | None = None
     parent: ParentRun | None = None
+    # Not in ``to_wire``, but in a command of its own, which a worker of an older release ignores.
     fail_on_logged_error: bool = False
 
     def __repr__(self) -> str:
@@ -117,12 +118,11 @@ class Assignment(NamedTuple):
         if self[_EXTRAS:] == _NO_EXTRAS:
             wire = list(self[:_EXTRAS])
         else:
-            # After a rollback, a spawned worker does not know the last field.
-            wire = list(self if self.fail_on_logged_error else self[:-1])
+            wire = list(self[:-1])
             if self.recovered_from is not None:
-                wire[_RECOVERED_INDEX] = dataclasses.asdict(self.recovered_from)
+                wire[-2] = dataclasses.asdict(self.recovered_from)
             if self.parent is not None:
-                wire[_PARENT_INDEX] = self.parent.to_wire()
+                wire[-1] = self.parent.to_wire()
         wire[_SCHEDULED_AT_INDEX] = _format_datetime(self.scheduled_at)
         return wire
 
@@ -131,10 +131,10 @@ class Assignment(NamedTuple):
         """Deserialize the result of ``to_wire``. Modifies ``wire``."""
         wire[_SCHEDULED_AT_INDEX] = _parse_datetime(wire[_SCHEDULED_AT_INDEX])
         if len(wire) > _EXTRAS:
-            if wire[_RECOVERED_INDEX] is not None:
-                wire[_RECOVERED_INDEX] = EarlierAttempt(**wire[_RECOVERED_INDEX])
-            if wire[_PARENT_INDEX] is not None:
-                wire[_PARENT_INDEX] = ParentRun.from_wire(wire[_PARENT_INDEX])
+            if wire[-2] is not None:
+                wire[-2] = EarlierAttempt(**wire[-2])
+            if wire[-1] is not None:
+                wire[-1] = ParentRun.from_wire(wire[-1])
         return cls(*wire)
 
     def context(
@@ -185,8 +185,6 @@ TRANSACTIONAL = "transactional"
 
 
 _SCHEDULED_AT_INDEX = Assignment._fields.index("scheduled_at")
-_RECOVERED_INDEX = Assignment._fields.index("recovered_from")
-_PARENT_INDEX = Assignment._fields.index("parent")
 # The index of the first field that ``to_wire`` may omit.
 _EXTRAS = Assignment._fields.index("transaction_lock")
 _NO_EXTRAS = tuple(Assignment._field_defaults[name] for name in Assignment._fields[_EXTRAS:])
@@ -247,7 +245,7 @@ class Outcome(NamedTuple):
 _DETAILS = Outcome._fields.index("reason")
 _NO_DETAILS = tuple(Outcome._field_defaults[name] for name in Outcome._fields[_DETAILS:])
 _LOGGED = Outcome._fields.index("logged_error_count")
-# The fields that the nodes and workers of every release know. Later ones are sent only if set.
+# The fields that the nodes and workers of every release know.
 COMMON_FIELDS = (*Assignment._fields[:-1], *Outcome._fields[:_LOGGED])
 
 

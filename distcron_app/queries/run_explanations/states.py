@@ -491,6 +491,8 @@ def _was_released(attempts: Sequence[Attempt]) -> bool:
 
 def _explain_finished(run: Run) -> Explanation:
     if run.state == Run.State.SUCCEEDED:
+        if run.logged_error_count:
+            return Explanation(why=_("The job ended without raising an exception."))
         return Explanation(why=_("The job completed successfully."))
     ended = _explain_cancelled(run) if run.state == Run.State.CANCELLED else _explain_failed(run)
     if run.delivery == Schedule.Delivery.TRANSACTIONAL and run.started_at:
@@ -503,6 +505,8 @@ def _explain_failed(run: Run) -> Explanation:
     if run.reason == Run.Reason.SHUTDOWN:
         why = _("Failed: %s.") % run.get_reason_display()
         return Explanation(why=why, advice=shutdown_advice(run))
+    if run.logged_error_count and run.error.startswith("LoggedError: "):
+        return Explanation(why=_("The job logged an error."))
     has_other_job = run.schedule is not None and run.schedule.job != run.job
     advice_by_reason = {
         Run.Reason.JOB_NOT_FOUND: _("Run the schedule manually if the work is still needed.")

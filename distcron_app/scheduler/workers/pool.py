@@ -593,8 +593,11 @@ class ProcessPool:
         self._worker_by_run[assignment.run_id] = worker
 
     def _send(self, worker: WorkerHandle, assignments: Iterable[Assignment]) -> None:
-        if batch := [each.to_wire() for each in assignments if each.run_id not in self._reserved]:
-            worker.connection.send("run", batch)
+        batch = [each for each in assignments if each.run_id not in self._reserved]
+        if run_ids := [each.run_id for each in batch if each.fail_on_logged_error]:
+            worker.connection.send("fail_on_logged_error", run_ids)
+        if batch:
+            worker.connection.send("run", [each.to_wire() for each in batch])
 
     def _unplace(self, run_id: int) -> None:
         """Take a reserved run from wherever it waits."""

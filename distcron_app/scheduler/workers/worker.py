@@ -93,6 +93,8 @@ class Worker(abc.ABC):
         self._work: queue.SimpleQueue[Assignment | None] = queue.SimpleQueue()
         self._events = EventSender(link)
         self._contexts: dict[int, JobContext] = {}
+        # The runs of the next "run" command that have this option.
+        self._fail_on_logged_error: set[int] = set()
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
         self._leaks = LeakDetector(link, self._clock)
@@ -146,6 +148,8 @@ class Worker(abc.ABC):
         if command == "run":
             for wire in payload:
                 self._work.put(self._create_context(Assignment.from_wire(wire)))
+        elif command == "fail_on_logged_error":
+            self._fail_on_logged_error = set(payload)
         elif command == "abort":
             self._abort()
         elif command == "drain":
@@ -184,6 +188,9 @@ class Worker(abc.ABC):
                 yield assignment
 
     def _create_context(self, assignment: Assignment) -> Assignment:
+        if assignment.run_id in self._fail_on_logged_error:
+            self._fail_on_logged_error.remove(assignment.run_id)
+            assignment = assignment._replace(fail_on_logged_error=True)
         # The context exists before a thread is free, so that a cancel cannot miss it.
         self._contexts[assignment.run_id] = assignment.context(
             on_progress=self._reporter.progress, on_checkpoint=self._reporter.checkpoint

@@ -39,7 +39,8 @@ def inputs(page: str) -> dict[str, list[str]]:
         kind = re.search(r'type="([\w-]+)"', tag)
         is_box = kind is not None and kind[1] in ("checkbox", "radio")
         if name and kind and kind[1] != "submit" and (not is_box or " checked" in tag):
-            found.setdefault(name[1], []).append(unescape(value[1]) if value else "")
+            default = "on" if is_box else ""
+            found.setdefault(name[1], []).append(unescape(value[1]) if value else default)
     for name, options in re.findall(r'<select name="([^"]*)"[^>]*>(.*?)</select>', form, re.DOTALL):
         chosen = re.search(r'<option value="([^"]*)"[^>]* selected', options)
         first = re.search(r'<option value="([^"]*)"', options)

@@ -262,6 +262,5 @@ def test_a_spawned_worker_and_its_node_may_be_of_different_releases():
     outcome = Outcome(1, 1, "succeeded", logged_error_count=1)
     assert Outcome.from_wire(outcome.to_wire()) == outcome
     assert len(outcome.to_wire(with_logged_errors=False)) == 15
-    assignment = Assignment(1, 1, "key", "job", {}, NINE, 1, 1, own_process=True)
+    assignment = Assignment(1, 1, "key", "job", {}, NINE, 1, 1, own_process=True, **STRICT)
     assert len(assignment.to_wire()) == 20
-    assert Assignment.from_wire(assignment._replace(**STRICT).to_wire()).fail_on_logged_error

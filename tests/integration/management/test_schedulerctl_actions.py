@@ -160,6 +160,7 @@ class TestRun:
             "state": "queued",
             "reason": "",
             "error": "",
+            "logged_error_count": 0,
             "cancel_requested_at": None,
             "cancel_cause": "",
             "trigger": "manual",

@@ -151,6 +151,7 @@ class TestList:
                         "reason": "error",
                         "finished_at": "2090-01-01T00:00:00Z",
                         "error": "Boom",
+                        "logged_error_count": 0,
                     },
                 }
             ],

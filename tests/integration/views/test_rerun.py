@@ -106,4 +106,4 @@ def test_exports_end_with_the_scheduled_time(admin_client):
     header = admin_client.get(reverse("distcron:runs_csv")).getvalue().splitlines()[0]
 
     assert (row["scheduled_at"], row["scheduled_time"]) == (None, "2025-11-02T05:30:00Z")
-    assert header.endswith(b",duration_seconds,scheduled_time,node_id")
+    assert header.endswith(b",duration_seconds,scheduled_time,node_id,logged_error_count")

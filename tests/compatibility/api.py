@@ -166,7 +166,7 @@ def identifiers():
     for path in package.rglob("*.py"):
         yield from (f"check {id}" for id in re.findall(r'"(distcron\.[EW]\d+)"', path.read_text()))
     pages = package.parent / "docs/reference"
-    for code in re.findall(r"(?m)^\| `([a-z]+\.[a-z_]+)`", (pages / "doctor.md").read_text()):
+    for code in re.findall(r"`([a-z]+\.[a-z_]+)`", (pages / "doctor.md").read_text()):
         yield f"doctor {code}"
     metric = r"(?m)^\| `(distcron_\w+)` \| (\w+) \|([^|]*)\|"
     for name, kind, labels in re.findall(metric, (pages / "metrics.md").read_text()):

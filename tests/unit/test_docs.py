@@ -34,7 +34,7 @@ def test_settings_and_defaults() -> None:
 def test_environment_variables() -> None:
     used = set(find(r'environ\.get\(\s*"([A-Z_]+)"', "project/settings.py"))
     assert used
-    assert used <= set(find(r"`([A-Z_]+)`", "docs/reference/settings.md"))
+    assert used <= set(find(r"`([A-Z_]+)`", "deploy/README.md"))
 
 
 def test_schedule_options_and_defaults() -> None:

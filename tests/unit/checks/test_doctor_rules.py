@@ -753,7 +753,7 @@ def _codes() -> set[str]:
 
 def test_doctor_documentation_lists_exactly_the_existing_codes() -> None:
     page = (ROOT / "docs/reference/doctor.md").read_text()
-    shown = set(re.findall(r"^\| `([a-z]+\.[a-z_]+)`", page, re.MULTILINE))
+    shown = set(re.findall(r"`([a-z]+\.[a-z_]+)`", page))
 
     assert len(_codes()) > 30
     assert shown == _codes() | {"groups.readable", "nodes.readable", "schedules.readable"}

@@ -53,7 +53,7 @@ def suggests_failover(reply: object) -> bool:
 def publish(source: str, channel: str) -> None:
     """Publish through the primary. Raise redis-py's errors, without a retry after a timeout."""
     client = get_client(source)
-    if isinstance(client, RedisCluster):
+    if not hasattr(client, "connection_pool"):  # a Cluster, or a stub in the project's tests
         client.publish(channel, b"1")
         return
     with contextlib.closing(_ServerRoute(client.connection_pool)) as route:

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 import threading
+from unittest import mock
 
 import pytest
 
 from distcron_app.locks import wakeup
 from tests.contracts.conftest import LOCK_DATABASE
-from tests.services import wait_for
+from tests.services import HOST, free_port, wait_for
 
 
 @pytest.fixture
@@ -101,6 +102,14 @@ def test_stop_ends_the_thread(redis_of_one, listen):
 def test_announcement_without_redis_is_silent(redis_of_one):
     redis_of_one.kill9()
     wakeup.wake_nodes()
+
+
+def test_a_project_may_mock_the_client(settings):
+    settings.DISTCRON = {"LOCK_BACKEND": "redis", "REDIS_URL": f"redis://{HOST}:{free_port()}/9"}
+    client = mock.Mock(spec=["publish"])
+    with mock.patch("distcron_app.locks.redis_connection.get_client", return_value=client):
+        wakeup.wake_nodes()
+    client.publish.assert_called_once()
 
 
 def test_file_locks_start_no_listener(settings, listen):

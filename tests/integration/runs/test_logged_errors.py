@@ -9,6 +9,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
 from django.contrib.sessions.management.commands import clearsessions
+from django.db import transaction
 
 from distcron_app import current_context, job, schedules
 from distcron_app.errors import LoggedError
@@ -137,6 +138,14 @@ def test_the_option_rolls_a_transactional_job_back(fails):
     run = run_once(write, delivery="transactional", fail_on_logged_error=fails)
     assert (run.state == "failed", run.logged_error_count) == (fails, 2)
     assert Group.objects.filter(name="written").exists() is not fails
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.skipif(IS_SEPARATE, reason="A separate database refuses transactional delivery.")
+def test_errors_after_the_commit_count_but_cannot_fail_the_run():
+    run = run_once(lambda: transaction.on_commit(backup), delivery="transactional", **STRICT)
+    assert (run.state, run.logged_error_count) == ("succeeded", 2)
 
 
 @pytest.mark.parametrize(("reason", "state"), [("cancelled", "cancelled"), ("timeout", "failed")])

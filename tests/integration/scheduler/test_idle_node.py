@@ -71,3 +71,13 @@ def test_next_poll_claims_a_backfill(idle):
     operations.backfill(Schedule.objects.get(), request, **WHO)
     idle.scheduler._claim()
     assert Run.objects.get().node_id == idle.node_id
+
+
+def test_a_lock_error_clears_without_another_claim(monkeypatch):
+    monkeypatch.setattr("distcron_app.scheduler.loop.close_old_connections", lambda: None)
+    scheduler = Loop(4).scheduler
+    scheduler._gate.level("standard")
+    scheduler._gate.unavailable["standard"] = "ReadOnlyError"
+    scheduler._health.update_locks(scheduler._gate.unavailable)
+    scheduler._run_once()
+    assert scheduler._health.lock_errors == ""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -102,6 +104,18 @@ def test_any_exception_ends_only_its_run(start: Start, middleware: str, in_task:
 def test_a_run_that_cannot_be_called_fails(start: Start) -> None:
     outcomes = run_all(start(), call(1, "missing"), call(2, "throw"))
     assert [each.reason for each in outcomes] == ["job_not_found", "invalid_arguments"]
+
+
+def test_a_logged_error_fails_only_its_run(start: Start) -> None:
+    @job(name=f"{loop_jobs.PREFIX}log", shared_loop=True)
+    async def log(count: int) -> None:
+        for _ in range(2 * count):
+            logging.getLogger("shop").error("problem")
+            await asyncio.sleep(0)
+
+    calls = [call(pk, "log", count=pk)._replace(fail_on_logged_error=pk < 2) for pk in range(3)]
+    outcomes = [(each.state, each.logged_error_count) for each in run_all(start(), *calls)]
+    assert outcomes == [("succeeded", 0), ("failed", 2), ("succeeded", 4)]
 
 
 def test_leftover_tasks_end_before_the_outcome(start: Start) -> None:

@@ -72,6 +72,7 @@ class LinkForm(_LinkForm):
     """A chain link: the triggering outcome, and the schedule to trigger."""
 
     # Set by the inline on the class that it builds for each request.
+    user: Any = None
     may_run: Callable[[Schedule], bool] | None = None
     visible_schedules: QuerySet[Schedule] = Schedule.objects.all()
 
@@ -95,6 +96,10 @@ class LinkForm(_LinkForm):
         if self.instance.pk:
             self.initial["follower"] = self.instance.follower
 
+    def clean_follower(self) -> Any:
+        """Subclasses extend this. The formset checks the link."""
+        return self.cleaned_data["follower"]
+
 
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
     """Checks the outgoing links. ``ScheduleAdmin`` saves them together with "Runs after"."""
@@ -112,20 +117,37 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
         self.queryset = _with_visible(links, "follower", self._visible)
         # Validation changes the instance.
         self._key = _stored_key(self.instance)
-        if self.request is not None:
+        # A project's inline may list the parents instead.
+        self._is_incoming = self.fk.name == "follower"
+        if self.request is not None and not self._is_incoming:
             # For check_incoming(), because one save can change the links in both directions.
             self.request.distcron_links = self
 
     def add_fields(self, form: Any, index: int | None) -> None:
         super().add_fields(form, index)
         form.stored = copy.copy(form.instance) if form.instance.pk else None
-        form.instance.is_planned = True
+        form.instance.is_planned = not self._is_incoming
         field = form.fields.get("follower")
         if field is not None and isinstance(field.widget, KeyInput):
             field.widget.note = self._code_note(form)
 
-    def clean(self) -> None:
-        super().clean()
+    def full_clean(self) -> None:
+        """Check the links here, because a subclass's ``clean()`` need not call ``super()``."""
+        super().full_clean()
+        try:
+            if self.is_bound and not self.non_form_errors():
+                self._check_links()
+        except ValidationError as error:
+            self.non_form_errors().extend(error.error_list)
+
+    @property
+    def saves_itself(self) -> bool:
+        """Return whether a project has customized the saving, so that Django has to do it."""
+        hooks = [name for name in dir(_LinkFormSet) if name.startswith(("save", "delete_"))]
+        has_hook = any(getattr(type(self), name) != getattr(LinkFormSet, name) for name in hooks)
+        return has_hook or self.form.save is not LinkForm.save or self._is_incoming
+
+    def _check_links(self) -> None:
         for form in self.initial_forms:
             if form.has_changed() and (note := self._code_note(form)):
                 raise ValidationError(note, code="defined_in_code")
@@ -146,12 +168,13 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
     def changes(self, key: str) -> tuple[dict[Link, Any], set[Link]]:
         """Return the links to add, with their forms, and those to remove."""
         added, removed = {}, set()
+        as_link, end = (_incoming, "schedule") if self._is_incoming else (_outgoing, "follower")
         for form in filter(lambda each: each.has_changed(), self.forms):
             is_deleted = self.can_delete and form.cleaned_data.get(DELETION_FIELD_NAME)
             if stored := cast("Any", form).stored:
-                removed.add(_outgoing(key, stored))
-            if not (is_deleted or form.errors) and form.instance.follower_id:
-                added[_outgoing(key, form.instance)] = form
+                removed.add(as_link(key, stored))
+            if not (is_deleted or form.errors) and hasattr(form.instance, end):
+                added[as_link(key, form.instance)] = form
         return added, removed
 
     def load_ids(self) -> None:
@@ -197,6 +220,7 @@ class LinkInline(_Inline):
         form = cast("type[LinkForm]", formset.form)
         # Django builds this class for each request.
         cast("type[LinkFormSet]", formset).request = request
+        form.user = request.user
         form.visible_schedules = visible_rows(self.admin_site, request, self.parent_model)
         if self.admin_site.is_registered(self.parent_model):
             parent = self.admin_site.get_model_admin(self.parent_model)
@@ -280,9 +304,9 @@ def link_request(
     """Combine "Runs after" and the inline of the schedule with this key."""
     added, removed = formset.changes(key) if formset else ({}, set())
     edit = edit or picker.LinkEdit()
-    removed.update(_incoming(link, key) for link in edit.removed)
+    removed.update(_incoming(key, link) for link in edit.removed)
     return link_plans.LinkRequest(
-        wanted={*added, *(_incoming(link, key) for link in edit.added)},
+        wanted={*added, *(_incoming(key, link) for link in edit.added)},
         removes=removed.__contains__ if removed else None,
         edits={link: _outgoing(key, form.stored) for link, form in added.items() if form.stored},
         new_keys=[key] if is_new_key or key == _UNSAVED else (),
@@ -325,7 +349,7 @@ def _outgoing(key: str, link: ChainLink) -> Link:
     return link_plans.Link(key, link.event, link.follower.key)
 
 
-def _incoming(link: ChainLink, key: str) -> Link:
+def _incoming(key: str, link: ChainLink) -> Link:
     return link_plans.Link(link.schedule.key, link.event, key)
 
 

@@ -413,7 +413,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             self.message_user(request, warning, messages.WARNING)
 
     def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:
-        if isinstance(formset, LinkFormSet):
+        if isinstance(formset, LinkFormSet) and not formset.saves_itself:
             formset.save(commit=False)  # Lists the objects for Django's change message.
             self._save_links(request, form, formset, change)
             formset.load_ids()

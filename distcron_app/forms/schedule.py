@@ -196,6 +196,12 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             return _("%s (copy)") % name[:180]
         return name
 
+    def clean_fail_on_logged_error(self) -> bool:
+        """Keep the value if a program omits it. A page with the checkbox posts a hidden input."""
+        field = self["fail_on_logged_error"]
+        is_posted = field.html_name in self.data or field.html_initial_name in self.data
+        return bool(self.cleaned_data[field.name] if is_posted else field.initial)
+
     def clean_key(self) -> str:
         """Return the key, or generate one if it is blank or was copied by "Save as new"."""
         key: str = self.cleaned_data["key"]
@@ -238,6 +244,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_lock_level_choices()
         self._offer_default_overlap()
         self.initial["seen_version"] = self.instance.version
+        if checkbox := self.fields.get("fail_on_logged_error"):
+            checkbox.show_hidden_initial = True
         if key := cast("forms.CharField | None", self.fields.get("key")):
             key.required = False
             if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:

@@ -65,3 +65,14 @@ def test_a_finished_one_off_does_not_run_again(admin_client, values, changes):
     run_due()
     assert (Schedule.objects.get().state, Run.objects.count()) == ("exhausted", 1)
     assert AuditEntry.objects.filter(via="admin").count() == changes
+
+
+def test_only_a_page_with_the_checkbox_clears_fail_on_logged_error(admin_client):
+    schedule = make_schedule(fail_on_logged_error=True)
+    name = "fail_on_logged_error"
+    for omitted, expected in (({name, f"initial-{name}"}, True), ({name}, False)):
+        data = inputs(admin_client.get(url(schedule)).text)
+        data = {key: data[key] for key in data.keys() - omitted}
+        assert admin_client.post(url(schedule), data).status_code == 302
+        schedule.refresh_from_db()
+        assert schedule.fail_on_logged_error is expected

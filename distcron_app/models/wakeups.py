@@ -48,8 +48,8 @@ class _DelayLog:
 
     def check(self) -> None:
         now = Clock().monotonic()
-        # Only a test runs commit callbacks inside a transaction, and it may count its queries.
-        if now < self._check_at or connection.in_atomic_block:
+        # A test may count its queries. Only tests capture them, or call this in a transaction.
+        if now < self._check_at or connection.in_atomic_block or connection.force_debug_cursor:
             return
         self._check_at = now + _CHECK_SECONDS
         if until := read_delay():

@@ -295,6 +295,13 @@ def delay_log(monkeypatch, caplog):
 
 
 @pytest.mark.django_db(transaction=True)
+def test_the_check_stays_out_of_a_projects_query_counts(delay_log, django_assert_max_num_queries):
+    with django_assert_max_num_queries(20) as queries:
+        make_schedule()
+    assert not [each for each in queries if "distcron_node" in each["sql"]]
+
+
+@pytest.mark.django_db(transaction=True)
 def test_a_command_that_cannot_wake_the_node_says_so_once(delay_log, tmp_path, capsys):
     make_schedule("close")
     file = tmp_path / "schedules.yaml"

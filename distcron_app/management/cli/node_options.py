@@ -25,6 +25,7 @@ class NodeOptions:
 
     fresh: bool = False
     sleep: bool = False
+    stays_awake: str = ""  # Replaces ``sleep`` after execute(), if the node cannot sleep.
     hot_restart: bool = False
     reload: bool = False
     once: bool = False
@@ -72,7 +73,7 @@ class NodeOptions:
     def why_awake(self) -> str:
         """Return why the node cannot sleep despite ``--sleep``, or ""."""
         if not self.sleep:
-            return ""
+            return self.stays_awake
         if not IS_POSIX:
             return "windows"
         if self.reload:

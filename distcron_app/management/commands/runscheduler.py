@@ -152,7 +152,8 @@ class Command(BaseCommand):
         if options.conflict:
             raise CommandError(options.conflict, returncode=EXIT_USAGE)
         if options.sleep:
-            parsed["fresh"] = True  # A subclass may read it in handle().
+            # A subclass may read these in handle().
+            parsed.update(fresh=True, sleep=options.sleeps, stays_awake=options.why_awake)
         if options.is_parent:
             # The node runs the checks, and is restarted until they pass.
             return super().execute(*args, **(parsed | {"skip_checks": True}))

@@ -52,9 +52,9 @@ def test_readiness_is_relayed_without_the_barrier_of_systemd_notify():
         assert manager.recv(4096).split() == [b"READY=1", b"WATCHDOG=1"]
 
 
-def test_a_subclass_sees_that_sleep_implies_fresh():
+def test_a_subclass_sees_the_effective_options_of_sleep():
     class Command(runscheduler.Command):
         def handle(self, *args, **options):
-            return str(options["fresh"])
+            return "{fresh} {sleep} {stays_awake}".format(**options)
 
-    assert call_command(Command(), sleep=True, stdout=io.StringIO()) == "True"
+    assert call_command(Command(), sleep=True, stdout=io.StringIO()) == "True False script"

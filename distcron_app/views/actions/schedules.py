@@ -248,7 +248,8 @@ class DeleteSchedule(BatchActionView):
             "refusal": refusal,
             "is_possible": context["is_possible"] and not refusal,
             "related": describe_rows(deleted_with(self.target.ids)),
-            "followers_warning": followers_warning(follower_keys(self.target.ids)),
+            "followers_warning": self.request.user.has_perm("distcron.view_schedule")
+            and followers_warning(follower_keys(self.target.ids)),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:

@@ -53,10 +53,13 @@ class NodeList(Endpoint):
         nodes = sorted((*live, *members.silent), key=lambda node: node.name)
         warning = run_explanations.zone_data_warning(live)
         celery_workers = [node for node in members.celery if node.expires_at > members.now]
+        hidden: dict[str, list[object]] = (
+            {} if self.has_perm("distcron.view_run") else {"finishing": []}
+        )
         return json_response(
             "nodes",
             nodes=[
-                serialize_node(node, members.now, is_paused=node.pk in members.paused)
+                serialize_node(node, members.now, is_paused=node.pk in members.paused) | hidden
                 for node in nodes
             ],
             pauses=[node_pauses.serialize_pause(pause) for pause in members.pauses],

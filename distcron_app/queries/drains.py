@@ -30,7 +30,7 @@ def describe_predecessors(node: Node) -> str:
         return ""
     return _(
         "Retired nodes of the same service are still running jobs, which the drain does not stop. "
-        "Until they have finished, the service neither exits nor starts a new node."
+        "The service keeps running, and starts a new node unless it uses --with."
     )
 
 

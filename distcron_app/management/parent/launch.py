@@ -155,10 +155,6 @@ def _reverted_variables() -> list[str]:
 def _messages() -> dict[str, str]:
     return {
         "alert_not_sent": _("cannot send the node's alert to %(recipient)s: %(cause)s"),
-        "awaiting_retired_nodes": _(
-            "the node was drained; this command ends when its retired nodes have finished, "
-            "unless SIGHUP starts a new node"
-        ),
         "debug_enabled": _(
             "the site runs with DEBUG on, from %(settings)s; "
             "in production, set DJANGO_SETTINGS_MODULE or pass --settings"

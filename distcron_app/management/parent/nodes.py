@@ -52,7 +52,6 @@ class NodeSupervisor:
         self.policy = RestartPolicy(plan, reloads=sources is not None)
         self.children: list[ChildRecord] = []
         self.is_stopping = False
-        self._is_ending = False
         self._code = 0
         self._has_cut_old_jobs = False
         self.replacer: Replacer | None = None
@@ -90,8 +89,6 @@ class NodeSupervisor:
         """Update each record, and start any process that is due. Return False after the stop."""
         for child in list(self.children):
             self._poll_child(child)
-        if self._is_ending and not self.children:
-            self.stop()
         if not self.is_stopping:
             self._start_if_needed()
             return True
@@ -123,7 +120,7 @@ class NodeSupervisor:
             self.replacer.poll(child)
         if child.part == "current" and child.take_new("ready"):
             if self.replacer:  # A candidate also takes the place of a node that has exited.
-                self._is_ending, self._start_at = False, None
+                self._start_at = None
             self.policy.note_load(child.load_seconds or 0.0)
             self.policy.has_worked = True
             self._forget_sleeper()  # The node now has its own row and its own pipe.
@@ -155,12 +152,15 @@ class NodeSupervisor:
         if code == 0:
             self._forget_sleeper()  # It was drained while it slept.
         verdict = self.policy.judge_exit(node)
+        if verdict == "end_command" and self.children:
+            # Exiting would stop the retired nodes' jobs, so no process manager can start a node.
+            seconds = self._plan_restart(self._clock.monotonic() - node.started_at)
+            self._plan.log("warning", "node_restarting", code=code, seconds=seconds)
+            return
         if verdict == "end_command" or not self._plan.is_service:
             self._code = code
         if verdict == "end_command":
-            self._is_ending = True  # Only this node was drained, so retired ones may finish.
-            if self.children:
-                self._plan.log("warning", "awaiting_retired_nodes")
+            self.stop()
         elif verdict == "stay_stopped":
             self._sources = None
             self._plan.log("warning", "node_stopped", code=code)
@@ -195,7 +195,7 @@ class NodeSupervisor:
             if self._sleeper:
                 self._sleeper.wake_now()
             elif self._start_at is None:
-                self._is_ending, self._start_at = False, now
+                self._start_at = now
         if self._sleeper:
             self._sleeper.touch_alive_file()
             if self._sleeper.take_wakeup():

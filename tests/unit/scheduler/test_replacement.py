@@ -198,10 +198,13 @@ def test_a_stop_drains_every_node_and_reports_the_jobs_that_it_has_cut_off(famil
     assert (family.exit(current, 0), len(family.nodes)) == (3, 3)
 
 
-def test_draining_the_current_node_spares_the_retired_ones(family):
+def test_draining_the_current_node_spares_the_retired_ones_and_starts_another(family):
     retired = replace(family)
     assert (family.exit(family.node, 0), family.after(60), retired.signals) == (None, None, [])
-    assert (family.exit(retired, 0), len(family.nodes)) == (0, 2)
+    assert len(family.nodes) == 3
+    family.report(ready=True)
+    assert family.exit(retired, 0) is None
+    assert (family.exit(family.node, 0), len(family.nodes)) == (0, 3)
 
 
 def test_a_hangup_reaches_the_server_and_is_kept_until_a_node_has_acted_on_it(root):

@@ -62,8 +62,8 @@ def test_it_succeeds_once_the_node_is_replaced_and_all_show_what_it_finishes(adm
     assert finishing[str(old.pk)] == [{"id": run.pk, "schedule": "invoice-close"}]
     page = admin_client.get(reverse("distcron:nodes"))
     assert reverse("distcron:run", args=[run.pk]) in page.text
-    for each in (page, admin_client.get(reverse("admin:distcron_node_changelist"))):
-        assert "retired<" in each.text
+    for name in ("distcron:nodes", "distcron:queue", "admin:distcron_node_changelist"):
+        assert "retired<" in admin_client.get(reverse(name)).text
 
 
 def test_it_waits_while_the_old_node_can_still_claim():

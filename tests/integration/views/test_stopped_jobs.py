@@ -37,6 +37,7 @@ def test_drain_warns_of_the_same_services_retired_nodes(admin_client, parent):
     preview = ctl("drain", "web-1", "--reason", "x", "--dry-run").error
     for text in (admin_client.get(f"/cron/nodes/{node.pk}/drain/").text, preview):
         assert ("Retired nodes" in text) == (parent == 1)
+        assert parent == 2 or "then exits" not in text
 
 
 @pytest.mark.parametrize(

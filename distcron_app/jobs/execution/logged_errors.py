@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import logging
 import os
@@ -17,10 +18,17 @@ from distcron_app.jobs.execution.error_text import (
     exception_names,
     fingerprint,
 )
-from distcron_app.jobs.output.capture import OutputBuffer, clean_text
+from distcron_app.jobs.output.capture import OutputBuffer, clean_text, is_in_shareable_thread
 
 # asyncio reports an abandoned task when it is garbage collected, which can be during any run.
 _IGNORED_LOGGERS = ("distcron", "asyncio")
+
+
+@dataclasses.dataclass(slots=True)
+class _ThreadErrors:
+    first_record: logging.LogRecord
+    first_line: str
+    count: int = 0
 
 
 class LoggedErrors:
@@ -37,6 +45,7 @@ class LoggedErrors:
     def __init__(self, output: OutputBuffer, *, fails_run: bool) -> None:
         self._output = output
         self.fails_run = fails_run
+        self._pending: dict[threading.Thread, _ThreadErrors] = {}
 
     def __enter__(self) -> LoggedErrors:
         self._output.on_error = self._add
@@ -44,6 +53,18 @@ class LoggedErrors:
 
     def __exit__(self, *_: object) -> None:
         self._output.on_error = self.exception = None
+
+    def add_ended_threads(self) -> None:
+        """Count the errors of the job's threads that have ended.
+
+        A thread that outlives the job, such as a library's sender, may be working for other runs.
+        """
+        if not self._pending:
+            return
+        with self._output.lock:
+            for thread in list(self._pending):
+                if not thread.is_alive() and (errors := self._pending.pop(thread, None)):
+                    self._count(errors.first_record, errors.first_line, errors.count)
 
     def fields(self) -> dict[str, Any]:
         """Return the fields of any outcome. A project that stores no output gets only the count."""
@@ -77,9 +98,17 @@ class LoggedErrors:
         if not _is_from_job(record):
             return
         with self._output.lock:
-            self.count += 1
-            if self.count > 1:
-                return
+            self.add_ended_threads()
+            if is_in_shareable_thread():
+                thread = threading.current_thread()
+                self._pending.setdefault(thread, _ThreadErrors(record, line)).count += 1
+            else:
+                self._count(record, line, 1)
+
+    def _count(self, record: logging.LogRecord, line: str, count: int) -> None:
+        self.count += count
+        if self.count > count:
+            return
         if not line:
             template = record.msg if isinstance(record.msg, str) else type(record.msg).__name__
             line = f"{record.levelname} {record.name}: {template}\n"

@@ -413,6 +413,11 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 _PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *inheritance.PATCHES)
 
 
+def is_in_shareable_thread() -> bool:
+    """Return whether this thread, which a job has started, could be working for another run."""
+    return _descriptors is None and _active.is_from_start()
+
+
 def _report_error(record: logging.LogRecord, line: str) -> None:
     # Not the process's buffer, which also takes the records of threads that the job did not start.
     buffer = _active.get()

@@ -240,6 +240,27 @@ def test_a_shared_executor_does_not_charge_the_run_that_started_its_thread():
     assert (run.state, run.logged_error_count) == ("succeeded", 0)
 
 
+@pytest.mark.parametrize(
+    ("ends", "outcome"), [(True, ("failed", 2)), (False, ("succeeded", 0))], ids=["own", "shared"]
+)
+def test_a_thread_counts_only_if_it_ends_with_its_job(ends, outcome):
+    logged, stop = threading.Event(), threading.Event()
+    thread = threading.Thread(target=lambda: (backup(), logged.set(), stop.wait(60)))
+
+    def work():
+        thread.start()
+        assert logged.wait(60)
+        if ends:
+            stop.set()
+            thread.join()
+
+    run = run_once(work, **STRICT)
+    stop.set()
+    thread.join()
+    assert (run.state, run.logged_error_count) == outcome
+    assert ("PermissionError" in run.text.traceback) is ends
+
+
 def test_the_interfaces_read_and_write_the_option(admin_client, admin_user, tmp_path):
     def exported():
         return ctl("export", "--json").data["schedules"][0].get("fail_on_logged_error")

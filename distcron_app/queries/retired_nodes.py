@@ -1,4 +1,4 @@
-"""The runs that retired nodes are finishing."""
+"""The runs that retired, draining and paused nodes are finishing."""
 
 from __future__ import annotations
 
@@ -25,10 +25,11 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
     return sorted(FinishingRun(pk, key or name) for pk, key, name in rows)
 
 
-def retired_locks() -> set[str]:
-    """Return the names of the exclusive locks that the runs of live retired nodes may hold."""
-    retired = Node.objects.leased().exclude(retired_at=None)
-    active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=retired).order_by()
+def finishing_locks() -> set[str]:
+    """Name the exclusive locks that live nodes may hold while they claim nothing."""
+    live = Node.objects.leased().scheduling()
+    nodes = live.filter(state=Node.State.DRAINING) | live.paused()
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes).order_by()
     rows = active.values_list("schedule_id", "concurrency_key")
     return {scope_lock_name(key) if key else schedule_lock_name(pk or 0) for pk, key in rows}
 

@@ -425,12 +425,12 @@ class Dispatcher:
         for decision, request in zip(decisions, requests, strict=True):
             row, grant = rows[decision.schedule_id], acquired.get(request.owner_token)
             if grant is None and not gate.may_bypass(request, row.late_seconds):
-                if request.name not in held and not gate.refused.is_retired(request):
+                if request.name not in held and not gate.refused.is_finishing(request):
                     if gate.back_off(row) and request.level.name not in gate.unavailable:
                         lost_races.append(row.key)
                     continue
-                # A run here or on a retired node holds the lock. A strict level allows only an
-                # overlap decision.
+                # A run here, or on a node that claims nothing, holds the lock. A strict level
+                # allows only an overlap decision.
                 decision = decision._replace(only_if_active=request.level.is_strict)
             admitted.append(decision)
             self._unconfirmed[request.owner_token] = grant or request
@@ -465,7 +465,7 @@ class Dispatcher:
                 if row.scope not in refused:
                     tokens[row] = request.owner_token
             elif row.active_limit is not None or row.takes_turns:
-                if row.is_jitter_pending and self.gate.refused.is_retired(request):
+                if row.is_jitter_pending and self.gate.refused.is_finishing(request):
                     tokens[row] = ""
                 refused.add(row.scope)
         if not any(tokens.values()):

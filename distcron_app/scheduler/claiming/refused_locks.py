@@ -14,7 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import Level, LockInfo
 from distcron_app.queries.locks.foreign import CERTAIN_MS, is_in_use, without_run
-from distcron_app.queries.retired_nodes import retired_locks
+from distcron_app.queries.retired_nodes import finishing_locks
 from distcron_app.scheduler.liveness.leases import Grant
 
 # Between two lookups of a lock. It is below the shortest backoff after a lost race.
@@ -32,7 +32,7 @@ class _Refusal:
     unowned_since: float | None = None
     # Outlasts the run, so that the next runs of a frequent schedule do not wait at all.
     is_foreign: bool = False
-    is_retired: bool = False
+    is_finishing: bool = False
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -56,10 +56,10 @@ class RefusedLocks:
         refusal = self._refusals.get((request.level.name, request.name))
         return refusal is not None and refusal.is_foreign
 
-    def is_retired(self, request: Grant) -> bool:
-        """Return whether a retired node holds the lock, and so leaves its overlaps to others."""
+    def is_finishing(self, request: Grant) -> bool:
+        """Return whether the holder claims nothing, and so leaves its overlaps to others."""
         refusal = self._refusals.get((request.level.name, request.name))
-        return refusal is not None and refusal.is_retired
+        return refusal is not None and refusal.is_finishing
 
     def record(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
         """Take note of refused locks, each with its run's due time. Raise DatabaseError."""
@@ -76,10 +76,10 @@ class RefusedLocks:
                 if refusal.due_at != due_at:
                     refusal.due_at, refusal.unowned_since = due_at, None
                 suspects.setdefault(request.level, {})[request.name] = refusal
-        retired = retired_locks() if suspects else set()
+        finishing = finishing_locks() if suspects else set()
         for level, refusals in suspects.items():
             for name, refusal in refusals.items():
-                refusal.is_retired = name in retired
+                refusal.is_finishing = name in finishing
             try:
                 unowned = without_run(level.backend.inspect(refusals).values())
             except LockUnavailable:
@@ -89,7 +89,9 @@ class RefusedLocks:
 
     def _continues(self, refusal: _Refusal, due_at: datetime, now: float) -> bool:
         is_recent = now - refusal.checked_at < REMEMBER_SECONDS
-        return is_recent and (refusal.is_foreign or refusal.is_retired or refusal.due_at == due_at)
+        return is_recent and (
+            refusal.is_foreign or refusal.is_finishing or refusal.due_at == due_at
+        )
 
     def _judge(self, refusal: _Refusal, level: Level, info: LockInfo | None, now: float) -> None:
         refusal.checked_at = now

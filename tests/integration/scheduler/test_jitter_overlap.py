@@ -3,6 +3,7 @@
 import pytest
 
 from distcron_app import lifecycle, schedules
+from distcron_app.lifecycle import node_pauses
 from distcron_app.locks import Level
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
@@ -73,8 +74,9 @@ def test_the_policy_applies_and_skipped_runs_do_not_count(minute, overlap, expec
     ("overlap", "expected"),
     [("skip", ["claimed", "skipped"]), ("replace", ["stopping", "queued"])],
 )
-def test_another_node_decides_the_overlaps_of_a_retired_one(
-    member, minute, frozen_clock, monkeypatch, overlap, expected, options
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_another_node_decides_the_overlaps_of_a_draining_or_paused_one(
+    member, minute, frozen_clock, monkeypatch, overlap, expected, options, is_paused
 ):
     monkeypatch.setattr(Level, "is_strict", True)
     due_schedule(ago=0, overlap=overlap, **options)
@@ -93,7 +95,10 @@ def test_another_node_decides_the_overlaps_of_a_retired_one(
 
     poll()
     assert states() == ["claimed"]
-    Node.objects.filter(pk=member.row.pk).update(state="draining", retired_at="2020-01-01T00:00Z")
+    holder = Node.objects.filter(pk=member.row.pk)
+    holder.update(name="holder", environment="", state="active" if is_paused else "draining")
+    if is_paused:
+        node_pauses.begin(holder.get(), until=None, reason="disk", by="ana")
     poll()
     frozen_clock.advance(21)
     poll()

@@ -119,6 +119,9 @@ class Stall(NamedTuple):
     # The schedule's oldest run that a node is executing, if later runs cannot start.
     running_run_id: int | None = None
     lost_parent: LostParent | None = None
+    # The job of a run that has not started. The schedule may have another one by now.
+    job: str = ""
+    paused_nodes: tuple[Node, ...] = ()
 
     @property
     def problem(self) -> Incident.Problem:
@@ -131,8 +134,11 @@ class Stall(NamedTuple):
             return translate_reason(schedule.state_reason) or _("invalid")
         if self.cause == Cause.LOST_PARENT:
             return str(self.lost_parent)
-        values = {"queue": schedule.queue, "job": schedule.job, "run": self.run_id}
+        values = {"queue": schedule.queue, "job": self.job or schedule.job, "run": self.run_id}
         text = str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
+        paused = {node.name for node in self.paused_nodes if node.serves(schedule.queue)}
+        for name in sorted(paused):
+            text += " " + _("Node %(name)s is paused.") % {"name": name}
         if self.waiting_run_id is not None:
             remedy = _(
                 "Run %(run)s is waiting for the result of its task. If the task is gone, cancel "
@@ -226,7 +232,8 @@ def _confirm(
             stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
     _add_node_alerts(stalls, members)
     _add_running_runs(stalls)
-    _add_celery_queues(stalls)
+    _add_unstarted_runs(stalls)
+    _add_paused_nodes(stalls, members)
     return stalls
 
 
@@ -268,12 +275,24 @@ def _add_running_runs(stalls: dict[int, Stall]) -> None:
                 stalls[pk] = stalls[pk]._replace(running_run_id=run_id)
 
 
-def _add_celery_queues(stalls: dict[int, Stall]) -> None:
+def _add_paused_nodes(stalls: dict[int, Stall], members: Membership) -> None:
+    nodes = (*members.alive, *members.waiting)
+    if paused := tuple(node for node in nodes if node.pk in members.paused):
+        for pk, stall in stalls.items():
+            if stall.cause in (*WITHOUT_NODE, *_WAITING):
+                stalls[pk] = stall._replace(paused_nodes=paused)
+
+
+def _add_unstarted_runs(stalls: dict[int, Stall]) -> None:
     causes = (Cause.NOT_STARTED, Cause.SKIPPED)
     if held := {pk for pk, stall in stalls.items() if stall.cause in causes}:
-        sent = Run.objects.filter(state=Run.State.CLAIMED, node=None).order_by()
-        for pk, queue in sent.values_list("schedule", "queue"):
-            if pk in held:
+        shown = {stalls[pk].run_id or 0 for pk in held}
+        runs = Run.objects.order_by().values_list("schedule", "pk", "job", "queue", "state", "node")
+        rows = runs.filter(state=Run.State.CLAIMED, node=None).union(runs.filter(pk_in(shown)))
+        for pk, run_id, job, queue, state, node_id in rows.order_by():
+            if pk in held and run_id in shown:
+                stalls[pk] = stalls[pk]._replace(job=job)
+            if pk in held and state == Run.State.CLAIMED and node_id is None:
                 stalls[pk] = stalls[pk]._replace(celery_queue=queue)
 
 

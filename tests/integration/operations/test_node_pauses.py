@@ -81,6 +81,7 @@ def test_a_queue_without_another_node_is_named_beforehand_and_then_stalls(admin_
     assert may_have_stalls(database_now(), get_config())
     stalls = classify_schedules(read_membership()).stalls
     assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNSERVED_QUEUE}
+    assert stalls[report.pk].describe(report).endswith(f"Node {paused.name} is paused.")
 
 
 @pytest.mark.parametrize("is_asleep", [False, True])

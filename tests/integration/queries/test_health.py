@@ -151,6 +151,13 @@ def problems():
     return {name: count for name, count in read_health(read_membership()).checks.items() if count}
 
 
+def test_a_run_that_has_not_started_is_reported_with_its_own_job(schedule):
+    unclaimed_run(schedule)
+    Run.objects.update(job="shop.old_name")
+    stall = read_health(read_membership()).verdicts.stalls[schedule.pk]
+    assert stall.describe(schedule).endswith("has the job shop.old_name and a free slot.")
+
+
 @pytest.mark.tier("ci")
 def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
     make_schedule(name="Unaffected")

@@ -12,9 +12,9 @@ from typing import Any, Literal, NamedTuple
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import ChainCycle
-from distcron_app.jobs.defined import defined_parents
+from distcron_app.jobs.defined import defined_keys, defined_parents
 from distcron_app.jobs.definitions import After
-from distcron_app.models import ChainLink, Schedule
+from distcron_app.models import ChainLink, Run, Schedule
 from distcron_app.operations.permissions import RUN_SCHEDULE, job_permissions
 
 # Each search for a cycle reads the whole graph. After this many, all new links are refused.
@@ -87,6 +87,9 @@ class LinkPlan:
     stored: dict[Link, int] = dataclasses.field(default_factory=dict)
     final: set[Link] = dataclasses.field(default_factory=set)
     from_code: set[Link] = dataclasses.field(default_factory=set)
+    # The old links of an ``after()`` that names another parent, because theirs has left the code.
+    # A sync keeps each while that parent has a run to finish.
+    superseded: set[Link] = dataclasses.field(default_factory=set)
     refused: dict[Link, Refusal] = dataclasses.field(default_factory=dict)
     # The links that cannot be made, and do not hold up the others: optional ones and those in code.
     left_out: dict[Link, Refusal] = dataclasses.field(default_factory=dict)
@@ -115,7 +118,7 @@ class LinkPlan:
 def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
     """Return the result of a request. A ``user`` of None may change any link.
 
-    Takes no query for an empty request, and otherwise up to three.
+    Takes no query for an empty request, and otherwise up to four.
     """
     in_code = _waiting_for(request.new_keys) if request.in_code is None else request.in_code
     if not (request.wanted or request.removes or request.settled or in_code):
@@ -151,20 +154,27 @@ def _apply(request: LinkRequest, in_code: Mapping[str, After | None]) -> LinkPla
     """Code removes only the links that it made. If a user has made the same one, it is theirs."""
     from_code = {Link(*after, key) for key, after in in_code.items() if after}
     plan = LinkPlan(final={*request.wanted, *from_code}, from_code=from_code)
-    defined = defined_parents()
+    defined, keys = defined_parents(), defined_keys()
     rows = ChainLink.objects.order_by().values_list(
         *("schedule__key", "event", "follower__key", "pk", "made_by_code"),
-        *("follower__defined_in", "follower__left_code_at"),
+        *("follower__defined_in", "follower__left_code_at", "schedule__defined_in"),
     )
-    for parent, event, follower, pk, made_by_code, place, left_at in rows:
+    for parent, event, follower, pk, made_by_code, place, left_at, parent_place in rows:
         link = Link(parent, event, follower)
         plan.stored[link] = pk
         if made_by_code and follower in in_code:
+            after, has_left = in_code[follower], parent_place and parent not in keys
+            if has_left and after and after.parent != parent and after.outcome == event:
+                plan.superseded.add(link)
             continue
         is_defined = made_by_code or defined.get(follower) == After(parent, event)
         is_fixed = place and not left_at and is_defined
         if is_fixed or not (request.removes and request.removes(link)):
             plan.final.add(link)
+    if parents := {link.parent for link in plan.superseded}:
+        runs = Run.objects.open().filter(schedule__key__in=parents).order_by()
+        busy = set(runs.not_held().values_list("schedule__key", flat=True))
+        plan.final.update(link for link in plan.superseded if link.parent in busy)
     return plan
 
 

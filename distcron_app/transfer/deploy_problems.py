@@ -118,7 +118,8 @@ def _link_differences(
     valid = [each for each in synced if is_applied(compare(each, stored[each.key])[0])]
     wanted = {each.key: each.after for each in valid}
     plan = plan_links(LinkRequest(in_code=wanted, new_keys=defined_keys()))
-    relinked, problems = {link.follower for link in plan.changed}, after_problems(plan)
+    relinked = {link.follower for link in plan.changed if link not in plan.superseded}
+    problems = after_problems(plan)
     for each in valid:
         if each.key in problems:
             text = _("The chain in %(place)s is not linked: %(problem)s")

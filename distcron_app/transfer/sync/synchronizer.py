@@ -165,7 +165,7 @@ def _with_links(entries: Sequence[SyncResult], plan: LinkPlan) -> Iterator[SyncR
     for change in describe_changes(plan):
         changes[change.link.follower].append(change)
     left = {entry.key for entry in entries if entry.outcome == "left"}
-    for link in plan.final:
+    for link in plan.final - plan.superseded:
         if link.parent in left and link.follower not in left:
             followers[link.parent].add(link.follower)
     warnings = after_problems(plan) | {key: followers_warning(followers[key]) for key in followers}

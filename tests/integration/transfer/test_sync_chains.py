@@ -18,7 +18,7 @@ from distcron_app.testing import frozen_clock, run_due
 from distcron_app.transfer import sync
 from distcron_app.transfer.deploy_problems import code_problems
 from tests.code import Code
-from tests.factories import make_schedule
+from tests.factories import make_run, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url
 from tests.integration.schedulerctl import ctl
 
@@ -96,6 +96,19 @@ def test_changing_or_removing_it_touches_only_its_own_link(code):
         code.define(*removal, DAILY)
         synced()
         assert links() == users
+
+
+def test_an_open_run_starts_its_follower_after_the_parent_has_a_new_key(code):
+    code.define(after("invoices", key="close"), DAILY)
+    synced()
+    make_run(Schedule.objects.get(key="invoices"), "queued", trigger="manual")
+    code.define(after("bills", key="close"), cron("0 2 29 2 *", key="bills"))
+    for _deploy in range(2):
+        assert sync.sync(sync.SyncActor(actor="deploy")).problems == []
+    assert [run.schedule.key for run in run_due()] == ["invoices", "close"]
+    assert code_problems() == []
+    synced()
+    assert links() == {("bills", "succeeded", "close"): True}
 
 
 def test_the_same_link_of_a_user_stays_theirs(code):

@@ -188,6 +188,14 @@ def test_after_a_crash_the_last_good_release_and_the_present_one_take_turns(fami
     assert list(map(release, family.nodes[2:])) == [1, 2, 1]
 
 
+def test_after_a_crash_a_deleted_release_is_not_tried(family, root):
+    deploy(root, 2)
+    shutil.rmtree(root / "releases/1")
+    family.exit(family.node, 1)
+    family.after(30)
+    assert list(map(release, family.nodes)) == [1, 2]
+
+
 def test_a_stop_drains_every_node_and_reports_the_jobs_that_it_has_cut_off(family):
     retired, current = replace(family), family.node
     ask(family, current, 2)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import sys
 from datetime import timedelta
-from uuid import UUID
+from uuid import NAMESPACE_OID, UUID, uuid5
 
 from django.conf import settings
 from django.db.models import QuerySet
 
+from distcron_app.conf import current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped, rejection
@@ -27,6 +28,24 @@ def request_restart(parent_id: UUID, drain_seconds: float | None) -> NodeRestart
     return NodeRestart.objects.create(
         parent_id=parent_id, drain_seconds=drain_seconds, requested_at=DatabaseNow()
     )
+
+
+def request_for_all(drain_seconds: float | None) -> None:
+    """Leave a request for this environment's parents that have no registered node now."""
+    request_restart(_all_parents(), drain_seconds)
+
+
+def take_missed_request(parent_id: UUID, *, age_seconds: float) -> None:
+    """Copy a request for all that is later than the parent's start and its own last request."""
+    since = DatabaseNow(timedelta(seconds=-age_seconds))
+    requests = NodeRestart.objects.filter(parent_id__in=[parent_id, _all_parents()])
+    last = requests.filter(requested_at__gt=since).last()
+    if last and last.parent_id != parent_id:
+        request_restart(parent_id, last.drain_seconds)
+
+
+def _all_parents() -> UUID:
+    return uuid5(NAMESPACE_OID, current_environment().stamp)
 
 
 def pending_restarts(parent_id: UUID) -> list[NodeRestart]:

@@ -43,6 +43,7 @@ class ParentLink:
     """``restart_id`` is the request for which this node was started. A thread fills ``inbox``."""
 
     parent_id: UUID
+    started_at: float | None = None
     restart_id: int | None
     report: Callable[..., None]
     hide_secrets: Callable[[str], str]
@@ -57,6 +58,7 @@ class RestartRelay:
         self._session = session
         self._shutdown = shutdown
         self._has_begun = False
+        self._checked_id: UUID | None = None
         self._error = ""
         # Whether the parent has been asked for a new node.
         self.is_waiting = False
@@ -100,6 +102,11 @@ class RestartRelay:
             self._has_begun = True
         if self.is_waiting or self._shutdown.is_draining:
             return
+        if link.started_at is not None and self._checked_id != self._session.node_id:
+            # A node that is loading, or was declared dead, is not asked.
+            seconds = self._session.clock.monotonic() - link.started_at
+            restarts.take_missed_request(link.parent_id, age_seconds=seconds)
+            self._checked_id = self._session.node_id
         if not (pending := restarts.pending_restarts(link.parent_id)):
             return
         if refusal := self._refusal():

@@ -205,6 +205,7 @@ def _listen_to_parent(config: Config, role: Role, wake: Callable[[], None]) -> P
         return None
     parent = ParentLink(
         parent_id=UUID(role.parent_id),
+        started_at=role.parent_started_at,
         restart_id=role.restart_id,
         report=functools.partial(system.report_to_parent, role.link),
         hide_secrets=functools.partial(alert_sender.hide_secrets, config),

@@ -17,6 +17,7 @@ from django.db import connections
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
+from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.management.parent import posix, slim
 from distcron_app.management.parent.alert_sender import plan_alarm
@@ -108,7 +109,7 @@ def run_site(
 def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:
     # The children need a directory by name, because the parent's own may be deleted.
     node = plan.node._replace(directory=os.path.realpath(plan.node.directory or os.curdir))
-    links = find_release_links(node)
+    started_at, links = Clock().monotonic(), find_release_links(node)
     for link in links.bypassed:
         if os.path.basename(link.path) == "current":  # Other links may be only shortcuts.
             plan.log("warning", "release_pinned", link=link.path, release=link.target)
@@ -118,7 +119,9 @@ def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:
         environment = {**server.environment, "PWD": os.getcwd()}
         server = links.unpin(Invocation(server.arguments, environment, os.getcwd()))
     alarm = plan_alarm(config, node, plan.log, topic="restart")
-    hot = HotRestartPlan(parent_id, links, dataclasses.replace(alarm, failing_seconds=0))
+    hot = HotRestartPlan(
+        parent_id, links, dataclasses.replace(alarm, failing_seconds=0), started_at
+    )
     return plan._replace(node=node, server=server, hot_restart=hot)
 
 

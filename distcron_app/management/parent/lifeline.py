@@ -16,7 +16,7 @@ ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
 SLEEPER_VARIABLE = "DISTCRON_SLEEPING_NODE"
 # For the process that only marks a sleeping node as stopped: its id.
 STOP_VARIABLE = "DISTCRON_STOPPED_NODE"
-# For a node under --hot-restart: JSON with its parent's id, its request and its release.
+# For a node under --hot-restart: JSON with its parent's id and start, its request and its release.
 HOT_RESTART_VARIABLE = "DISTCRON_HOT_RESTART_ROLE"
 # For the process that only shows why the project does not load.
 PROBE_VARIABLE = "DISTCRON_LOAD_PROBE"
@@ -31,6 +31,7 @@ class Role(NamedTuple):
     stopped_id: str = ""
     is_probe: bool = False
     parent_id: str = ""
+    parent_started_at: float | None = None
     restart_id: int | None = None
     release: tuple[ReleaseLink, ...] = ()
 
@@ -46,6 +47,7 @@ def take_role() -> Role:
         stopped_id=take_variable(STOP_VARIABLE),
         is_probe=bool(take_variable(PROBE_VARIABLE)),
         parent_id=hot.get("parent", ""),
+        parent_started_at=hot.get("started_at"),
         restart_id=hot.get("restart"),
         release=tuple(ReleaseLink(*link) for link in hot.get("release", ())),
     )

@@ -16,6 +16,8 @@ class HotRestartPlan(NamedTuple):
     parent_id: str
     links: ReleaseLinks
     alarm: AlarmPlan | None = None
+    # When the links were read, by the monotonic clock, which the host's processes share.
+    started_at: float | None = None
 
 
 class Plan(NamedTuple):

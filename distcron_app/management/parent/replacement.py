@@ -177,6 +177,11 @@ class Replacer:
         hot = self._hot
         command = hot.links.pin(self._plan.node, release)
         links = [*release, *hot.links.bypassed]
-        role = {"parent": hot.parent_id, "restart": restart_id, "release": links}
+        role = {
+            "parent": hot.parent_id,
+            "restart": restart_id,
+            "release": links,
+            "started_at": hot.started_at,
+        }
         command.environment[lifeline.HOT_RESTART_VARIABLE] = json.dumps(role)
         return command

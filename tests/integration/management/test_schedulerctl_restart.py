@@ -10,7 +10,7 @@ from django.db.models.signals import post_save
 from django.urls import reverse
 
 from distcron_app.lifecycle import nodes, restarts
-from distcron_app.models import AuditEntry, NodeRestart
+from distcron_app.models import AuditEntry, Node, NodeRestart
 from distcron_app.queries.restarts import RestartProgress, update_progress
 from tests.factories import make_invoice_schedule, make_node, make_run, make_user
 from tests.integration.schedulerctl import ctl
@@ -24,7 +24,8 @@ def make_hot_node(name="web-1", **values):
 
 def restart(*words, answer=lambda request: None):
     def receiver(instance, **_):
-        answer(instance)
+        if Node.objects.filter(parent_id=instance.parent_id).exists():
+            answer(instance)
 
     post_save.connect(receiver, NodeRestart)
     try:
@@ -52,7 +53,7 @@ def test_it_succeeds_once_the_node_is_replaced_and_all_show_what_it_finishes(adm
     run = make_run(make_invoice_schedule(), "running", node_id=old.pk)
     answer = restart("--drain-seconds=1h", "--reason=v2", answer=replacing(old))
     assert (answer.code, outcomes(answer)) == (0, {"web-1": "replaced"})
-    assert (NodeRestart.objects.get().drain_seconds, AuditEntry.objects.get().reason) == (
+    assert (NodeRestart.objects.last().drain_seconds, AuditEntry.objects.get().reason) == (
         3600,
         "v2",
     )
@@ -82,7 +83,7 @@ def test_it_names_each_node_that_was_not_replaced_and_leaves_out_others():
         answer=lambda each: restarts.end_restarts(broken.parent_id, each.pk, error="oh")
     )
     assert outcomes(answer) == {"broken": "failed", "slow": "timed_out", "plain": "unsupported"}
-    assert (answer.code, NodeRestart.objects.count()) == (1, 2)
+    assert (answer.code, NodeRestart.objects.count()) == (1, 3)  # One is for all parents.
     assert "broken: oh" in answer.error
     assert "staging, worker" in answer.error
 
@@ -107,6 +108,7 @@ def test_a_host_with_only_a_retired_node_is_named():
 
 def test_it_needs_a_node_and_the_permission():
     assert restart().code == 1
+    NodeRestart.objects.all().delete()
     make_hot_node()
     make_user("view_node", username="ana", is_staff=False)
     assert (restart("--user=ana").code, NodeRestart.objects.exists()) == (5, False)

@@ -7,6 +7,7 @@ from django.db import OperationalError
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app import operations
+from distcron_app.clock import Clock
 from distcron_app.db import connection
 from distcron_app.lifecycle.restarts import request_restart
 from distcron_app.models import AuditEntry, Node, NodeRestart, Run
@@ -14,6 +15,7 @@ from distcron_app.queries.nodes import read_membership
 from distcron_app.scheduler.hot_restart import ParentLink
 from tests.factories import make_run
 from tests.integration.scheduler.loops import Loop
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -21,10 +23,11 @@ PARENT = uuid.UUID(int=1)
 
 
 class HotLoop(Loop):
-    def __init__(self, restart_id=None, **settings):
+    def __init__(self, restart_id=None, started_at=None, **settings):
         self.reports = []
         self.link = ParentLink(
             parent_id=PARENT,
+            started_at=started_at,
             restart_id=restart_id,
             report=lambda **fields: self.reports.append(fields),
             hide_secrets=lambda text: text.replace("hunter2", "••••"),
@@ -56,6 +59,17 @@ def test_a_new_node_answers_only_the_requests_from_before_its_load():
     new.step()
     assert new.reports == [{"ready": True}, {"restart": {"id": late.pk, "drain_seconds": None}}]
     assert set(NodeRestart.objects.filter(ended_at=None)) == {foreign, late}
+
+
+@pytest.mark.parametrize(("age", "name", "count"), [(600, "", 1), (-600, "", 0), (600, "qa", 0)])
+def test_a_node_makes_up_once_for_a_restart_since_its_parent_started(settings, age, name, count):
+    ctl("restart", "--drain-seconds=5")
+    settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": name}
+    for _start in range(2):
+        loop = HotLoop(started_at=Clock().monotonic() - age)
+        loop.step()
+        assert [each["restart"]["drain_seconds"] for each in loop.reports] == [5] * count
+    assert NodeRestart.objects.filter(parent_id=PARENT).count() == count
 
 
 def test_a_new_node_is_not_ready_and_claims_nothing_until_it_has_swept():

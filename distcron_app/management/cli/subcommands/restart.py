@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import response_deadline
 from distcron_app.db import atomic, connection
+from distcron_app.lifecycle.restarts import request_for_all
 from distcron_app.management.cli.arguments import add_reason, add_user, seconds
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
@@ -77,6 +78,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESTART_NODE)
+    if not options["nodes"]:  # First, so that a node that registers meanwhile is not missed.
+        request_for_all(options["drain_seconds"])
     nodes = _select_nodes(console, options["nodes"])
     with atomic():
         restarts = [_request(node, options, user) for node in nodes]

@@ -1,4 +1,4 @@
-"""The runs that retired, draining and paused nodes are finishing."""
+"""The runs that retired and paused nodes are finishing."""
 
 from __future__ import annotations
 
@@ -26,9 +26,12 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
 
 
 def finishing_locks() -> set[str]:
-    """Name the exclusive locks that live nodes may hold while they claim nothing."""
+    """Name the exclusive locks that retired and paused nodes may hold.
+
+    An ordinary drain is left out: a due run waits for its end, instead of being skipped.
+    """
     live = Node.objects.leased().scheduling()
-    nodes = live.filter(state=Node.State.DRAINING) | live.paused()
+    nodes = live.exclude(retired_at=None) | live.paused()
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes).order_by()
     rows = active.values_list("schedule_id", "concurrency_key")
     return {scope_lock_name(key) if key else schedule_lock_name(pk or 0) for pk, key in rows}

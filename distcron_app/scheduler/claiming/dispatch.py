@@ -429,7 +429,7 @@ class Dispatcher:
                     if gate.back_off(row) and request.level.name not in gate.unavailable:
                         lost_races.append(row.key)
                     continue
-                # A run here, or on a node that claims nothing, holds the lock. A strict level
+                # A run here, or on a retired or paused node, holds the lock. A strict level
                 # allows only an overlap decision.
                 decision = decision._replace(only_if_active=request.level.is_strict)
             admitted.append(decision)

@@ -57,7 +57,7 @@ class RefusedLocks:
         return refusal is not None and refusal.is_foreign
 
     def is_finishing(self, request: Grant) -> bool:
-        """Return whether the holder claims nothing, and so leaves its overlaps to others."""
+        """Return whether the holder is retired or paused, and so leaves its overlaps to others."""
         refusal = self._refusals.get((request.level.name, request.name))
         return refusal is not None and refusal.is_finishing
 

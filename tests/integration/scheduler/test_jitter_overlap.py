@@ -75,7 +75,7 @@ def test_the_policy_applies_and_skipped_runs_do_not_count(minute, overlap, expec
     [("skip", ["claimed", "skipped"]), ("replace", ["stopping", "queued"])],
 )
 @pytest.mark.parametrize("is_paused", [False, True])
-def test_another_node_decides_the_overlaps_of_a_draining_or_paused_one(
+def test_another_node_decides_the_overlaps_of_a_retired_or_paused_one(
     member, minute, frozen_clock, monkeypatch, overlap, expected, options, is_paused
 ):
     monkeypatch.setattr(Level, "is_strict", True)
@@ -98,7 +98,12 @@ def test_another_node_decides_the_overlaps_of_a_draining_or_paused_one(
     holder = Node.objects.filter(pk=member.row.pk)
     holder.update(name="holder", environment="", state="active" if is_paused else "draining")
     if is_paused:
-        node_pauses.begin(holder.get(), until=None, reason="disk", by="ana")
+        node_pauses.begin(holder.get(), until=None, reason="disk", by="operator")
+    else:
+        # In an ordinary drain, the run waits for the lock.
+        poll()
+        assert states() == ["claimed"]
+        holder.update(retired_at="2020-01-01T00:00Z")
     poll()
     frozen_clock.advance(21)
     poll()

@@ -144,6 +144,8 @@ def test_demo_has_a_cli_and_ctrl_c_leaves_no_process_behind(folder: Path) -> Non
     assert "ctl run greeting --wait" in demo.text
     greeted = subprocess.run([folder / "ctl", "run", "greeting", "--wait"], capture_output=True)
     assert (greeted.returncode, b"succeeded" in greeted.stdout) == (0, True), greeted.stderr
+    # A restart fails if the demo kills a node meanwhile.
+    demo.wait_for_text("✔ failover", 600)
     restarted = subprocess.run([folder / "ctl", "restart"], capture_output=True)
     assert restarted.returncode == 0, restarted.stderr
     demo.process.send_signal(signal.SIGINT)

@@ -159,7 +159,7 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     wait_for(
         lambda: (
             [alert.split(",")[0] for alert in alerts(cluster)]
-            == ["lock level quorum unavailable"] * 2
+            == ["[locks_away] lock level quorum unavailable"] * 2
         ),
         PATIENCE_SECONDS,
         "an alert of every node",

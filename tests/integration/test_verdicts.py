@@ -146,7 +146,9 @@ IN_CI = {
     *("only a retired node", "paused beside staging", "staging takes over", "node without locks"),
 }
 CASES = [
-    pytest.param(*row, id=name, marks=pytest.mark.tier("ci" if name in IN_CI else "matrix"))
+    pytest.param(
+        *row, id=name, marks=pytest.mark.tier("ci") if name in IN_CI else pytest.mark.tier("matrix")
+    )
     for name, row in TROUBLES.items()
 ]
 

@@ -175,7 +175,9 @@ def test_the_count_does_not_depend_on_stored_output(settings, limit):
 
 
 @pytest.mark.parametrize("parts", [["bad %d", "x"], ["bad \0\ud800"], ["bad " * 100_000]])
-def test_any_record_can_be_stored(parts):
+def test_any_record_can_be_stored(parts, monkeypatch):
+    # pytest-xdist cannot send a captured record that has a lone surrogate.
+    monkeypatch.setattr(logger, "handlers", [logging.NullHandler()])
     text = run_once(lambda: logger.error(*parts)).text.first_logged_error
     assert text.startswith("ERROR logging_shop: bad ")
     assert len(text) < 66_000

@@ -131,7 +131,8 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
     for row in lock_rows(Schedule, selected, by_id, skip_locked=True):
         digest, state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
-        pk, key, name, job, arguments, *others = row[: len(SNAPSHOT_COLUMNS)]
+        pk, key, name, job, arguments, *others, fail_on_logged_error = row[: len(SNAPSHOT_COLUMNS)]
+        others.append(bool(fail_on_logged_error))  # MySQL returns 0 or 1
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
         if (state, version, as_utc(next_run_at)) == seen and decision.digest in (None, digest):

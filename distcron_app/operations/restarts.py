@@ -35,3 +35,19 @@ def restart_node(
         author.record("restart_node", node, after={"node": node.name, **limit})
         wake_nodes_on_commit()
     return request
+
+
+def restart_starting_nodes(
+    *,
+    drain_seconds: float | None = None,
+    reason: str = "",
+    actor: str,
+    user: AbstractBaseUser | None = None,
+    via: audit.Via,
+) -> None:
+    """Store a request for this environment's nodes that have not registered yet."""
+    author = Actor(actor, user, via, reason)
+    with atomic():
+        restarts.request_for_all(drain_seconds)
+        limit = None if drain_seconds is None else {"drain_seconds": drain_seconds}
+        author.record("restart_node", Node, after=limit)

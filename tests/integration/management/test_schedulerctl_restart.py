@@ -53,10 +53,8 @@ def test_it_succeeds_once_the_node_is_replaced_and_all_show_what_it_finishes(adm
     run = make_run(make_invoice_schedule(), "running", node_id=old.pk)
     answer = restart("--drain-seconds=1h", "--reason=v2", answer=replacing(old))
     assert (answer.code, outcomes(answer)) == (0, {"web-1": "replaced"})
-    assert (NodeRestart.objects.last().drain_seconds, AuditEntry.objects.get().reason) == (
-        3600,
-        "v2",
-    )
+    assert NodeRestart.objects.last().drain_seconds == 3600
+    assert AuditEntry.objects.get(object_id=str(old.pk)).reason == "v2"
     for text in (answer.error, ctl("nodes").out):
         assert f"invoice-close #{run.pk}" in text
     finishing = {each["id"]: each["finishing"] for each in ctl("nodes", "--json").data["nodes"]}
@@ -139,3 +137,11 @@ def test_the_shortest_abbreviation_of_help_still_works(capsys):
     with pytest.raises(SystemExit, match="0"):
         call_command("runscheduler", "--h")
     assert "--hot-restart" in capsys.readouterr().out
+
+
+def test_the_request_for_starting_nodes_is_audited(admin_client):
+    assert restart("--drain-seconds=5", "--reason=v2").code == 1
+    entry = AuditEntry.objects.get()
+    assert (entry.verb, entry.reason, entry.after) == ("restart_node", "v2", {"drain_seconds": 5})
+    for name in ("distcron:audit", "admin:distcron_auditentry_changelist"):
+        assert "v2" in admin_client.get(reverse(name)).text

@@ -13,7 +13,6 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import response_deadline
 from distcron_app.db import atomic, connection
-from distcron_app.lifecycle.restarts import request_for_all
 from distcron_app.management.cli.arguments import add_reason, add_user, seconds
 from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
@@ -22,6 +21,7 @@ from distcron_app.management.cli.node_lookup import find_nodes
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
+from distcron_app.operations.restarts import restart_starting_nodes
 from distcron_app.queries.json_schema import (
     FINISHING,
     STRING,
@@ -79,7 +79,9 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESTART_NODE)
     if not options["nodes"]:  # First, so that a node that registers meanwhile is not missed.
-        request_for_all(options["drain_seconds"])
+        restart_starting_nodes(
+            drain_seconds=options["drain_seconds"], reason=options["reason"], **actor_kwargs(user)
+        )
     nodes = _select_nodes(console, options["nodes"])
     with atomic():
         restarts = [_request(node, options, user) for node in nodes]

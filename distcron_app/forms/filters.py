@@ -583,7 +583,9 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
         max_length=100,
         widget=_ScheduleInput(attrs={"data-dc-key": "/"}),
     )
-    run = forms.IntegerField(label=_("Run"), required=False, min_value=1, max_value=_MAX_ID)
+    run = forms.IntegerField(
+        label=pgettext_lazy("noun", "Run"), required=False, min_value=1, max_value=_MAX_ID
+    )
     recipient = forms.CharField(label=_("Recipient"), required=False, max_length=320)
     event = forms.ChoiceField(
         label=_("Event"),

@@ -18,6 +18,7 @@ import pytest
 from django.utils.translation import override
 
 from distcron_app.errors import ScheduleBusy, TimetableError, UnknownJob
+from distcron_app.forms.filters import NotificationFilters
 from distcron_app.jobs import registry
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries.run_explanations import explain_run
@@ -244,6 +245,11 @@ def test_run_states_use_the_glossary_terms() -> None:
             *("antre", "diklaim", "berjalan", "berhasil", "gagal", "dibatalkan", "hilang"),
             "dilewati",
         ]
+
+
+def test_the_admins_verb_does_not_replace_the_noun_run() -> None:
+    with override("id"):
+        assert NotificationFilters.base_fields["run"].label == "Eksekusi"
 
 
 def test_audit_actions_are_indonesian() -> None:

@@ -76,7 +76,8 @@ def test_released_job_is_cancelled_and_its_run_is_lost(cluster: Cluster) -> None
     )
     noticed_after = time.monotonic() - released_at
 
-    assert released["was_held"] is True
+    # The run is fenced first, so its node may notice and release the lock before the command does.
+    assert released["was_held"] is not None
     assert (released["lost"], released["requeued"]) == ([run["id"]], [])
     assert noticed_after < NOTICE_SECONDS
     after = cluster.run(run["id"])

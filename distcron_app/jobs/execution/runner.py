@@ -106,7 +106,7 @@ class Assignment(NamedTuple):
     dedicated_process: bool = False
     recovered_from: EarlierAttempt | None = None
     parent: ParentRun | None = None
-    # Not in ``to_wire``, but in a command of its own, which a worker of an older release ignores.
+    # The pool sends this outside ``to_wire``, in a message that older workers ignore.
     fail_on_logged_error: bool = False
 
     def __repr__(self) -> str:

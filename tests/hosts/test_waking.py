@@ -33,7 +33,6 @@ HANG_ONCE = """
 """
 
 
-@pytest.mark.tier("ci")
 def test_only_the_start_checks_and_warns_and_a_wake_knows_every_job(make_host):
     host = make_host(jobs=COUNTED_CHECK, urls=JOB_IN_URLS)
     host.env.update(TMPDIR=str(host.path), PAY_MODE="sandbox", TZ="Europe/Riga")
@@ -58,7 +57,6 @@ def test_only_the_start_checks_and_warns_and_a_wake_knows_every_job(make_host):
     assert (host.path / "checks").read_text() == "x"
 
 
-@pytest.mark.tier("ci")
 def test_a_wake_refuses_bad_settings_and_missing_migrations(make_host):
     host = make_host()
     host.env.update(TMPDIR=str(host.path))

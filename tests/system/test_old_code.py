@@ -6,8 +6,6 @@ import sqlite3
 import subprocess
 import sys
 
-import pytest
-
 from tests.docs import ROOT
 from tests.services import wait_for
 
@@ -21,7 +19,6 @@ code_watch.SCAN_SECONDS = 0.1
 """
 
 
-@pytest.mark.tier("ci")
 def test_a_forgotten_restart_is_reported_until_the_change_is_reverted(tmp_path):
     options = {"cwd": tmp_path, "env": {"PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)}}
 

@@ -8,18 +8,21 @@ import functools
 import json
 import re
 import shlex
+import uuid
 from pathlib import Path
 
 import pytest
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.management import load_command_class
+from django.db.models.signals import post_save
 from django.test import override_settings
 
 from distcron_app import job
+from distcron_app.lifecycle import nodes, restarts
 from distcron_app.management.cli.registry import ALIASES, NAMES
 from distcron_app.management.cli.subcommands.schema import document_schemas
-from distcron_app.models import Schedule
+from distcron_app.models import Node, NodeRestart, Schedule
 from distcron_app.transfer import scheduler_tables
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.import_builders import tables_of
@@ -47,6 +50,24 @@ DOCUMENT = {
 @job(name="invoice_close")
 def invoice_close() -> None:
     """Stand in for the task in the import examples."""
+
+
+@contextlib.contextmanager
+def node_that_restarts():
+    """Register web-1, and replace it as soon as that is requested."""
+
+    def replace(instance, **_):
+        for old in Node.objects.filter(parent_id=instance.parent_id, retired_at=None):
+            make_node(old.name, parent_id=old.parent_id, environment="")
+            restarts.end_restarts(old.parent_id, instance.pk)
+            nodes.retire(old.pk)
+
+    make_node("web-1", parent_id=uuid.uuid4(), environment="")
+    post_save.connect(replace, NodeRestart)
+    try:
+        yield
+    finally:
+        post_save.disconnect(replace, NodeRestart)
 
 
 def prepare(verb: str) -> None:
@@ -78,7 +99,7 @@ def prepare(verb: str) -> None:
 @pytest.mark.ci_cases(3)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", NAMES)
-def test_the_two_examples_of_the_help_run(
+def test_the_examples_of_the_help_run(
     verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -86,18 +107,19 @@ def test_the_two_examples_of_the_help_run(
 
     with contextlib.ExitStack() as stack:
         stack.enter_context(override_settings(DISTCRON=SETTINGS))
-        stack.enter_context(node_that_finishes("succeeded"))
+        node = node_that_restarts() if verb == "restart" else node_that_finishes("succeeded")
+        stack.enter_context(node)
         if verb in ("import-celery-beat", "import-django-q"):
             stack.enter_context(
                 tables_of(*scheduler_tables._TABLES.all_models["distcron_others"].values())
             )
-        first, second = _examples(verb)
+        *others, last = _examples(verb)
         # ctl validates the output against the subcommand's schema.
-        as_json = [] if verb in _WITHOUT_JSON or "--json" in second else ["--json"]
-        answers = [ctl(*first), ctl(*second, *as_json)]
+        as_json = [] if verb in _WITHOUT_JSON or "--json" in last else ["--json"]
+        answers = [ctl(*words) for words in (*others, last + as_json)]
 
-    assert [answer.code for answer in answers] == [0, 0]
-    assert verb in _WITHOUT_JSON or answers[1].data["verb"].startswith(verb)
+    assert {answer.code for answer in answers} == {0}, answers
+    assert verb in _WITHOUT_JSON or answers[-1].data["verb"].startswith(verb)
 
 
 def test_each_subcommand_has_a_schema_for_its_json() -> None:
@@ -152,6 +174,6 @@ def _examples(verb: str) -> list[list[str]]:
     text = verbs.choices[verb].format_help()
     start = f"  python manage.py schedulerctl {verb}"
     shown = text[text.index("examples:") :].splitlines()[1:]
-    assert len(shown) == 2
+    assert len(shown) >= 2
     assert all(line.startswith(start) for line in shown)
     return [shlex.split(line)[3:] for line in shown]

@@ -10,6 +10,7 @@ import json
 import re
 import shlex
 import traceback
+import uuid
 from datetime import timedelta
 from pathlib import Path
 from urllib.parse import urlencode, urljoin
@@ -28,6 +29,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries import badges
 
 NOW = utc_now()
@@ -51,7 +53,8 @@ END:VCALENDAR
 """ % (NOW.year + 1)
 NEW_SCHEDULE = {"key": "new", "job": "shop.invoice_close", "kind": "cron", "cron": "@daily"}
 # Exit codes that describe the rows, not a fault.
-VERDICTS = {"status": 1, "doctor": 1, "export-crontab": 3}
+VERDICTS = {"status": 1, "doctor": 1, "export-crontab": 3, "restart": 7}
+TIME_LIMITS = {"bench": ["--seconds=0.01"], "restart": ["--timeout=0.01"]}
 FAILURE = {"job": "shop.failing", "failure": "OSError", "reason": "survey"}
 BULK = {"filter": {"job": "shop.invoice_close"}, "reason": "survey"}
 API_BODIES = {
@@ -124,7 +127,9 @@ class Survey:
         models.Calendar.objects.create(name="Holidays")
         lease = {"started_at": NOW, "heartbeat_at": NOW, "expires_at": NOW + timedelta(hours=1)}
         for name in ("web-1", "web-2"):
-            self.node = models.Node.objects.create(name=name, host=name, pid=1, slots=1, **lease)
+            process = {"host": name, "pid": 1, "parent_id": uuid.uuid4(), "environment": ""}
+            self.node = models.Node.objects.create(name=name, slots=1, **process, **lease)
+        ctl("pause-node", "web-1", "--reason=survey")
         self.add_run(88141, "running", key="paused", node=self.node, owner_token="a" * 32, **times)
         document = {"schedules": [{"key": "imported", "name": "Imported", **job}]}
         Path("schedules.yaml").write_text(json.dumps(document))
@@ -146,9 +151,9 @@ class Survey:
         for name in NAMES:
             for example in load_subcommand(name).EXAMPLES:
                 # No node is running, so there is nothing to wait for.
-                example = re.sub(r"--wait|--timeout \d+", "", example)
+                example = re.sub(r"--wait|--timeout \w+", "", example)
                 words = shlex.split(example.replace("project.demo.heartbeat", "shop.session"))
-                self.call(name, *([*words, "--seconds=0.01"] if name == "bench" else words))
+                self.call(name, *words, *TIME_LIMITS.get(name, []))
         self.call("pause", "invoice-close", "--reason=survey", f"--user={self.username}")
 
     def call(self, name, *words):
@@ -190,6 +195,8 @@ class Survey:
             "backfill_id": models.Backfill.objects.get().pk,
             "run_id": 88140 if "cancel" in short else 88123,
             "node_id": self.node.pk,
+            "name": "web-1" if "resume" in short else "web-2",
+            "pause_id": NodePause.objects.get().pk,
             "second": int(schedule.next_run_at.timestamp()) if schedule.next_run_at else 0,
         }
         if "force_stop" in short:

@@ -49,5 +49,5 @@ def restart_starting_nodes(
     author = Actor(actor, user, via, reason)
     with atomic():
         restarts.request_for_all(drain_seconds)
-        limit = None if drain_seconds is None else {"drain_seconds": drain_seconds}
-        author.record("restart_node", Node, after=limit)
+        limit = {} if drain_seconds is None else {"drain_seconds": drain_seconds}
+        author.record("restart_node", Node, after={"state": "starting", **limit})

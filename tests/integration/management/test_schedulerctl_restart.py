@@ -140,8 +140,11 @@ def test_the_shortest_abbreviation_of_help_still_works(capsys):
 
 
 def test_the_request_for_starting_nodes_is_audited(admin_client):
-    assert restart("--drain-seconds=5", "--reason=v2").code == 1
+    answer = restart("--drain-seconds=5", "--reason=v2")
+    assert answer.code == 1
+    assert "Unless one is still loading" in answer.error
     entry = AuditEntry.objects.get()
-    assert (entry.verb, entry.reason, entry.after) == ("restart_node", "v2", {"drain_seconds": 5})
+    assert (entry.verb, entry.reason) == ("restart_node", "v2")
+    assert entry.after == {"state": "starting", "drain_seconds": 5}
     for name in ("distcron:audit", "admin:distcron_auditentry_changelist"):
-        assert "v2" in admin_client.get(reverse(name)).text
+        assert "starting" in admin_client.get(reverse(name)).text

@@ -91,7 +91,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if console.options.as_json:
         console.json("restart", nodes=[_serialize(each) for each in restarts])
     if not restarts:
-        message = _("no node is running. Start one: python manage.py runscheduler --hot-restart")
+        message = _(
+            "no node is running. Unless one is still loading, start one: "
+            "python manage.py runscheduler --hot-restart"
+        )
         raise Exit(FAILED, message)
     if left := [each for each in restarts if each.outcome != "replaced"]:
         code = TIMED_OUT if all(each.outcome == "timed_out" for each in left) else FAILED

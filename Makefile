@@ -111,9 +111,8 @@ ci-postgresql: .venv-django6.1/.installed ## the slower tests, and the quick one
 ci-mysql: $(VENV)/.installed mysql ## the SQL tests on MySQL 9
 	TEST_DATABASE=mysql $(PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
 
-# With the virtualenv's uv on PATH, the demo installs its packages faster than with pip.
 ci-smoke: $(VENV)/.browser ## smoke tests of nodes, of a host project and in Chromium
-	PATH="$$PATH:$(CURDIR)/$(VENV)/bin" $(PYTEST) -n 2 --dist loadfile --tier ci tests/system tests/hosts
+	$(PYTEST) -n 2 --dist loadfile --tier ci tests/system tests/hosts
 	$(PYTEST) --tier ci tests/browser
 
 INTEGRATION := --no-print-directory integration

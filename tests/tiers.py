@@ -21,8 +21,11 @@ QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
 # The packages of tests/integration whose results depend most on the database.
 SQL_PACKAGES = {"database", "lifecycle", "models", "queries", "scheduler"}
-# The parts of tests/integration whose slower tests CI repeats on MySQL. The matrix repeats all.
-SLOW_ON_MYSQL = {"database", "lifecycle", "scheduler", "test_upgrade.py"}
+# For each tier, the parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
+ON_MYSQL = {
+    QUICK: {*SQL_PACKAGES, "test_upgrade.py"},
+    "ci": {"database", "lifecycle", "scheduler", "test_upgrade.py"},
+}
 
 
 @dataclass(frozen=True)
@@ -135,7 +138,7 @@ def pytest_collection_modifyitems(config, items):
     further = _further_cases(items)
     for item in items:
         tier, vendors = _placement(item)
-        if tier == "ci" and (item in further or _is_further_database(item)):
+        if item in further or ("ci" in tiers and _is_further_database(item, tier)):
             tier = tier_of(item.path, "matrix", vendors)
         is_repeated = config.option.repeat_sql and tier == QUICK and _depends_on_database(item)
         is_wanted = tier in tiers or is_repeated
@@ -196,12 +199,12 @@ def _further_cases(items):
     return further
 
 
-def _is_further_database(item):
+def _is_further_database(item, tier):
     """Return whether CI leaves this database to the matrix, having run the test on PostgreSQL."""
     if connection.vendor != "mysql" or item.get_closest_marker("databases"):
         return False
     directory, part, *_ = item.path.relative_to(TESTS).parts
-    return directory == "integration" and part not in SLOW_ON_MYSQL
+    return directory == "integration" and tier in ON_MYSQL and part not in ON_MYSQL[tier]
 
 
 def _depends_on_database(item):

@@ -44,7 +44,6 @@ def make_due(host, count):
     host.query("UPDATE distcron_schedule SET next_run_at = now()")
 
 
-@pytest.mark.tier("ci")
 def test_all_output_is_stored_once_and_masked(make_host):
     host = make_host(jobs=JOBS)
     del host.env["PYTHONUNBUFFERED"]

@@ -164,7 +164,6 @@ def written(host):
     )
 
 
-@pytest.mark.tier("ci")
 def test_a_node_and_its_job_each_use_their_database(make_host):
     host = make_host(separate="sqlite", jobs=JOBS, settings=NOTE_CONNECTIONS)
     code = """

@@ -41,9 +41,8 @@ def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
     assert {release.last_migration for release in RELEASES} < fresh_records
 
     # Each release, then an upgrade that was interrupted between them.
-    stops = sorted(
-        {*(each.last_migration for each in RELEASES), ("distcron", "0015_imported_from")}
-    )
+    released = sorted(each.last_migration for each in RELEASES)
+    stops = sorted({*sample(1, released), ("distcron", "0015_imported_from")})
     rebuild_tables(stops[0])
     for _app, name in stops[1:]:
         call_command("migrate", "distcron", name, verbosity=0)

@@ -60,7 +60,6 @@ def cleaned(folder: Path) -> Iterator[None]:
     subprocess.run([*LAUNCH, "--folder", str(folder), "--stop"], cwd=ROOT, capture_output=True)
 
 
-@pytest.mark.tier("ci")
 def test_runs_continue_after_the_demo_kills_a_node(folder: Path) -> None:
     demo = Demo(folder)
     demo.wait_for_text("✔ failover", 600)

@@ -245,7 +245,7 @@ def test_import_of_a_country_in_a_popup(admin):
     assert CalendarEntry.objects.filter(first__month=8, summary="Independence Day").count() == 2
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_import_with_more_names_than_form_fields(admin):
     lines = [f"{date(2010, 1, 1) + timedelta(days=n)} Day {n}" for n in range(1500)]
     preview = admin.post(reverse(ADD), sent(dates="\n".join(lines)))

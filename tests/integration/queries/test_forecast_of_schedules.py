@@ -225,7 +225,7 @@ def test_the_busiest_minutes_come_first_and_the_earlier_of_equal_ones() -> None:
     ]
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 def test_a_thousand_schedules_are_counted_by_one_query_with_little_work(
     django_assert_num_queries: Any,
 ) -> None:

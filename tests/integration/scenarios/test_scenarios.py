@@ -69,7 +69,6 @@ def play(seeds, webhook):
     return covered
 
 
-@pytest.mark.every_database
 def test_one_scenario(db, webhook):
     play([int(REPLAY)] if REPLAY else quick_seeds()[:1], webhook)
 

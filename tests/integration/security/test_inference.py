@@ -131,7 +131,8 @@ def test_pages_and_commands_are_the_same_for_two_secrets(client, frozen_clock, m
         # An entry that was written before the values were known to be secret.
         AuditEntry.objects.filter(pk=entry.pk).update(after={"arguments": arguments})
         with redis_locks() as namespace:
-            hold(scope_lock_name(key), "a" * 32, holder="web-2", namespace=namespace)
+            name = scope_lock_name(key)
+            hold(name, "a" * 32, holder="web-2", namespace=namespace, ttl_ms=3_600_000)
             output = {words: VOLATILE.sub("", ctl(*words).out) for words in commands}
             seen.append(read(client, urls) | output)
 

@@ -40,7 +40,7 @@ def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
     fresh, fresh_records = fresh_database()
     assert {release.last_migration for release in RELEASES} < fresh_records
 
-    # Each release, then an upgrade that was interrupted between them.
+    # The first release (every release at full size), and an interrupted upgrade.
     released = sorted(each.last_migration for each in RELEASES)
     stops = sorted({*sample(1, released), ("distcron", "0015_imported_from")})
     rebuild_tables(stops[0])

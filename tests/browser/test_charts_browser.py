@@ -199,6 +199,6 @@ def test_a_new_release_is_marked_in_the_charts(page: Page, rows: dict[str, Any],
 def test_the_legend_counts_successes_apart_from_failures(page: Page) -> None:
     RunTotal.objects.filter(period="minute").update(succeeded=7, failed=30)
     page.goto("/cron/")
+    page.locator("#dc-live").click()  # pause the refresh, because a redraw clears the legend
     page.locator(".u-over").first.hover()
-    page.clock.run_for(100)
-    assert page.locator(".u-series", has_text="Succeeded").locator(".u-value").inner_text() == "7"
+    expect(page.locator(".u-series", has_text="Succeeded").locator(".u-value")).to_have_text("7")

@@ -170,7 +170,8 @@ def test_all_matches_are_selected_by_keyboard_and_stay_selected_after_a_refresh(
     page.keyboard.press("Tab")
     page.keyboard.press("Space")
     Schedule.objects.filter(key="mail-digest").update(name="Mail summary")
-    page.clock.run_for(20_000)
+    # run_for() would poll on the way, and use up half of that request's timeout.
+    page.clock.fast_forward(20_000)
     page.get_by_role("link", name="Mail summary", exact=True).wait_for()
 
     tab_to(page, page.get_by_role("button", name="Pause…"))
@@ -222,7 +223,7 @@ def test_selecting_a_row_suspends_auto_refresh(sign_in: SignIn, rows: dict[str, 
     assert ticked.is_checked()
     ticked.uncheck()
     ticked.blur()
-    page.clock.run_for(20_000)
+    page.clock.fast_forward(20_000)
     page.get_by_role("link", name="Mail summary", exact=True).wait_for()
 
 

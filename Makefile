@@ -73,7 +73,7 @@ test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the ord
 
 # Two stages run at a time, the longest first, so that no core is idle while tests wait.
 CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
-CI_TOOLS := $(VENV)/.browser .venv-django6.1/.installed mysql
+CI_TOOLS := $(VENV)/.browser .venv-django6.1/.installed
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
 test-ci: $(CI_TOOLS) ## what CI runs after `make test`
@@ -108,7 +108,8 @@ test-all: ## every tier; required before a release
 ci-postgresql: .venv-django6.1/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL and Django 6.1
 	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n auto --tier ci --repeat-sql $(IN_PROCESS)
 
-ci-mysql: $(VENV)/.installed mysql ## the SQL tests on MySQL 9
+ci-mysql: $(VENV)/.installed ## the SQL tests on MySQL 9
+	@.ci/install-mysql $(or $(TEST_MYSQL_VERSION),9)
 	TEST_DATABASE=mysql $(PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
 
 ci-smoke: $(VENV)/.browser ## smoke tests of nodes, of a host project and in Chromium

@@ -23,8 +23,8 @@ VENDORS = {"sqlite", "postgresql", "mysql"}
 SQL_PACKAGES = {"database", "lifecycle", "models", "queries", "scheduler"}
 # For each tier, the parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
 ON_MYSQL = {
-    QUICK: {*SQL_PACKAGES, "test_upgrade.py"},
-    "ci": {"database", "lifecycle", "scheduler", "test_upgrade.py"},
+    QUICK: {"database", "lifecycle", "models", "queries", "test_upgrade.py"},
+    "ci": {"database", "test_upgrade.py"},
 }
 
 

@@ -34,7 +34,7 @@ def fresh_database():
     return describe_schema(), recorded()
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 @pytest.mark.django_db(transaction=True)
 def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
     fresh, fresh_records = fresh_database()

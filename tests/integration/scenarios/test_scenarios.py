@@ -73,8 +73,7 @@ def test_one_scenario(db, webhook):
     play([int(REPLAY)] if REPLAY else quick_seeds()[:1], webhook)
 
 
-@pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
+@pytest.mark.tier("matrix")
 @pytest.mark.parametrize("rank", [] if REPLAY else range(1, QUICK_COUNT))
 def test_a_few_more_scenarios(db, webhook, rank):
     play([quick_seeds()[rank]], webhook)

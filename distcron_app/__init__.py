@@ -32,7 +32,7 @@ __all__ = [
     "once",
 ]
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # First, because a leftover directory of a moved package would import as a namespace package.
 sys.meta_path.insert(0, MovedModuleFinder())

@@ -1,6 +1,7 @@
 """The jobs of the recorded schedules. Their names are part of the recorded data."""
 
 import importlib
+import logging
 import os
 
 from distcron_app import JobContext, after, cron, job
@@ -20,6 +21,11 @@ def report(title: str = "", options: dict | None = None):
 def fail(ctx: JobContext):
     print(f"Attempt {ctx.attempt}")
     raise LockUnavailable("ledger", "connection refused")
+
+
+@job(name="compatibility.log")
+def log():
+    logging.getLogger("shop.feeds").error("The price feed is empty")
 
 
 @job(name="compatibility.resume")

@@ -22,6 +22,7 @@ from django.utils import timezone
 
 import distcron_app
 from distcron_app import cron, models, schedules
+from distcron_app.lifecycle.restarts import request_for_all
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
 from tests.compatibility import IDEMPOTENT_REQUEST, ROOT
@@ -51,6 +52,9 @@ def record():
         with running_node("staging", ended_by=signal.SIGTERM):
             wait_until(models.ParallelIncident.objects.exclude(alerted_at=None).exists)
             wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
+        production = models.Node.objects.get(environment="production")
+        ctl("pause-node", str(production.pk), "--reason", "New kernel", "--yes")
+    request_for_all(drain_seconds=600)
     client = Client(headers={"Authorization": f"Bearer {token}"})
     assert client.post("/cron/api/schedules/monthly/run", **IDEMPOTENT_REQUEST).status_code == 200
     bulk = {"filter": {"key_prefix": "digest-"}, "reason": "Mail is down"}
@@ -124,6 +128,10 @@ def create_schedules():
     create("paused", kind="cron", cron="0 9 * * mon#2", spread_seconds=60)
     ctl("pause", "paused", "--reason", "Vendor outage")
     create("pruned", kind="interval", interval_seconds=1, max_runs=3)
+    orphan = create("orphan", job="compatibility.log", fail_on_logged_error=True)
+    models.ChainLink.objects.create(schedule=create("lost-parent"), follower=orphan)
+    Schedule.objects.get(key="lost-parent").delete()
+    create("logging", job="compatibility.log")
     create("deleted")
     create(
         "failing",
@@ -159,6 +167,7 @@ def create_history():
     failing.save()
     for key in ("nightly", "command", "staging", "deleted", "recoverable", "interrupted"):
         ctl("run", key)
+    ctl("run", "logging")
     wait_until(lambda: not Run.objects.filter(schedule__key="nightly", finished_at=None))
     ctl("run", "nightly", "--at", "2025-02-20 02:30")
     ctl("backfill", "nightly", "--from", "2025-03-01", "--to", "2025-03-03", "--yes")

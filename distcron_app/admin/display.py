@@ -92,8 +92,8 @@ def relative_text(value: datetime) -> str:
 
 def state(obj: models.Model) -> SafeString:
     """Render the state of a schedule or run as an icon and a label."""
-    label = getattr(obj, "state_label", "") or getattr(obj, "get_state_display")()  # noqa: B009
-    return named_state(getattr(obj, "state", ""), label)
+    get_label = getattr(obj, "get_state_label", None) or getattr(obj, "get_state_display")  # noqa: B009
+    return named_state(getattr(obj, "state", ""), get_label())
 
 
 def lost_parent() -> SafeString:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, cast
 
@@ -85,6 +86,9 @@ else:
 
 _PREVIEW_COUNT = 5
 
+# Django appends a number to a default prefix that is already taken.
+_FORMSET_TOTAL = re.compile(r"(?P<prefix>.*?)(-\d+)?-TOTAL_FORMS")
+
 
 class ScheduleAdmin(ScheduleListAdmin):
     """Add, edit, run, pause and resume schedules.
@@ -159,11 +163,17 @@ class ScheduleAdmin(ScheduleListAdmin):
         return list(super().get_inline_instances(request, obj))
 
     def get_formsets_with_inlines(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
-        # If the formsets are omitted, the stored rows are kept, as for fields.
-        posted = [name for name in request.POST if name.endswith("-TOTAL_FORMS")]
-        for formset, inline in super().get_formsets_with_inlines(request, obj):
-            prefix = formset.get_default_prefix()
-            if request.method != "POST" or any(name.startswith(prefix) for name in posted):
+        """Leave out the formsets that a post omits, so that their stored rows are kept."""
+        found = list(super().get_formsets_with_inlines(request, obj))
+        if request.method != "POST":
+            yield from found
+            return
+        matches = filter(None, map(_FORMSET_TOTAL.fullmatch, request.POST))
+        posted = {match["prefix"] for match in matches}
+        # A subclass can choose any prefix in get_formset_kwargs(), so it may be any formset's.
+        has_custom = bool(posted - {formset.get_default_prefix() for formset, _inline in found})
+        for formset, inline in found:
+            if has_custom or formset.get_default_prefix() in posted:
                 yield formset, inline
 
     def get_form(

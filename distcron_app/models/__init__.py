@@ -31,6 +31,7 @@ from distcron_app.models.incidents import Incident
 from distcron_app.models.incidents import ParallelIncident as ParallelIncident
 from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
+from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import Deployment, Node, served_queues
 from distcron_app.models.notifications import Notification, NotificationLook
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
@@ -80,6 +81,7 @@ __all__ = [
     "JobSilence",
     "Maintenance",
     "Node",
+    "NodePause",
     "Notification",
     "NotificationLook",
     "Run",

@@ -13,7 +13,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.lazy import deferred
-from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
+from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet, annotatable
 from distcron_app.models.node_pauses import NodePause
 
 if TYPE_CHECKING:
@@ -171,12 +171,12 @@ class Node(PrimaryModel):
             return False
         return self.wakes_at is None or self.pk not in wakeup_pipes.read_pipes().abandoned
 
-    @property
+    @annotatable
     def is_here(self) -> bool:
         """Return whether the node is among ``Node.objects.here()``."""
         return self.environment in (None, current_environment().stamp)
 
-    @property
+    @annotatable
     def takes_runs(self) -> bool:
         """Return whether the node, if it is alive, is among ``Node.objects.accepting()``."""
         return not self.is_celery and self.state != self.State.DRAINING
@@ -196,7 +196,7 @@ class Node(PrimaryModel):
         """Return whether the node reports that it cannot detect or record alerts."""
         return self.ALERTS_FAILED in self.alert
 
-    @property
+    @annotatable
     def has_lock_outage(self) -> bool:
         """Return whether this is a current node of this environment that cannot take locks."""
         return self.LOCKS_FAILED in self.alert and self.is_here and not self.retired_at

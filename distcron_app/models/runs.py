@@ -28,7 +28,7 @@ from distcron_app.database.plans import (
     rarely,
 )
 from distcron_app.models.backfills import Backfill
-from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
+from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet, annotatable
 from distcron_app.models.environments import (
     is_own_run,
     schedule_runs_here,
@@ -727,12 +727,12 @@ class Run(PrimaryModel):
         is_scheduled = self.trigger == self.Trigger.TIMETABLE and self.reason != self.Reason.AGAIN
         return is_waiting and is_scheduled and not self.is_jitter_pending
 
-    @property
+    @annotatable
     def has_parent(self) -> bool:
         """Return whether the run is chained, or makes up for one that is."""
         return self.trigger == self.Trigger.CHAIN or self.parent_id is not None
 
-    @property
+    @annotatable
     def is_skipped_child(self) -> bool:
         """Return whether this is a chained run that was skipped, for any reason."""
         return self.state == self.State.SKIPPED and self.has_parent
@@ -747,7 +747,7 @@ class Run(PrimaryModel):
         """Return whether ``RunQuerySet.needing_backfill()`` includes the run."""
         return isinstance(self.details, dict) and self.NEEDS_BACKFILL in self.details
 
-    @property
+    @annotatable
     def logged_error_count(self) -> int:
         """Return how many errors the job logged in the last attempt, once that has ended."""
         return self.details.get(self.LOGGED_ERRORS, 0) if isinstance(self.details, dict) else 0

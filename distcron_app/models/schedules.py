@@ -28,7 +28,7 @@ from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning, schedule_validation
-from distcron_app.models.base import Choices
+from distcron_app.models.base import Choices, annotatable
 from distcron_app.models.calendars import Calendar, default_timezone
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
@@ -524,15 +524,20 @@ class Schedule(Policies):
         left, since = self.left_code_at, self.state_at
         return left is not None and (since is None or since <= left)
 
-    @property
+    @annotatable
     def is_removed(self) -> bool:
         """Return whether the schedule has been paused ever since it left the code."""
         return self.state == self.State.PAUSED and self.waits_for_code
 
-    @property
+    @annotatable
     def state_label(self) -> str:
         """Return the state as lists show it. "Removed" is not a stored state."""
-        return pgettext("state", "removed") if self.is_removed else self.get_state_display()
+        return self.get_state_label()
+
+    def get_state_label(self) -> str:
+        """Return ``state_label``, whatever an admin subclass has annotated."""
+        is_removed = self.state == self.State.PAUSED and self.waits_for_code
+        return pgettext("state", "removed") if is_removed else self.get_state_display()
 
     def pause_ended_at(self, now: datetime) -> datetime | None:
         """Return the end of a timed pause that is over, although no node has resumed it yet."""

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from django.conf import settings as project_settings
 from django.contrib.admin.utils import flatten
+from django.db.models import Value
 from django.http import QueryDict
 from django.test import override_settings
 from django.utils.http import urlencode
@@ -19,12 +20,12 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.forms import ScheduleForm
 from distcron_app.forms.repeat.controls import CONTROLS
-from distcron_app.models import Attempt, Calendar, Dashboard, Run, Schedule
+from distcron_app.models import Attempt, Calendar, Dashboard, Node, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
 from tests.compatibility import RELEASES
 from tests.compatibility.shop import hooks
-from tests.compatibility.shop.admin import SITES, OwnSection, Trimmed
+from tests.compatibility.shop.admin import SITES, OwnPrefix, OwnSection, Trimmed
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
 from tests.sizes import sample
@@ -99,6 +100,30 @@ def assert_only_notes_change(client, site, schedule):
     after = Schedule.objects.values().get(pk=schedule.pk)
     changed = {name for name in before if before[name] != after[name]}
     assert changed == {"notes", "version", "updated_at"}, schedule.key
+
+
+@pytest.mark.parametrize("prefix", ["ours", "links-extra", "runs"])
+def test_a_second_inline_is_saved_under_any_prefix(admin_client, monkeypatch, prefix):
+    monkeypatch.setattr(OwnPrefix, "prefix", prefix)
+    run = make_run(make_schedule())
+    save(admin_client, "OwnPrefix", run.schedule, **{f"{prefix}-0-progress_message": "Checked"})
+    assert Run.objects.get().progress_message == "Checked"
+
+
+def test_annotations_can_use_the_names_of_newer_attributes(admin_client):
+    schedule = make_schedule()
+    listed = admin_client.get("/OwnState/distcron/schedule/").text
+    assert "Ours: On, True." in listed
+    assert re.search(r'field-state_listed">(?:(?!</td>).)*>\s*active\s*<', listed, re.DOTALL)
+    assert save(admin_client, "OwnState", schedule, notes="Edited").notes == "Edited"
+
+    make_run(schedule, node=make_node())
+    for model, names in {
+        Run: ["has_parent", "is_skipped_child", "logged_error_count"],
+        Node: ["is_here", "takes_runs", "has_lock_outage"],
+    }.items():
+        row = model.objects.annotate(**dict.fromkeys(names, Value(7))).get()
+        assert [getattr(row, name) for name in names] == [7, 7, 7]
 
 
 class TestLayouts:

@@ -76,6 +76,10 @@ def test_paths_used_in_settings_urls_and_migrations_resolve(path):
     assert pkgutil.resolve_name(f"distcron_app.{path}")
 
 
+def test_node_pauses_are_among_the_models():
+    assert pkgutil.resolve_name("distcron_app.models:NodePause")._meta.label == "distcron.NodePause"
+
+
 def test_celery_task_keeps_its_name():
     assert pkgutil.resolve_name("distcron_app.tasks.execute").name == "distcron.execute"
 

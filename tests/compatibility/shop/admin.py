@@ -6,7 +6,7 @@ from django import forms
 from django.contrib import admin
 from django.contrib.admin.sites import all_sites
 from django.contrib.admin.utils import flatten
-from django.db.models import Count
+from django.db.models import Count, Value
 
 from distcron_app import models
 from distcron_app.admin import ScheduleAdmin, register
@@ -205,6 +205,35 @@ class OwnParents(ScheduleAdmin):
         return f"Parents: {getattr(schedule, 'parents', 0)}."
 
 
+class RunNotes(admin.TabularInline):
+    model = models.Run
+    fields = ("progress_message",)
+    extra = 0
+
+
+class OwnPrefix(ScheduleAdmin):
+    inlines = (*ScheduleAdmin.inlines, RunNotes)
+    prefix = "ours"
+
+    def get_formset_kwargs(self, request, obj, inline, prefix):
+        own = self.prefix if isinstance(inline, RunNotes) else prefix
+        return super().get_formset_kwargs(request, obj, inline, own)
+
+
+class OwnState(ScheduleAdmin):
+    """Annotates two names that distcron did not use before 0.7.0."""
+
+    list_display = ("name_listed", "state_listed", "ours")
+
+    def get_queryset(self, request):
+        return (
+            super().get_queryset(request).annotate(is_removed=Value(True), state_label=Value("On"))
+        )
+
+    def ours(self, schedule):
+        return f"Ours: {schedule.state_label}, {schedule.is_removed}."
+
+
 SITES = {
     str(release): make_site(
         str(release),
@@ -220,5 +249,6 @@ SITES = {
         *(Trimmed, OwnSection, CronOnly, Locked, FixedOnceAdded),
         *(Disabled, Guarded, Ruled, OneTeam, OwnFormSet),
         *(NoChains, NoInlineInstances, ReadOnlyChains, FixedBillingChains, OwnParents),
+        *(OwnPrefix, OwnState),
     )
 }

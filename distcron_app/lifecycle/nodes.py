@@ -145,7 +145,10 @@ def was_drained(node_id: UUID) -> bool:
 
 def replace_sleepers(config: Config) -> None:
     """Give up on the sleepers with this node's queues that were killed on this host."""
-    same = Node.objects.filter(wakes_at__isnull=False, pk__in=wakeup_pipes.read_pipes().abandoned)
+    is_killed = Q(pk__in=wakeup_pipes.read_pipes().abandoned)
+    # A node of 0.6.0 or earlier has no environment, and its pipe does not have its id.
+    is_killed |= Q(environment=None, name=config.label, host=socket.gethostname())
+    same = Node.objects.filter(is_killed, wakes_at__isnull=False)
     for pk, queues in same.values_list("pk", "queues"):
         if queues == list(config.queues):
             _asleep(pk).update(state=Node.State.DEAD, wakes_at=None, expires_at=DatabaseNow())

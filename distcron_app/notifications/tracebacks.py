@@ -1,33 +1,35 @@
-"""Tracebacks in failure emails, for recipients who may already read them on the dashboard.
+"""Tracebacks and output in failure emails, for recipients who may read them on the dashboard.
 
-Masking only catches known secrets, and a schedule editor can enter any address. A traceback is
-therefore sent only to the address of an active user with the ``view_output`` permission. It is
-read at delivery, and is never stored in a notification or sent to a webhook.
+Masking only catches known secrets, and a schedule editor can enter any address. These texts are
+therefore sent only to the address of an active user with the ``view_output`` permission. They are
+read at delivery, and are never stored in a notification or sent to a webhook.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from django.conf import settings
 from django.contrib.auth import get_user_model
 from django.core.exceptions import FieldError
+from django.db.models import F
 from django.utils import translation
 from django.utils.translation import gettext as _
 
-from distcron_app.models import Attempt, Notification, RunOutput
+from distcron_app.models import Attempt, Notification, Run, RunOutput
 from distcron_app.queries.run_explanations import escape_control_characters
 
 logger = logging.getLogger("distcron.notifications")
 
 MAX_TRACEBACKS = 3  # per email
 MAX_TRACEBACK_LENGTH = 8000  # characters, counted from the end
+MAX_OUTPUT_LENGTH = 2000
 
 
 def tracebacks_for(address: str, events: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the traceback sections to append to an email about ``events``."""
+    """Return the sections to append to an email about ``events``."""
     failures = [
         event
         for event in events
@@ -35,7 +37,7 @@ def tracebacks_for(address: str, events: Sequence[Mapping[str, Any]]) -> list[st
     ]
     try:
         if failures and _may_view_output(address):
-            return list(filter(None, map(_section, failures[:MAX_TRACEBACKS])))
+            return [text for event in failures[:MAX_TRACEBACKS] for text in _sections(event)]
     except Exception:
         # A failing authentication backend or user database must not hold back the alert.
         logger.exception("traceback_omitted recipient=%s", address)
@@ -60,23 +62,31 @@ def _may_view_output(address: str) -> bool:
     )
 
 
-def _section(event: Mapping[str, Any]) -> str:
-    text = escape_control_characters(_read_traceback(event["run"], event["attempt"])).rstrip()
-    if not text:
-        return ""
-    if len(text) > MAX_TRACEBACK_LENGTH:
-        text = "…" + text[-MAX_TRACEBACK_LENGTH:]
+def _sections(event: Mapping[str, Any]) -> Iterator[str]:
+    attempt = _read_attempt(event["run"], event["attempt"])
+    # A command prints why it fails, and its traceback only shows where it exited.
+    has_exited = attempt["reason"] == Run.Reason.EXIT_CODE
+    is_command = has_exited or attempt["error"].startswith("CommandError")
     with translation.override(settings.LANGUAGE_CODE):
-        heading = _("Traceback of run %(run)d (%(key)s):") % event
-    return f"{heading}\n{text}"
+        output_heading = _("Output of run %(run)d (%(key)s):") % event
+        traceback_heading = _("Traceback of run %(run)d (%(key)s):") % event
+    if is_command and (text := _end_of(attempt["output"], MAX_OUTPUT_LENGTH)):
+        yield f"{output_heading}\n{text}"
+    if text := _end_of(attempt["traceback"], MAX_TRACEBACK_LENGTH):
+        yield f"{traceback_heading}\n{text}"
 
 
-def _read_traceback(run_id: int, attempt: int) -> str:
-    """Return an attempt's masked traceback, even if the run has been retried since."""
-    current = RunOutput.objects.filter(run=run_id, run__attempt=attempt)
-    earlier = Attempt.objects.filter(run=run_id, number=attempt)
-    return (
-        current.values_list("traceback", flat=True).first()
-        or earlier.values_list("traceback", flat=True).first()
-        or ""
+def _end_of(text: str, length: int) -> str:
+    text = escape_control_characters(text).rstrip()
+    return text if len(text) <= length else "…" + text[-length:]
+
+
+def _read_attempt(run_id: int, attempt: int) -> dict[str, str]:
+    """Return an attempt's reason, error and masked texts, even if the run has been retried."""
+    texts = ("output", "traceback")
+    earlier = Attempt.objects.filter(run=run_id, number=attempt).values("reason", "error", *texts)
+    current = RunOutput.objects.filter(run=run_id, run__attempt=attempt).values(
+        *texts, reason=F("run__reason"), error=F("run__error")
     )
+    found: Mapping[str, Any] = earlier.first() or current.first() or {}
+    return {name: found.get(name) or "" for name in ("reason", "error", *texts)}

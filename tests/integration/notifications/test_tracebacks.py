@@ -1,19 +1,25 @@
-"""Failure emails include the traceback only for users who may view output."""
+"""Failure emails include the traceback and output only for users who may view output."""
 
 from __future__ import annotations
 
 import pytest
 from django.contrib.auth.models import User
 from django.core import mail
+from django.core.management import CommandError
 
 from distcron_app import job, lifecycle, notifications
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Assignment, execute
+from distcron_app.jobs.output.capture import write
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.models import Notification, RunOutput
 from distcron_app.notifications.scanner import scan
-from distcron_app.notifications.tracebacks import MAX_TRACEBACK_LENGTH, MAX_TRACEBACKS
+from distcron_app.notifications.tracebacks import (
+    MAX_OUTPUT_LENGTH,
+    MAX_TRACEBACK_LENGTH,
+    MAX_TRACEBACKS,
+)
 from tests.factories import make_node, make_user
 from tests.integration.lifecycle.fixtures import report, started_run
 
@@ -27,6 +33,13 @@ VIEW_OUTPUT = "distcron.view_output"
 @job(name="tests.reject_login")
 def reject_login(password: str) -> None:
     raise PermissionError(password)
+
+
+@job(name="tests.load_prices")
+def load_prices(password: str, ending: str) -> None:
+    write("first line" + "." * MAX_OUTPUT_LENGTH)
+    write(f"\x1b[31mThe feed refused {password}\x07\n")
+    raise {"exit": SystemExit(1), "command": CommandError(), "bug": KeyError()}[ending]
 
 
 @pytest.fixture(autouse=True)
@@ -108,3 +121,27 @@ def test_the_alert_is_sent_if_the_permission_check_fails(monkeypatch):
     monkeypatch.setattr(User, "has_perm", lambda *args: 1 / 0)
     fail_run()
     assert FRAME not in send_emails()[ADDRESS]
+
+
+@pytest.mark.parametrize(
+    ("ending", "is_retried", "is_shown"),
+    [("exit", False, True), ("exit", True, True), ("command", False, True), ("bug", False, False)],
+)
+def test_the_end_of_a_failed_commands_output_is_included(ending, is_retried, is_shown):
+    make_user(VIEW_OUTPUT, email=ADDRESS)
+    arguments = {"password": "hunter22", "ending": ending}
+    attempt = Assignment(1, 1, "prices", "tests.load_prices", arguments, utc_now(), 1, 1)
+    outcome = execute(attempt, context=attempt.context(), output_limit_bytes=10_000)
+    texts = {name: getattr(outcome, name) for name in ("reason", "error", "output", "traceback")}
+    run = started_run(make_node())
+    lifecycle.finish([report(run, "failed", **texts)])
+    scan(get_config())
+    if is_retried:
+        lifecycle.queue_retry(run.run_id)
+
+    emails = send_emails()
+
+    assert (f"The feed refused {MASK}\\x07" in emails[ADDRESS]) == is_shown
+    assert "in load_prices" in emails[ADDRESS]
+    assert not any(text in emails[ADDRESS] for text in ("hunter22", "first line", "\x1b"))
+    assert "The feed" not in emails["list@example.com"] + str(Notification.objects.get().facts)

@@ -43,7 +43,6 @@ from distcron_app.notifications.scanner import (
 )
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.queries.stalls import (
-    WITHOUT_NODE,
     Cause,
     Stall,
     classify_schedules,
@@ -180,7 +179,7 @@ def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: dat
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
     # These occur briefly when a node restarts or a job is being stopped.
-    if stall.cause in (*WITHOUT_NODE, Cause.TIMEOUT):
+    if stall.cause in (Cause.UNSERVED_QUEUE, Cause.TIMEOUT):
         return bool(now - incident.opened_at >= timedelta(seconds=config.misfire_grace_seconds))
     return True
 

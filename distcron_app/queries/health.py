@@ -28,6 +28,7 @@ _RECENT = timedelta(hours=24)
 _MESSAGES = {
     "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
     "no_nodes": gettext_lazy("no node is alive"),
+    "all_paused": gettext_lazy("all nodes are paused"),
     "cannot_alert": gettext_lazy("nodes that cannot send alerts: %(count)d"),
     "invalid": gettext_lazy("invalid schedules: %(count)d"),
     "overdue": gettext_lazy("overdue schedules: %(count)d"),
@@ -77,6 +78,7 @@ def read_health(
     checks = {
         "locks_unavailable": len(locks.unknown) or int(bool(members.without_locks)),
         "no_nodes": int(not members.has_scheduler),
+        "all_paused": int(members.is_all_paused and not members.maintenance),
         "cannot_alert": len(members.unable_to_alert),
         **{problem.value: len(verdicts.ids(problem)) for problem in Incident.Problem},
         "failing": len(failing),

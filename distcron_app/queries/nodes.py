@@ -12,7 +12,7 @@ from uuid import UUID
 from django.db.models import Count, Exists, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
 
-from distcron_app.conf import Config, current_environment
+from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.lifecycle.nodes import seen_since_last_trigger
@@ -23,11 +23,9 @@ from distcron_app.models import (
     Node,
     Run,
     Schedule,
-    ScheduleQuerySet,
 )
-from distcron_app.models.environments import runs_here
 from distcron_app.models.node_pauses import NodePause
-from distcron_app.models.nodes import merge_queues, registered_here
+from distcron_app.models.nodes import merge_queues, registered_here, served_queues
 from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.run_search import PAGE_SIZE
 
@@ -145,6 +143,11 @@ class Membership:
     def served(self) -> frozenset[str] | None:
         """Return the served queues. None means every queue, or that there is no scheduler."""
         return merge_queues([node.queues for node in self.claiming]) if self.has_scheduler else None
+
+    @property
+    def assigned(self) -> frozenset[str] | None:
+        """Like ``served``, with the queues of paused nodes, which lack a node only for a while."""
+        return served_queues(self.alive, self.waiting) if self.has_scheduler else None
 
     @property
     def running(self) -> int:
@@ -281,20 +284,6 @@ def deployments_since(members: Membership, since: datetime) -> list[Deployment]:
     # Nodes that start together may each record the same deployment.
     by_release = itertools.groupby(oldest_first, key=lambda deployment: deployment.release)
     return [next(same) for _release, same in by_release]
-
-
-def stranded_by_pauses(members: Membership) -> ScheduleQuerySet:
-    """Return the schedules that a pause leaves to nodes whose environment does not run them."""
-    here = current_environment()
-    is_paused = any(pause.environment == here.stamp for pause in members.pauses)
-    if not is_paused or all(node.is_here for node in members.claiming):
-        return Schedule.objects.none()
-    stranded = Schedule.objects.here().filter(state=Schedule.State.ACTIVE)
-    for node in members.claiming:
-        environment = here if node.is_here else here._replace(name=node.environment or "")
-        is_served = Q(queue__in=node.queues) if node.queues else Q()
-        stranded = stranded.exclude(runs_here(environment) & is_served)
-    return stranded
 
 
 def unserved_queues(served: frozenset[str] | None) -> list[tuple[str, int]]:

@@ -215,7 +215,7 @@ def overview(
         many_overdue=health.checks["overdue"] if is_many else 0,
         claimed=claimed,
         has_silent_nodes=bool(members.silent),
-        unserved=unserved_queues(members.served),
+        unserved=unserved_queues(members.assigned),
         unreached=health.checks["undelivered"],
         missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,

@@ -25,11 +25,10 @@ from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
-from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.moving_queues import awaiting_turn
-from distcron_app.queries.nodes import Membership, stranded_by_pauses
+from distcron_app.queries.nodes import Membership
 from distcron_app.queries.queue_lines import leading_run_ids
 from distcron_app.queries.reasons import translate_reason
 
@@ -55,7 +54,6 @@ class Cause(enum.IntEnum):
     INVALID = enum.auto()
     LOST_PARENT = enum.auto()
     UNSERVED_QUEUE = enum.auto()
-    PAUSED_NODE = enum.auto()
     FOREIGN_LOCK = enum.auto()
     UNCLAIMED = enum.auto()
     TIMEOUT = enum.auto()
@@ -72,15 +70,11 @@ class Lateness(enum.Enum):
     IN_MAINTENANCE = "in_maintenance"
 
 
-WITHOUT_NODE = (Cause.UNSERVED_QUEUE, Cause.PAUSED_NODE)
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
 _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
-_EXPECTED_IN_MAINTENANCE = (*WITHOUT_NODE, Cause.FOREIGN_LOCK, *_WAITING)
+_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
-    Cause.PAUSED_NODE: gettext_lazy(
-        "No node of this environment serves the queue %(queue)s. Check for paused nodes."
-    ),
     Cause.FOREIGN_LOCK: gettext_lazy(
         "The run waits for a lock that has outlived its run or belongs to another database. If "
         "this persists, give each database its own NAMESPACE."
@@ -187,8 +181,7 @@ class Verdicts(NamedTuple):
 def classify_schedules(members: Membership, config: Config | None = None) -> Verdicts:
     """Find the stalled and the late schedules. Takes two queries, and more to confirm suspects."""
     config = config or get_config()
-    rows = _read_candidates(members.served, members.now, config)
-    rows += _rows(Cause.PAUSED_NODE, stranded_by_pauses(members)) if members.pauses else ()
+    rows = _read_candidates(members.assigned, members.now, config)
     if not rows:
         return Verdicts()
     candidates = defaultdict[int, list[tuple[int, int]]](list)
@@ -244,14 +237,14 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     """
     # Nodes that wait for a trigger are left out, which can only add suspects.
     rows = _served_queues().rows()
-    if not rows or any(has_pauses for _queues, has_pauses in rows):
+    if not rows:
         return True
-    return bool(_read_candidates(merge_queues([queues for queues, _pauses in rows]), now, config))
+    return bool(_read_candidates(merge_queues([queues for (queues,) in rows]), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().order_by().values_list("queues", Exists(NodePause.objects.on()))
+    return Node.objects.accepting().order_by().values_list("queues")
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
@@ -279,7 +272,7 @@ def _add_paused_nodes(stalls: dict[int, Stall], members: Membership) -> None:
     nodes = (*members.alive, *members.waiting)
     if paused := tuple(node for node in nodes if node.pk in members.paused):
         for pk, stall in stalls.items():
-            if stall.cause in (*WITHOUT_NODE, *_WAITING):
+            if stall.cause in _WAITING:
                 stalls[pk] = stall._replace(paused_nodes=paused)
 
 

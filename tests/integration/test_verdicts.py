@@ -130,8 +130,10 @@ TROUBLES = {
     "also a retired node": ([second_node(**RETIRED)], "", set()),
     "one silent node": ([second_node(heartbeat_age_seconds=70)], "", {"overview"}),
     "old code": ([nodes(code_changed_at=ago(600))], "", set()),
-    "all nodes paused": ([paused], "blocked", OF_SCHEDULES),
-    "paused beside staging": ([staging, paused], "blocked", OF_SCHEDULES),
+    "all nodes paused": ([paused], "all_paused", {"overview", "status"}),
+    "work for a paused node": ([paused, late], "all_paused overdue", EVERY),
+    "paused in maintenance": ([paused, maintenance], "", set()),
+    "paused beside staging": ([staging, paused, late], "overdue", EVERY),
     "staging takes over": ([staging, paused, edit(environments="")], "", set()),
     "undelivered": ([undelivered], "undelivered", OF_SCHEDULES),
     "cannot alert": ([nodes(alert=Node.ALERTS_FAILED)], "cannot_alert", OF_NODES),
@@ -142,6 +144,7 @@ TROUBLES = {
     ),
 }
 IN_CI = {
+    *("all nodes paused", "work for a paused node"),
     *("in turn", "in turn with an open alert", "starved", "maintenance", "lost parent", "failed"),
     *("only a retired node", "paused beside staging", "staging takes over", "node without locks"),
 }

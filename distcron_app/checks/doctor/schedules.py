@@ -61,7 +61,7 @@ def check_schedules(config: Config) -> list[Finding]:
         *evaluate_overdue(overdue_keys, config.allowed_delay_seconds()),
         *_blocked(verdicts),
         *_failing(),
-        *evaluate_queues(unserved_queues(members.served)),
+        *evaluate_queues(unserved_queues(members.assigned)),
         *evaluate_levels([(by_level[level], text) for level, text in problems.items() if text]),
         *_transactional(live),
         *evaluate_lost(_lost_names()),

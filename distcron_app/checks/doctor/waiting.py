@@ -11,10 +11,9 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
 from distcron_app.conf import setting_errors
-from distcron_app.models import served_queues
 from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.old_code import find_old_code
-from distcron_app.queries.stalls import WITHOUT_NODE, Lateness, classify_schedules
+from distcron_app.queries.stalls import Lateness, classify_schedules
 
 _POLL_SECONDS = 0.5
 
@@ -58,10 +57,10 @@ def _has_node(members: Membership) -> bool:
 
 def _has_settled(members: Membership) -> bool:
     # A paused node has started, so waiting would not help its queues.
-    if not _has_node(members) or unserved_queues(served_queues(members.alive, members.waiting)):
+    if not _has_node(members) or unserved_queues(members.assigned):
         return False
     if find_old_code([*members.alive, *members.sleeping]):
         return False
     verdicts = classify_schedules(members)
-    causes = {verdicts.stalls[pk].cause for pk in verdicts.late_ids(Lateness.STALLED)}
-    return members.maintenance is not None or causes.issubset(WITHOUT_NODE)
+    stalls = [verdicts.stalls[pk] for pk in verdicts.late_ids(Lateness.STALLED)]
+    return members.maintenance is not None or all(stall.paused_nodes for stall in stalls)

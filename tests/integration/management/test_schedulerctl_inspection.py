@@ -503,6 +503,7 @@ class TestStatus:
                 "failing": 1,
                 "stuck_locks": 0,
                 "undelivered": 0,
+                "all_paused": 0,
                 "cannot_alert": 0,
             },
             "warnings": [],

@@ -11,7 +11,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import node_pauses, nodes
 from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT
-from distcron_app.models import AuditEntry, Node
+from distcron_app.models import AuditEntry, Node, Schedule
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.stalls import Cause, classify_schedules, may_have_stalls
@@ -66,7 +66,7 @@ def test_a_timed_pause_ends_and_a_second_pause_replaces_the_first(frozen_clock):
 
 
 @pytest.mark.every_database
-def test_a_queue_without_another_node_is_named_beforehand_and_then_stalls(admin_client):
+def test_a_queue_without_another_node_is_named_beforehand_and_stalls_once_work_is_due(admin_client):
     paused = node()
     node("web-2", queues=["default"])
     make_schedule()
@@ -78,9 +78,11 @@ def test_a_queue_without_another_node_is_named_beforehand_and_then_stalls(admin_
     assert pause("--dry-run", "--json").data["unserved_queues"] == ["mail", "reports"]
     assert not NodePause.objects.exists()
     assert pause("--yes").code == 0
+    assert classify_schedules(read_membership()).stalls == {}
+    Schedule.objects.filter(pk=report.pk).update(next_run_at=database_now() - timedelta(minutes=5))
     assert may_have_stalls(database_now(), get_config())
     stalls = classify_schedules(read_membership()).stalls
-    assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNSERVED_QUEUE}
+    assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNCLAIMED}
     assert stalls[report.pk].describe(report).endswith(f"Node {paused.name} is paused.")
 
 

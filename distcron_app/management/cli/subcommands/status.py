@@ -171,7 +171,7 @@ def _read() -> _Status:
         retired=sum(bool(node.retired_at) for node in alive),
         nodes=Counter(state for node, state in nodes if not node.retired_at),
         warning=zone_data_warning(alive),
-        unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.served)],
+        unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.assigned)],
         members=members,
         is_waiting=bool(members.waiting),
         schedules=_schedule_states(),
@@ -229,7 +229,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
     return [
         _row(True, _("database"), database),
         _row(not checks["locks_unavailable"], _("locks"), locks),
-        _row(not checks["no_nodes"], _("nodes"), _node_summary(status)),
+        _row(not (checks["no_nodes"] or checks["all_paused"]), _("nodes"), _node_summary(status)),
         *_alert_rows(status.members),
         *warnings,
         *(_row(False, label, str(checks[name])) for name, label in rare if checks[name]),
@@ -288,6 +288,8 @@ def _node_summary(status: _Status) -> str:
         text += ", " + _("%d of them suspect") % status.nodes["suspect"]
     if status.retired:
         text += ", " + _("%d retired") % status.retired
+    if status.members.is_all_paused:
+        text += ", " + _("all nodes are paused")
     return text
 
 

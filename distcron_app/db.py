@@ -6,16 +6,17 @@ no error and protects nothing, so ruff bans those names.
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import functools
 import os
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 from django.apps import apps
 from django.core.signals import setting_changed
-from django.db import DEFAULT_DB_ALIAS, connections, transaction  # noqa: TID251
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transaction  # noqa: TID251
 from django.db.utils import ConnectionRouter
 
 if TYPE_CHECKING:
@@ -61,10 +62,41 @@ def database_option() -> str:
 
 
 def atomic(
-    using: str | None = None, *, savepoint: bool = True, durable: bool = False
-) -> transaction.Atomic:
-    """Return an atomic block. As a decorator, it would choose its database at import."""
-    return transaction.atomic(using or db_alias(), savepoint, durable)
+    using: str | None = None, *, savepoint: bool = True, durable: bool = False, writes: bool = True
+) -> Any:
+    """Return an atomic block. As a decorator, it would choose its database at import.
+
+    On SQLite, the block first waits for the write lock, unless ``writes`` is False.
+    """
+    alias = using or db_alias()
+    block = transaction.atomic(alias, savepoint, durable)
+    return _reserving(block, alias) if writes and connections[alias].vendor == "sqlite" else block
+
+
+@contextlib.contextmanager
+def _reserving(block: transaction.Atomic, alias: str) -> Iterator[None]:
+    with block:
+        reserve_write(alias)
+        yield
+
+
+def reserve_write(using: str | None = None) -> None:
+    """In a transaction on SQLite, wait for the write lock. Call this before the first read.
+
+    A deferred transaction that has read fails at once if another connection is writing.
+    """
+    wrapper = connections[using or db_alias()]
+    driver = wrapper.connection
+    if wrapper.vendor != "sqlite" or driver is None or not driver.in_transaction:
+        return
+    try:
+        # The driver's connection, so that the project's query counts and logs stay as they are.
+        with wrapper.wrap_database_errors:
+            driver.execute("DELETE FROM sqlite_sequence WHERE 0")
+    except OperationalError as error:
+        # A read-only database has no write lock, and an empty one lacks this table.
+        if "locked" in str(error):
+            raise
 
 
 def database_name() -> str:

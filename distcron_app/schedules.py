@@ -30,8 +30,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import reserve_write
-from distcron_app.db import atomic
+from distcron_app.db import atomic, reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.commands.command_names import command_label, is_command, parse_command
@@ -272,7 +271,7 @@ def run_now(
     """
     # The action has its own transaction, and a second one would cost each request two statements.
     with _errors_by_field():
-        reserve_write(Schedule)
+        reserve_write()
         return actions.RUN_NOW.perform(
             get(key),
             arguments=_clean("arguments", arguments, to_json),
@@ -336,7 +335,6 @@ def delete(key: str, *, reason: str, actor: str = "", user: AbstractBaseUser | N
 def _operation() -> Iterator[None]:
     """Make the block atomic, and report its input errors by field."""
     with _errors_by_field(), atomic():
-        reserve_write(Schedule)
         yield
 
 

@@ -29,11 +29,12 @@ from distcron_app.views.routing import decorated
 if TYPE_CHECKING:
     from django.contrib import admin
 
-    from distcron_app.views import pending_migration
+    from distcron_app.views import database_busy, pending_migration
 
     _AnyAdmin = admin.ModelAdmin[Any]
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
 else:
+    database_busy = deferred("distcron_app.views.database_busy")
     pending_migration = deferred("distcron_app.views.pending_migration")
     _AnyAdmin = object
     _FormSet = forms.BaseInlineFormSet
@@ -68,21 +69,24 @@ def _enable_validation(response: HttpResponse) -> None:
     response.content = _NO_VALIDATION.sub(rb"\1 data-distcron-validated", response.content, 1)
 
 
-class _PendingMigrationMixin(_AnyAdmin):
-    """Answers 503 instead of 500 until ``migrate`` has run."""
+class _DatabaseErrorsMixin(_AnyAdmin):
+    """Answers 503 instead of 500 until ``migrate`` has run, or if SQLite stays locked."""
 
     @property
     def urls(self) -> list[Any]:
         return [
-            decorated(each, _reporting_migration) if isinstance(each, URLPattern) else each
+            decorated(each, _reporting_errors) if isinstance(each, URLPattern) else each
             for each in super().urls
         ]
 
 
-def _reporting_migration(view: Callable[..., Any]) -> Callable[..., Any]:
+def _reporting_errors(view: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(view)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return pending_migration.call_admin_view(lambda: view(*args, **kwargs))
+    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        def call() -> Any:
+            return pending_migration.call_admin_view(lambda: view(request, *args, **kwargs))
+
+        return database_busy.call_admin_view(request, call)
 
     return wrapper
 
@@ -92,7 +96,7 @@ ModelAdmin: Any = type(
     "ModelAdmin",
     (
         PublicSchemaMixin,
-        _PendingMigrationMixin,
+        _DatabaseErrorsMixin,
         OfferedLookupsMixin,
         _CompleteInputMixin,
         _options.ModelAdmin,

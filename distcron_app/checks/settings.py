@@ -21,6 +21,7 @@ from django.utils.translation import gettext as _
 from distcron_app import conf, timetable
 from distcron_app.checks.middleware import check_middleware
 from distcron_app.database.atomicity import setting_problem
+from distcron_app.database.sqlite import RECOMMENDED_OPTIONS, missing_options
 from distcron_app.db import db_alias, is_separate, other_alias
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
@@ -129,20 +130,7 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
 @register("distcron", deploy=True)
 def check_database(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
     """Warn if SQLite could lose claims in a power failure, or block other nodes."""
-    database = settings.DATABASES.get(db_alias(), {})
-    if not str(database.get("ENGINE", "")).endswith("sqlite3"):
-        return []
-    options = database.get("OPTIONS", {})
-    commands = str(options.get("init_command", "")).lower().replace(" ", "")
-    missing = [
-        text
-        for text, present in (
-            ("journal_mode=WAL", "journal_mode=wal" in commands),
-            ("synchronous=FULL", "synchronous=full" in commands),
-            ('"transaction_mode": "IMMEDIATE"', options.get("transaction_mode") == "IMMEDIATE"),
-        )
-        if not present
-    ]
+    missing = missing_options(db_alias())
     if not missing:
         return []
     return [
@@ -152,8 +140,7 @@ def check_database(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> li
                 "in a power failure."
             )
             % ", ".join(missing),
-            hint='OPTIONS = {"transaction_mode": "IMMEDIATE", "timeout": 10, "init_command": '
-            '"PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"}',
+            hint=f"OPTIONS = {RECOMMENDED_OPTIONS}",
             id=W004,
         )
     ]

@@ -18,6 +18,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils.translation import gettext as _
 
+from distcron_app.database.sqlite import options_advice
 from distcron_app.db import database_option, db_alias
 
 # SQLSTATE prefixes: connection, authentication, unknown database, too many connections,
@@ -148,7 +149,8 @@ def describe_failure(error: BaseException) -> str:
     if is_outage(error):
         return _("Database unreachable: %s") % cause
     if is_contention(error):
-        return _("Database busy: %s") % cause
+        advice = options_advice() if is_sqlite_locked(error) else ""
+        return ". ".join(filter(None, [_("Database busy: %s") % cause, advice]))
     if is_missing_migration(error):
         return (
             _("Unapplied migrations: %s. Run: python manage.py migrate") % cause + database_option()
@@ -156,9 +158,19 @@ def describe_failure(error: BaseException) -> str:
     return _("SQL error: %s") % cause
 
 
+def is_sqlite_locked(error: BaseException) -> bool:
+    """Return whether the error is SQLite's "database is locked"."""
+    return _sqlite_code(error) == sqlite3.SQLITE_BUSY
+
+
 def lock_advice(error: BaseException) -> str:
+    """Return what to do about SQLite's "database is locked", or "" for any other error."""
+    return f"{options_advice()} {hang_advice(error)}".lstrip() if is_sqlite_locked(error) else ""
+
+
+def hang_advice(error: BaseException) -> str:
     """Return what to do if SQLite's write lock is never released, or "" for any other error."""
-    if _sqlite_code(error) != sqlite3.SQLITE_BUSY:
+    if not is_sqlite_locked(error):
         return ""
     return _(
         "On SQLite, a job that hangs inside a transaction blocks all writes, including its "

@@ -32,7 +32,7 @@ def attempt(call: Callable[[], _T], fallback: Callable[[], _T]) -> _T:
     """Return the result of ``call``, or that of ``fallback`` if a migration is missing."""
     try:
         # Under ATOMIC_REQUESTS, PostgreSQL would refuse every query after the error.
-        with atomic() if connection.in_atomic_block else contextlib.nullcontext():
+        with atomic(writes=False) if connection.in_atomic_block else contextlib.nullcontext():
             return call()
     except Error as error:
         if not is_missing_migration(error):

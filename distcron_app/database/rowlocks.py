@@ -75,14 +75,3 @@ def lock_numbers(model: type[Model], ids: Collection[int]) -> None:
         table, rows = model._meta.db_table, ",".join(f"({pk:d})" for pk in sorted(ids))
         with connection.cursor() as cursor:
             cursor.execute(f"INSERT INTO {table} (id) VALUES {rows} ON {conflict}")  # noqa: S608
-
-
-def reserve_write(model: type[Model]) -> None:
-    """On SQLite, wait for the write lock. Call this before a transaction's first read.
-
-    A deferred transaction that has read fails at once if another connection is writing.
-    """
-    if connection.vendor == "sqlite":
-        table = connection.ops.quote_name(model._meta.db_table)
-        with connection.cursor() as cursor:
-            cursor.execute(f"UPDATE {table} SET rowid = rowid WHERE 0")  # noqa: S608

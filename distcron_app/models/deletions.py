@@ -12,8 +12,7 @@ from django.db import models
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import batches, inline_ids
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.database.rowlocks import reserve_write
-from distcron_app.db import db_alias
+from distcron_app.db import reserve_write
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import runs_here
 
@@ -34,8 +33,7 @@ class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
 
     def record(self, schedules: models.QuerySet[Any]) -> None:
         """Remember schedules that this transaction is about to delete, also in their followers."""
-        if self.db == db_alias():
-            reserve_write(DeletedSchedule)
+        reserve_write(self.db)
         now = database_now(self.db)
         stored = models.QuerySet[Any](schedules.model, using=self.db).order_by()
         for ids in batches(sorted(set(schedules.order_by().values_list("pk", flat=True)))):

@@ -12,7 +12,6 @@ from distcron_app.database import instances
 from distcron_app.database.bulk import batches, inline_ids
 from distcron_app.database.failures import is_deadlock
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic, connection
 from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
@@ -41,7 +40,6 @@ def in_transaction(write: Callable[[], R]) -> R:
     while True:
         try:
             with atomic():
-                reserve_write(Schedule)
                 return write()
         except OperationalError as error:
             if not (retries and is_deadlock(error)):

@@ -77,7 +77,7 @@ def wake_host_on_commit(using: str | None = None) -> None:
         _wake_host()
         return
     # Under manual transaction management, Django accepts the hook only in an atomic block.
-    with atomic(using=using, savepoint=False):
+    with atomic(using=using, savepoint=False, writes=False):
         on_commit(_wake_host, using)
 
 

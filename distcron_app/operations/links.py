@@ -10,7 +10,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database import instances
 from distcron_app.database.bulk import batches, update_rows
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ChainGraph, ChainLink, Schedule
@@ -54,7 +53,6 @@ def change_links(
     if dry_run or not plan.needs_write:
         return plan
     with atomic():
-        reserve_write(ChainGraph)
         ChainGraph.lock()
         plan = plan_links(request, user)
         if plan.needs_write:

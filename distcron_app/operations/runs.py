@@ -14,7 +14,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
@@ -93,7 +92,6 @@ def run_now(
     key = audit_key("run_now", schedule.pk, idempotency_key)
 
     def queue() -> Run:
-        reserve_write(Schedule)
         check_run_arguments(schedule, arguments)
         earlier = find_repeated(schedule, nominal_at, like) if nominal_at else None
         at = earlier.scheduled_time if earlier else nominal_at

@@ -125,7 +125,8 @@ def run_in_transaction(
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,
-            atomic(durable=True),
+            # The transaction is the job's, so the job's first query takes SQLite's write lock.
+            atomic(durable=True, writes=False),
             watch.watching(),
         ):
             if connection.vendor == "postgresql":

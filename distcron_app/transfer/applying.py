@@ -20,8 +20,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches, lock_rows
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import lock_numbers, reserve_write
-from distcron_app.db import connection
+from distcron_app.database.rowlocks import lock_numbers
+from distcron_app.db import reserve_write
 from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
@@ -95,8 +95,8 @@ def apply_entries(
     """
     if prefix is not None:
         actions.DELETE.check(author.user)
-    if connection.in_atomic_block and not dry_run:
-        reserve_write(Schedule)
+    if not dry_run:
+        reserve_write()
     # Before the entries are read, since they cannot know of a later schedule.
     earlier = {row.pk: row for row in _with_prefix(prefix)}
     given = list(given)

@@ -17,7 +17,6 @@ from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.database.bulk import batches, lock_rows, update_rows
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
@@ -174,7 +173,6 @@ class SchedulerSource:
         }
         for batch in batches(sorted(records)):
             with atomic():
-                reserve_write(Schedule)
                 locked = [pk for (pk,) in lock_rows(Schedule, ["id"], batch)]
                 update_rows(Schedule, ["imported_from"], {pk: records[pk] for pk in locked})
 

@@ -33,13 +33,13 @@ from distcron_app.database.failures import (
     is_contention,
     is_missing_migration,
     is_outage,
-    lock_advice,
 )
 from distcron_app.errors import ConfigurationError
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.views import access, outage_cache
 from distcron_app.views.cache import CacheEntry, clear_caches
+from distcron_app.views.database_busy import busy_page
 from distcron_app.views.display import Display
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.pending_migration import migration_page
@@ -156,10 +156,7 @@ class Page(View):
                 logger.warning("page_without_database path=%s", request.path, exc_info=True)
                 response = self._outage_response()
             elif is_contention(error):
-                logger.warning("database_busy path=%s", request.path, exc_info=True)
-                context = {"advice": lock_advice(error)}
-                html = render_to_string("distcron_app/database_busy.html", context)
-                response = HttpResponse(html, status=503)
+                response = busy_page(request, error)
             elif is_missing_migration(error):
                 response = migration_page()
             else:

@@ -95,7 +95,7 @@ def make_site(make_host):
 
     def make(environment=SERVERS, **options):
         if "database" not in options:
-            options["settings"] = example("docs/quickstart.md", "settings.py, for SQLite")
+            options["settings"] = example("docs/reference/databases.md", "settings.py, for SQLite")
         host = make_host(environment, jobs=JOBS, urls=URLS, **options)
         # Keeps the lock files and gunicorn's control socket apart from those of other tests.
         host.env.update(HOME=str(host.path), TMPDIR=str(host.path))

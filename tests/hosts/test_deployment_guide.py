@@ -96,7 +96,7 @@ def host(make_host):
     host.run(host.python, "-m", "django", "startproject", "mysite", ".")
     (host.path / ".venv").symlink_to(host.python.parent.parent)
     host.add_settings(example("README.md", "settings.py"))
-    host.add_settings(example(QUICKSTART, "settings.py, for SQLite"))
+    host.add_settings(example("docs/reference/databases.md", "settings.py, for SQLite"))
     host.append("mysite/urls.py", example(QUICKSTART, "urls.py"))
     host.write("billing/__init__.py", "")
     host.write("billing/jobs.py", example(QUICKSTART, "billing/jobs.py"))

@@ -50,7 +50,7 @@ def python(project: Path, *arguments: str) -> str:
 def test_quickstart_runs_its_job(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
-    append(project / "shop/settings.py", QUICKSTART, "settings.py, for SQLite")
+    append(project / "shop/settings.py", "docs/reference/databases.md", "settings.py, for SQLite")
     append(project / "shop/urls.py", QUICKSTART, "urls.py")
     append(project / "billing/jobs.py", QUICKSTART, "billing/jobs.py")
     add, _next, pause, run, tail = schedulerctl_calls(QUICKSTART)

@@ -105,7 +105,7 @@ def check_database(
 def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
     connection = connections[alias]
     # The isolation level is only visible inside a transaction.
-    with atomic(using=alias), connection.cursor() as cursor:
+    with atomic(using=alias, writes=False), connection.cursor() as cursor:
         samples = [_round_trip_ms(cursor, clock) for _number in range(_LATENCY_SAMPLES)]
         return DatabaseInfo(
             vendor=connection.vendor,

@@ -14,6 +14,7 @@ from distcron_app.database.reuse.mysql import MysqlclientSession, PyMySQLSession
 from distcron_app.database.reuse.postgresql import Psycopg2Session, PsycopgSession
 from distcron_app.database.reuse.session import Session
 from distcron_app.database.reuse.sqlite import SQLiteSession
+from distcron_app.database.sqlite import WriteReserver
 from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
@@ -41,7 +42,7 @@ class ConnectionHooks:
         self._session_class = _session_class(connection)
         self._session: Session | None = None
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
-        self._execute_wrappers = list(connection.execute_wrappers)
+        self._execute_wrappers = _project_wrappers(connection)
         self._force_debug_cursor = connection.force_debug_cursor
         self._is_pooled = bool(connection.settings_dict["OPTIONS"].get("pool"))
 
@@ -75,7 +76,7 @@ class ConnectionHooks:
         connection.queries_log.clear()
         connection.force_debug_cursor = self._force_debug_cursor
         # A third-party backend may have state of its own, such as the current tenant.
-        if connection.execute_wrappers != self._execute_wrappers or not _is_django(self._backend):
+        if _project_wrappers(connection) != self._execute_wrappers or not _is_django(self._backend):
             self._replace_connection()
 
     def _replace_connection(self) -> None:
@@ -157,6 +158,10 @@ class ConnectionHooks:
 
 def hooks_of(connection: object) -> ConnectionHooks | None:
     return getattr(connection, "distcron_hooks", None)
+
+
+def _project_wrappers(connection: Any) -> list[Any]:
+    return [each for each in connection.execute_wrappers if not isinstance(each, WriteReserver)]
 
 
 def _session_class(connection: Any) -> type[Session] | None:

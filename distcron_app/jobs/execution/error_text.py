@@ -11,6 +11,7 @@ from types import TracebackType
 
 from django.utils.translation import gettext as _
 
+from distcron_app.database.sqlite import options_advice
 from distcron_app.jobs.execution.stack_cache import use_cached_frames
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text
 
@@ -37,6 +38,7 @@ _STALE_LOOP = re.compile(
 )
 # Twisted, and so Scrapy, starts only once in a process.
 _USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
+_SQLITE_LOCKED = "database is locked"
 
 logger = logging.getLogger("distcron.runner")
 
@@ -94,6 +96,8 @@ def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
     # Truncate before masking too, which is slow on megabytes of text.
     line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
     line = " ".join(clean_text(mask(line)).split())
+    if _SQLITE_LOCKED in line and (advice := options_advice()):
+        return with_hint(line, advice)
     return line if len(line) <= ERROR_LENGTH else line[: ERROR_LENGTH - 1] + "…"
 
 

@@ -10,7 +10,7 @@ from django.db.models import Exists, Min, OuterRef, Q
 
 from distcron_app.conf import get_config
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.database.rowlocks import lock_available, reserve_write
+from distcron_app.database.rowlocks import lock_available
 from distcron_app.db import atomic
 from distcron_app.lifecycle.history.retention import Retention, one_off_retention
 from distcron_app.models import (
@@ -62,7 +62,6 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
 def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str]:
     """Delete those of ``ids`` that are still ``expired`` and not locked; return their keys."""
     with atomic():
-        reserve_write(Schedule)
         rows = lock_available(Schedule.objects.filter(pk__in=ids).order_by("pk"))
         locked = list(rows.values_list("pk", flat=True))
         # Checked again under the lock, which an edit, a retry and a manual run also take.

@@ -14,7 +14,6 @@ from collections.abc import Collection, Mapping
 
 from django.db.backends.utils import CursorWrapper
 
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.history.expired_runs import count_expired, next_schedules, searches
 from distcron_app.lifecycle.history.pruning_sql import (
@@ -89,7 +88,6 @@ def delete_runs(candidates: Mapping[int, str]) -> int:
     Runs that are locked or protected, or have been retried since, are skipped.
     """
     with atomic(), indexed_cursor() as cursor:
-        reserve_write(Run)
         ids = [pk for pk, version in _lock(cursor, candidates) if version == candidates[pk]]
         related = related_rows(Run, ids)
         delete_with_sql = (

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from distcron_app.clock import Clock
 from distcron_app.database.cancellation import StatementCanceller
+from distcron_app.database.sqlite import reserving_in_job
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
@@ -94,7 +95,7 @@ class CeleryJobs:
             attempt.kill_at = attempt.timeout_at + assignment.kill_grace_seconds
         self._attempts[assignment.run_id] = attempt
         try:
-            with self._hard_deadline(attempt), attempt.job.running():
+            with self._hard_deadline(attempt), attempt.job.running(), reserving_in_job():
                 return execute(
                     # The process is Celery's, so its memory is not limited.
                     assignment._replace(own_process=False),

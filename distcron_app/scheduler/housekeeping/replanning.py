@@ -16,7 +16,7 @@ from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped, rejection, write_apart
-from distcron_app.database.rowlocks import first_unlocked, lock_available, reserve_write
+from distcron_app.database.rowlocks import first_unlocked, lock_available
 from distcron_app.db import atomic
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
@@ -96,7 +96,6 @@ def _store_plans(
 
 
 def _lock_unchanged(schedules: Sequence[Schedule], among: ScheduleQuerySet) -> list[Schedule]:
-    reserve_write(Schedule)
     rows = among.filter(pk__in=[schedule.pk for schedule in schedules]).order_by("pk")
     current = set(lock_available(rows).values_list(*_CHANGE_MARKS))
     return [each for each in schedules if operator.attrgetter(*_CHANGE_MARKS)(each) in current]

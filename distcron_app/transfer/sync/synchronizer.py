@@ -15,7 +15,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
-from distcron_app.database.rowlocks import reserve_write
 from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
@@ -239,7 +238,6 @@ class _Synchronizer:
     def drop(self, snapshots: Sequence[Schedule]) -> None:
         """Pause schedules that were removed from code. An existing pause is kept."""
         with atomic():
-            reserve_write(Schedule)
             keys = {row.pk: row.key for row in snapshots}
             # A concurrent sync or edit may have come first.
             rows = [

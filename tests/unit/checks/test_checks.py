@@ -69,5 +69,5 @@ def test_sqlite_options_are_a_deployment_check(
     assert checks.W004 not in ids(deploy=False)
     assert checks.W004 in ids(deploy=True)
 
-    exec(example("docs/quickstart.md", "settings.py, for SQLite"), vars(checks.settings))
+    exec(example("docs/reference/databases.md", "settings.py, for SQLite"), vars(checks.settings))
     assert checks.W004 not in ids(deploy=True)

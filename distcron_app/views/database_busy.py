@@ -1,0 +1,38 @@
+"""The answer of a page whose query has timed out or could not get a lock."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable
+
+from django.db import OperationalError, connections, transaction  # noqa: TID251
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.template.loader import render_to_string
+
+from distcron_app.database.failures import is_sqlite_locked, lock_advice
+from distcron_app.database.sqlite import reserving_in_view
+
+logger = logging.getLogger("distcron.views")
+
+
+def busy_page(request: HttpRequest, error: BaseException) -> HttpResponse:
+    """Return the 503 page, without a query."""
+    logger.warning("database_busy path=%s", request.path, exc_info=error)
+    html = render_to_string("distcron_app/database_busy.html", {"advice": lock_advice(error)})
+    return HttpResponse(html, status=503)
+
+
+def call_admin_view(request: HttpRequest, view: Callable[[], HttpResponseBase]) -> HttpResponseBase:
+    """Let a post wait for SQLite's write lock. Return the 503 page if the wait times out."""
+    try:
+        with reserving_in_view() if request.method == "POST" else contextlib.nullcontext():
+            return view()
+    except OperationalError as error:
+        if not is_sqlite_locked(error):
+            raise
+        # ATOMIC_REQUESTS commits whatever a view has written, unless the view raises.
+        for each in connections.all(initialized_only=True):
+            if each.settings_dict["ATOMIC_REQUESTS"] and each.in_atomic_block:
+                transaction.set_rollback(True, each.alias)
+        return busy_page(request, error)

@@ -1,0 +1,194 @@
+"""Pages, commands and jobs wait for the write lock under Django's default SQLite options."""
+
+import contextlib
+import io
+import json
+import sqlite3
+import threading
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import OperationalError, connection, connections, transaction
+from django.db.backends.signals import connection_created
+from django.urls import reverse
+
+from distcron_app import job, schedules
+from distcron_app.clock import utc_now
+from distcron_app.conf import Config
+from distcron_app.database import sqlite
+from distcron_app.db import atomic
+from distcron_app.jobs.execution.runner import Assignment, execute
+from distcron_app.locks.memory import MemoryLockBackend
+from distcron_app.management.cli.banner import print_banner
+from distcron_app.models import Calendar, Schedule
+from distcron_app.scheduler.logging.console import JsonConsole
+from tests.factories import make_schedule
+from tests.integration.admin.form_data import inputs
+from tests.integration.schedulerctl import ctl
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("sqlite")]
+
+ADVICE = "To avoid lock errors"
+
+
+@job(name="tests.add_group")
+def add_group() -> None:
+    Group.objects.update_or_create(name="stock")
+
+
+@pytest.fixture(autouse=True)
+def configure(monkeypatch):
+    """Provide a function that reconnects with other options. The tests begin with none."""
+
+    def reconnect(**options):
+        connection.close()
+        monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
+        monkeypatch.setattr(sqlite, "_uses_wal", {})
+
+    reconnect(timeout=30, init_command="PRAGMA journal_mode=DELETE")
+    yield reconnect
+    connection.close()
+
+
+@contextlib.contextmanager
+def other_writer(*, until_awaited=False):
+    """Hold the write lock during the block, or only until this thread begins to wait for it."""
+    other = sqlite3.connect(connection.settings_dict["NAME"], check_same_thread=False)
+    other.execute("BEGIN IMMEDIATE")
+    released = []
+
+    def release(sql):
+        if until_awaited and not released and "sqlite_sequence" in sql:
+            released.append(threading.Thread(target=other.rollback))
+            released[0].start()
+
+    connection.ensure_connection()
+    connection.connection.set_trace_callback(release)
+    try:
+        yield
+    finally:
+        for thread in released:
+            thread.join()
+        other.close()
+    assert bool(released) == until_awaited
+
+
+def holds_write_lock():
+    with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"], timeout=0)) as other:
+        try:
+            other.execute("BEGIN IMMEDIATE")
+        except sqlite3.OperationalError:
+            return True
+    return False
+
+
+def change_form(client, schedule):
+    url = reverse("admin:distcron_schedule_change", args=[schedule.pk])
+    return url, inputs(client.get(url).text) | {"notes": "Saved"}
+
+
+@pytest.mark.parametrize("atomic_requests", [False, True])
+def test_the_admin_waits(admin_client, monkeypatch, atomic_requests):
+    monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic_requests)
+    url, data = change_form(admin_client, make_schedule())
+    calendar = Calendar.objects.create(name="Holidays")
+    deletion = reverse("admin:distcron_calendar_delete", args=[calendar.pk])
+
+    for path, values in ((url, data), (deletion, {"post": "yes"})):
+        with other_writer(until_awaited=True):
+            assert admin_client.post(path, values).status_code == 302
+
+    assert Schedule.objects.get().notes == "Saved"
+    assert not Calendar.objects.exists()
+    assert not connection.execute_wrappers
+
+
+def test_commands_and_the_python_api_wait():
+    make_schedule("invoices")
+    with other_writer(until_awaited=True):
+        assert ctl("pause", "invoices", "--reason", "test").code == 0
+    with other_writer(until_awaited=True), transaction.atomic():
+        schedules.resume("invoices")
+    assert Schedule.objects.get().state == "active"
+
+
+def test_only_a_block_that_writes_takes_the_lock():
+    with atomic():
+        assert holds_write_lock()
+    for block in (atomic(writes=False), transaction.atomic()):
+        with block:
+            Group.objects.count()
+            assert not holds_write_lock()
+
+
+def test_a_jobs_first_query_takes_the_lock():
+    with sqlite.reserving_in_job(), transaction.atomic():
+        assert not holds_write_lock()
+        Group.objects.count()
+        assert holds_write_lock()
+
+
+def test_a_worker_covers_the_threads_of_its_jobs():
+    found = []
+
+    def query():
+        with transaction.atomic():
+            found.append((Schedule.objects.count(), holds_write_lock()))
+        connections.close_all()
+
+    try:
+        sqlite.reserve_writes_in_worker()
+        thread = threading.Thread(target=query)
+        thread.start()
+        thread.join()
+        query()
+    finally:
+        connection_created.disconnect(sqlite._add_job_reserver)
+        connection.execute_wrappers.clear()
+    assert found == [(0, True), (0, True)]
+
+
+@pytest.mark.parametrize("choice", ["mode", "WAL"])
+def test_jobs_follow_what_the_project_has_chosen(configure, choice):
+    if choice == "WAL":
+        connection.cursor().execute("PRAGMA journal_mode=WAL")  # The file remembers it.
+    configure(**{"transaction_mode": "DEFERRED"} if choice == "mode" else {})
+    with sqlite.reserving_in_job(), transaction.atomic():
+        Group.objects.count()
+        assert not holds_write_lock()
+
+
+def test_a_job_that_only_reads_outlasts_another_writer(configure):
+    configure(timeout=0)
+    with other_writer(), sqlite.reserving_in_job(), transaction.atomic():
+        assert not Schedule.objects.exists()
+
+
+@pytest.mark.parametrize("atomic_requests", [False, True])
+def test_a_remaining_error_names_the_options(admin_client, configure, monkeypatch, atomic_requests):
+    monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic_requests)
+    url, data = change_form(admin_client, make_schedule("invoices"))
+    attempt = Assignment(1, 1, "stock", "tests.add_group", {}, utc_now(), 1, 1)
+    configure(timeout=0)
+
+    with other_writer():
+        page = admin_client.post(url, data)
+        command = ctl("pause", "invoices", "--reason", "test")
+        outcome = execute(attempt, context=attempt.context(), output_limit_bytes=100)
+        with pytest.raises(OperationalError), atomic():
+            pass
+
+    assert page.status_code == 503
+    assert [text.count(ADVICE) for text in (page.text, command.error, outcome.error)] == [1, 1, 1]
+    assert outcome.error.endswith(f"{sqlite.RECOMMENDED_OPTIONS}.")
+
+
+def test_the_banner_names_the_options_until_they_are_set(configure):
+    def codes():
+        out = io.StringIO()
+        print_banner(JsonConsole(out), Config(), MemoryLockBackend())
+        return [json.loads(line).get("code") for line in out.getvalue().splitlines()]
+
+    assert "database.options" in codes()
+    configure(**json.loads(sqlite.RECOMMENDED_OPTIONS))
+    assert "database.options" not in codes()

@@ -1,4 +1,4 @@
-"""Health checks for undelivered notifications and invalid recipients."""
+"""Health checks for undelivered notifications, and for invalid or missing recipients."""
 
 from __future__ import annotations
 
@@ -26,6 +26,35 @@ def check_notifications(config: Config) -> list[Finding]:
         *evaluate_unsent(_unsent()),
         *evaluate_recipients([(key, problem) for key, problem in problems if problem]),
     ]
+
+
+def check_alerting(config: Config) -> list[Finding]:
+    """Report the active schedules whose failures would reach no recipient and no ping.
+
+    In a project without schedules, report that its first ones will have no recipient.
+    """
+    if config.notify:
+        return []
+    silent = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, notify="").order_by("key")
+    silent = silent.exclude(key__in=[key for key, _url in config.ping_schedules])
+    keys = list(silent.values_list("key", flat=True)[: _MAX_LISTED + 1])
+    if not keys and Schedule.objects.exists():
+        return []
+    return [
+        Finding(
+            code="notifications.nobody",
+            level=WARNING,
+            is_advice=True,
+            subject=_list_keys(keys),
+            text=_("no alert recipient"),
+            consequence=_("Nobody is alerted if a run fails."),
+            fix=_('Add "NOTIFY": ["ops@example.com"] to the DISTCRON setting.'),
+        )
+    ]
+
+
+def _list_keys(keys: Sequence[str]) -> str:
+    return ", ".join(keys[:_MAX_LISTED]) + (", …" if len(keys) > _MAX_LISTED else "")
 
 
 def _unsent() -> list[tuple[str, int, str]]:
@@ -60,12 +89,11 @@ def evaluate_recipients(invalid: Sequence[tuple[str, str]]) -> list[Finding]:
     """Report schedules with invalid recipients, given as (key, message)."""
     if not invalid:
         return []
-    keys = ", ".join(key for key, _problem in invalid[:_MAX_LISTED])
     return [
         Finding(
             code="notifications.recipient",
             level=WARNING,
-            subject=keys + (", …" if len(invalid) > _MAX_LISTED else ""),
+            subject=_list_keys([key for key, _problem in invalid]),
             text=invalid[0][1],
             consequence=_("These recipients will not receive failure alerts."),
             fix=_("Fix NOTIFY_CHANNELS or the schedules' recipients."),

@@ -19,12 +19,12 @@ from distcron_app.checks.doctor.imports import check_imports
 from distcron_app.checks.doctor.log_emails import check_log_emails
 from distcron_app.checks.doctor.long_jobs import check_long_jobs
 from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, check_pauses, evaluate_clocks
-from distcron_app.checks.doctor.notifications import check_notifications
+from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
 from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
 from distcron_app.checks.doctor.shared_locks import check_shared_locks
 from distcron_app.checks.doctor.shutdown import check_shutdown
-from distcron_app.checks.doctor.system_checks import run_system_checks
+from distcron_app.checks.doctor.system_checks import run_deployment_checks, run_system_checks
 from distcron_app.checks.doctor.timing import evaluate_timing
 from distcron_app.checks.doctor.trigger import check_trigger
 from distcron_app.clock import Clock
@@ -40,15 +40,17 @@ def diagnose(
     supervisor_conf: str = "",
     progress: Progress | None = None,
     clock: Clock | None = None,
+    deploy: bool = False,
 ) -> list[Finding]:
     """Return all findings. An unreachable database or Redis is a finding, not an exception.
 
     Blocks for about a second, plus up to 2 s or ``latency_seconds`` for each Redis. Raise OSError
-    if ``supervisor_conf`` cannot be read.
+    if ``supervisor_conf`` cannot be read. ``deploy`` adds the checks for a production site.
     """
+    security = run_deployment_checks() if deploy else []
     if setting_problems():
         # All other checks need valid settings.
-        return run_system_checks()
+        return run_system_checks() + security
     config = get_config()
     clock = clock or Clock()
     info, database = check_database(clock=clock)
@@ -67,6 +69,11 @@ def diagnose(
         *redis,
         *(_run_or_warn("nodes", lambda: check_shared_locks(config, clock)) if tables else ()),
         *tables,
+        *(
+            _run_or_warn("notifications", lambda: check_alerting(config))
+            if deploy and tables
+            else ()
+        ),
         *check_log_emails(),
         *check_admin(),
         *check_celery(config),
@@ -74,6 +81,7 @@ def diagnose(
         *check_disk(config),
         evaluate_timing(config),
         *check_shutdown(config, supervisor_conf),
+        *security,
     ]
 
 

@@ -14,11 +14,13 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.environments import check_environment
 from distcron_app.checks.doctor.finding import OK
+from distcron_app.checks.doctor.notifications import check_alerting
 from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.failures import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
+from distcron_app.database.sqlite import options_advice
 from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
@@ -51,6 +53,7 @@ def print_banner(
         connect_ms = (clock.monotonic() - before) * 1000
         require_migrations()
         counts = {state: Schedule.objects.filter(state=state).count() for state in Schedule.State}
+        advice = _find_advice(config)
     except (DatabaseError, InterfaceError) as error:
         raise CommandError(
             describe_failure(error),
@@ -75,6 +78,8 @@ def print_banner(
         )
         for warning in warnings:
             console("celery_problem", code=warning.code, cause=f"{warning.text}. {warning.fix}")
+        for code, text in advice.items():
+            console("advice", code=code, cause=text)
         for problem in problems:
             console("schedule_problem", schedule=problem.subject, cause=str(problem))
         return
@@ -98,6 +103,8 @@ def print_banner(
         console.write_line("  ! Celery: " + printable(f"{warning.text}. {warning.fix}"))
     if connection.vendor == "sqlite":
         console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
+    for text in advice.values():
+        console.write_line("  ! " + printable(text))
     _print_problems(console, problems)
     _print_schedules(console)
     if reloads:
@@ -121,6 +128,17 @@ def require_migrations() -> None:
             + database_option(),
             returncode=DEPENDENCY_DOWN,
         )
+
+
+def _find_advice(config: Config) -> dict[str, str]:
+    """Return a line for each default that a production site should change, by a stable code."""
+    advice = {}
+    if text := options_advice():
+        advice["database.options"] = f"SQLite: {text}"
+    for finding in check_alerting(config):
+        problem = ": ".join(filter(None, [finding.subject, finding.text]))
+        advice[finding.code] = f"{problem}. {finding.consequence} {finding.fix}"
+    return advice
 
 
 def _find_problems(config: Config) -> list[DeployProblem]:

@@ -23,7 +23,6 @@ from distcron_app.checks.doctor import (
     Finding,
     diagnose,
     merge_passed,
-    run_deployment_checks,
     serialize_finding,
 )
 from distcron_app.checks.doctor.host import evaluate_start_method
@@ -64,7 +63,9 @@ _LEVEL_STYLES = {
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--strict", action="store_true", help=_("Also exit 1 on warnings."))
     parser.add_argument(
-        "--deploy", action="store_true", help=_("Include Django's deployment checks.")
+        "--deploy",
+        action="store_true",
+        help=_("Include Django's deployment checks, and check for alert recipients."),
     )
     parser.add_argument(
         "--wait",
@@ -104,6 +105,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             latency_seconds=options["redis_latency"],
             supervisor_conf=options["supervisor_conf"],
             progress=progress,
+            deploy=options["deploy"],
         )
     except OSError as error:
         text = _("--supervisor-conf cannot be read: %s") % (error.strerror or error)
@@ -111,8 +113,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     finally:
         progress.clear()
     findings += start_method + not_ready
-    if options["deploy"]:
-        findings += run_deployment_checks()
     counts = {level: _count(findings, level) for level in _LEVEL_STYLES}
     has_warnings = any(each.level == WARNING and not each.is_advice for each in findings)
     healthy = not counts[PROBLEM] and not (options["strict"] and has_warnings)

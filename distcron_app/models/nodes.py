@@ -62,6 +62,10 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         """Exclude Celery worker processes, which do not claim runs."""
         return self.filter(is_celery=False)
 
+    def killed_while_draining(self) -> NodeQuerySet:
+        """Return the nodes that began a drain with a deadline, and died before they could stop."""
+        return self.scheduling().filter(state=Node.State.DEAD, drain_until__isnull=False)
+
     def expired(self, grace_seconds: float = 0.0) -> NodeQuerySet:
         """Return nodes that should be alive and whose lease ended ``grace_seconds`` ago."""
         limit = DatabaseNow(timedelta(seconds=-grace_seconds))
@@ -138,6 +142,8 @@ class Node(PrimaryModel):
     code_changed_at = InstantField(null=True, editable=False)
     # Whether its runs load the host's current code without a restart, as under --fresh.
     follows_code = models.BooleanField(default=False, db_default=False, editable=False)
+    # The schedules in its code that were not synced when it started; see lifecycle/unsynced.py.
+    unsynced = models.JSONField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from distcron_app.lifecycle.repairs.recovery import KILLED_IN_DRAIN
 from distcron_app.models import Run
 
 # The stored errors. They are always English and must not change.
@@ -20,7 +21,7 @@ def was_killed(run: Run) -> bool:
 
 def translate_error(error: str) -> str:
     """Translate an error that a stopping node has stored. Return any other unchanged."""
-    return _(error) if error in (*_KILLED, _CELERY_STOPPED) else error
+    return _(error) if error in (*_KILLED, _CELERY_STOPPED, KILLED_IN_DRAIN) else error
 
 
 def shutdown_advice(run: Run) -> str:

@@ -1,4 +1,4 @@
-"""The health check for jobs that a restart of their node would interrupt."""
+"""The health checks for jobs that a restart of their node would interrupt, or has interrupted."""
 
 from __future__ import annotations
 
@@ -49,3 +49,19 @@ def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
         is_advice=True,
     )
     return [finding] if jobs else []
+
+
+def check_killed_drains() -> list[Finding]:
+    """Name the nodes that were killed while they drained. Their rows are kept for a day."""
+    killed = Node.objects.killed_while_draining().here().order_by("name")
+    names = list(killed.values_list("name", flat=True).distinct())
+    finding = Finding(
+        code="stopping.killed",
+        level=WARNING,
+        subject=shorten_names(names),
+        text=_("killed while draining"),
+        consequence=_("Its running jobs were interrupted."),
+        fix=_("Increase the stop timeout of the container or service, or lower --drain-seconds."),
+        is_advice=True,
+    )
+    return [finding] if names else []

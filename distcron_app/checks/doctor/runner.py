@@ -17,7 +17,7 @@ from distcron_app.checks.doctor.groups import check_groups
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
 from distcron_app.checks.doctor.log_emails import check_log_emails
-from distcron_app.checks.doctor.long_jobs import check_long_jobs
+from distcron_app.checks.doctor.long_jobs import check_killed_drains, check_long_jobs
 from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, check_pauses, evaluate_clocks
 from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
@@ -124,6 +124,7 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
         *check_nodes(config, alive, now, vendor=info.vendor),
         *check_pauses(),
         *check_long_jobs(config, alive),
+        *check_killed_drains(),
     ]
 
 

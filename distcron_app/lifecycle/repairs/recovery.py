@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.db.models import QuerySet
+from django.utils.translation import gettext_noop
 
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
@@ -30,6 +31,12 @@ from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended
 
 # Runs per transaction. The next sweep handles the rest.
 _BATCH = 500
+
+# The error of such a run. It is stored in English, and must not change.
+KILLED_IN_DRAIN = gettext_noop(
+    "The node was killed while it was draining, probably at the stop timeout of its container or "
+    "service. Increase that timeout, or lower --drain-seconds."
+)
 
 _orphaned = compiled(Run.objects.orphaned)
 
@@ -321,10 +328,22 @@ def _owned(node_id: UUID, older_than: timedelta) -> RunQuerySet:
 
 
 def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:
-    recover_part = functools.partial(
-        _recover_runs, reason=Run.Reason.NODE_DIED, final_state=Run.State.LOST, detail=""
-    )
-    return sum(change_each(runs, first_unlocked_of(Run, ids, _BATCH), recover_part), Recovered())
+    return sum(change_each(runs, first_unlocked_of(Run, ids, _BATCH), _recover_part), Recovered())
+
+
+def _recover_part(rows: Sequence[Run]) -> Recovered:
+    """Tell a node that was killed while it drained from one that crashed."""
+    nodes = Node.objects.killed_while_draining().filter(pk__in={run.node_id for run in rows})
+    killed = set(nodes.values_list("pk", flat=True))
+    recover_runs = functools.partial(_recover_runs, final_state=Run.State.LOST)
+    stopped = [run for run in rows if run.node_id in killed]
+    crashed = [run for run in rows if run.node_id not in killed]
+    recovered = Recovered()
+    if stopped:
+        recovered += recover_runs(stopped, Run.Reason.SHUTDOWN, detail=KILLED_IN_DRAIN)
+    if crashed:
+        recovered += recover_runs(crashed, Run.Reason.NODE_DIED, detail="")
+    return recovered
 
 
 def _recover_runs(

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.lifecycle.restarts import project_directory
 from distcron_app.models import Node, NodeRestart
+from distcron_app.queries.old_code import is_foreign
 from distcron_app.queries.retired_nodes import FinishingRun, finishing_runs
 
 # After a crash or an outage, a parent needs some time to have a live node again.
@@ -29,6 +30,24 @@ class RestartProgress:
     successor: Node | None = None
     finishing: Sequence[FinishingRun] = ()
     missing_since: float | None = None
+
+
+def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
+    """Return the replaced nodes that have loaded the same directory again, if others have moved.
+
+    A node of another codebase is not expected to move.
+    """
+    replaced = [(each, each.successor) for each in restarts if each.successor]
+    moved = [new for each, new in replaced if new.directory != each.node.directory]
+    return [
+        each
+        for each, new in replaced
+        if each.outcome == "replaced"
+        and new not in moved
+        and not is_foreign(new)
+        # A node that already had the new directory is not behind those that catch up with it.
+        and any(other.directory != new.directory for other in moved)
+    ]
 
 
 def update_progress(restarts: Sequence[RestartProgress], now: float) -> None:

@@ -109,10 +109,11 @@ class RestartRelay:
             self._checked_id = self._session.node_id
         if not (pending := restarts.pending_restarts(link.parent_id)):
             return
-        if refusal := self._refusal():
+        limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
+        # A time limit also ends the jobs of the nodes that have retired before.
+        if not limits and (refusal := self._refusal()):
             self._fail(pending[-1].pk, refusal)
             return
-        limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
         link.report(restart={"id": pending[-1].pk, "drain_seconds": min(limits, default=None)})
         self.is_waiting = True
 
@@ -121,7 +122,10 @@ class RestartRelay:
         busy = [runs for node in family if (runs := finishing_runs(node))]
         if len(busy) < self._session.config.max_retired_nodes:
             return ""
-        message = _("MAX_RETIRED_NODES is reached. Wait for these runs, or cancel them: %s")
+        message = _(
+            "MAX_RETIRED_NODES is reached. Restart with --drain-seconds, or wait for these "
+            "runs, or cancel them: %s"
+        )
         return message % "; ".join(map(name_runs, busy))
 
     def _fail(self, restart_id: int, cause: str) -> None:

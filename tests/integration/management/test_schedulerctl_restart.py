@@ -119,6 +119,43 @@ def test_a_node_that_stays_beside_the_callers_release_is_reported(host, code):
     assert restart(answer=replacing(make_hot_node(**place), **place)).code == code
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "behind"),
+    [("11", "21", ["b"]), ("11", "22", []), ("11", "11", []), ("21", "22", [])],
+    ids=["missed", "moved", "one directory", "caught up"],
+)
+def test_it_says_what_each_node_has_loaded_and_marks_one_left_behind(before, after, behind):
+    answers = {}
+    for name, old, new in zip("ab", before, after, strict=True):
+        node = make_hot_node(name, directory=f"/srv/{old}")
+        answers[node.parent_id] = replacing(node, directory=f"/srv/{new}", release=f"v{new}")
+
+    answer = restart(answer=lambda request: answers[request.parent_id](request))
+
+    assert answer.code == 0
+    assert f"Node b was replaced. It has loaded /srv/{after[1]} (v{after[1]})." in answer.error
+    assert ("Node b on host is unchanged" in answer.error) == bool(behind)
+    assert [each["node"] for each in answer.data["nodes"] if each["left_behind"]] == behind
+    assert [each["directory"] for each in answer.data["nodes"]] == [f"/srv/{n}" for n in after]
+
+
+def test_the_release_that_first_sets_an_environment_replaces_the_nodes_without_one(settings):
+    old = make_hot_node()
+    make_hot_node("staging", environment="staging")
+    settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": "production"}
+    answer = restart(answer=replacing(old, environment="production"))
+    assert (answer.code, outcomes(answer)) == (0, {"web-1": "replaced"})
+
+
+def test_an_environment_whose_nodes_are_down_gets_advice_instead_of_other_nodes(settings):
+    make_hot_node("web 1")
+    make_hot_node("stopped", environment="staging", state="left")
+    settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": "staging"}
+    answer = restart()
+    assert (answer.code, outcomes(answer)) == (1, {})
+    assert "schedulerctl restart 'web 1'" in answer.error
+
+
 def test_a_parent_without_a_node_fails_after_a_while():
     progress = RestartProgress(node=make_hot_node(state="dead"), request_id=1)
     for now, outcome in ((0, None), (29, None), (30, "failed")):

@@ -173,6 +173,15 @@ def test_a_restart_is_refused_with_the_runs_of_too_many_retired_nodes():
     assert NodeRestart.objects.get().error.endswith(f"{Run.objects.get().schedule.key} #{run_id}")
 
 
+def test_a_restart_with_a_time_limit_is_not_refused_for_too_many_retired_nodes():
+    old, current = HotLoop(), HotLoop(max_retired_nodes=1)
+    old.accept(0)
+    old.step(retire=None)
+    request = request_restart(PARENT, 1)
+    current.step()
+    assert current.reports == [{"restart": {"id": request.pk, "drain_seconds": 1}}]
+
+
 def test_looking_for_requests_adds_no_query_to_an_idle_sweep():
     def count(loop):
         for _ in range(4):

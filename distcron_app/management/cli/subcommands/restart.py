@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import shlex
 import threading
 from typing import Any
 
@@ -11,6 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
+from distcron_app.conf import current_environment
 from distcron_app.database.deadline import response_deadline
 from distcron_app.db import atomic, connection
 from distcron_app.management.cli.arguments import add_reason, add_user, seconds
@@ -23,6 +26,7 @@ from distcron_app.models import Node
 from distcron_app.operations import actions
 from distcron_app.operations.restarts import restart_starting_nodes
 from distcron_app.queries.json_schema import (
+    BOOLEAN,
     FINISHING,
     STRING,
     Schemas,
@@ -32,8 +36,11 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.restarts import RestartProgress, update_progress
+from distcron_app.queries.restarts import RestartProgress, left_behind, update_progress
 from distcron_app.queries.retired_nodes import name_runs
+from distcron_app.transfer.deploy_problems import code_problems
+
+logger = logging.getLogger("distcron.sync")
 
 HELP = gettext_lazy("Load new code on the nodes, and let running jobs finish.")
 EXAMPLES = ("", "web-1 --drain-seconds 1h --json")
@@ -45,11 +52,15 @@ _NODE = record(
     error=STRING,
     new_id=nullable(STRING),
     finishing=FINISHING,
+    directory=nullable(STRING),
+    release=nullable(STRING),
+    left_behind=BOOLEAN,
 )
 SCHEMAS: Schemas = {"restart": [record(nodes=array(_NODE))]}
 
 _POLL_SECONDS = 0.25
 _PROGRESS_SECONDS = 15
+_MAX_PROBLEMS_SHOWN = 20
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -87,24 +98,61 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         restarts = [_request(node, options, user) for node in nodes]
     if any(node.wakes_at for node in nodes):
         warn_of_sleep(console, read_membership())
+    _warn_of_unsynced(console)
     _wait(console, restarts, options["timeout"])
-    if console.options.as_json:
-        console.json("restart", nodes=[_serialize(each) for each in restarts])
-    if not restarts:
+    behind = left_behind(restarts)
+    for each in behind:
         message = _(
-            "no node is running. Unless one is still loading, start one: "
-            "python manage.py runscheduler --hot-restart"
+            "Node %(node)s on %(host)s is unchanged: it has loaded %(directory)s again, while "
+            "other nodes have moved. Install the release on that host, and restart again."
         )
-        raise Exit(FAILED, message)
+        values = {"node": each.node.name, "host": each.node.host, "directory": each.node.directory}
+        console.info(message % values, "yellow")
+    if console.options.as_json:
+        console.json("restart", nodes=[_serialize(each, each in behind) for each in restarts])
+    if not restarts:
+        raise Exit(FAILED, _describe_no_nodes())
     if left := [each for each in restarts if each.outcome != "replaced"]:
         code = TIMED_OUT if all(each.outcome == "timed_out" for each in left) else FAILED
         raise Exit(code, _("not replaced: %s") % ", ".join(each.node.name for each in left))
+
+
+def _warn_of_unsynced(console: Console) -> None:
+    """Compare the schedules with this command's code, which the nodes are about to load."""
+    try:
+        problems = code_problems()
+    except Exception:
+        # Validators are the project's code, and a warning must not fail a deploy.
+        logger.exception("deploy_check_failed")
+        return
+    for problem in problems[:_MAX_PROBLEMS_SHOWN]:
+        values = {"key": problem.subject, "problem": problem}
+        console.info(_("Schedule %(key)s: %(problem)s") % values, "yellow")
+    if len(problems) > _MAX_PROBLEMS_SHOWN:
+        console.info(_("For the full list run: python manage.py schedulerctl doctor"), "yellow")
+
+
+def _describe_no_nodes() -> str:
+    others = Node.objects.accepting().order_by("name").values_list("name", flat=True)
+    if names := " ".join(map(shlex.quote, dict.fromkeys(others))):
+        message = _(
+            "no node of this environment is running. If this release changes ENVIRONMENT, name "
+            "the nodes: python manage.py schedulerctl restart %s"
+        )
+        return message % names
+    return _(
+        "no node is running. Unless one is still loading, start one: "
+        "python manage.py runscheduler --hot-restart"
+    )
 
 
 def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
     """Return one node of each parent. A name means another environment's node only if it must."""
     running = Node.objects.registered().exclude(state=Node.State.DRAINING)
     here = list(running.scheduling().here())
+    if not Node.objects.scheduling().filter(environment=current_environment().stamp).exists():
+        # The first release that sets ENVIRONMENT replaces the nodes that have none.
+        here += running.scheduling().filter(environment="")
     selected = [] if queries else here
     for query in queries:
         matches = find_nodes(query)
@@ -159,6 +207,9 @@ def _print_results(console: Console, restarts: list[RestartProgress]) -> list[Re
     for each in restarts:
         if each.outcome == "replaced":
             text = _("Node %s was replaced.") % each.node.name
+            if (new := each.successor) and new.directory:
+                loaded = f"{new.directory} ({new.release})" if new.release else new.directory
+                text += " " + _("It has loaded %s.") % loaded
             if each.finishing:
                 text += " " + _("Finishing on the old code: %s") % name_runs(each.finishing)
             console.info(text, "green")
@@ -167,7 +218,7 @@ def _print_results(console: Console, restarts: list[RestartProgress]) -> list[Re
     return [each for each in restarts if each.outcome is None]
 
 
-def _serialize(restart: RestartProgress) -> dict[str, Any]:
+def _serialize(restart: RestartProgress, is_behind: bool) -> dict[str, Any]:
     return {
         "node": restart.node.name,
         "id": str(restart.node.pk),
@@ -175,4 +226,7 @@ def _serialize(restart: RestartProgress) -> dict[str, Any]:
         "error": restart.error,
         "new_id": str(restart.successor.pk) if restart.successor else None,
         "finishing": [run._asdict() for run in restart.finishing],
+        "directory": restart.successor.directory if restart.successor else None,
+        "release": restart.successor.release if restart.successor else None,
+        "left_behind": is_behind,
     }

@@ -17,7 +17,7 @@ from distcron_app.database.bulk import batches
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
-from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Schedule
+from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Run, Schedule
 from distcron_app.models.schedule_batches import lock_schedules
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.link_plans import LinkPlan, LinkRequest
@@ -150,7 +150,8 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     linker = Actor(author.actor, author.user, "code", "")
     request = LinkRequest(in_code=wanted, new_keys=created)
     links = change_links(request, linker, trusted=True, dry_run=dry_run)
-    left = [_left_result(row, created) for row in dropped]
+    busy = _with_active_runs(dropped) if created else set()
+    left = [_left_result(row, created, is_busy=row.pk in busy) for row in dropped]
     if not dry_run:
         for rows in batches(dropped):
             synchronizer.drop(rows)
@@ -197,15 +198,28 @@ def _result(
     )
 
 
-def _left_result(snapshot: Schedule, created: Sequence[str]) -> SyncResult:
-    """One of the ``created`` schedules may be the same one under a new key, without its pause."""
-    may_lose_pause = created and snapshot.state == Schedule.State.PAUSED
+def _with_active_runs(schedules: Sequence[Schedule]) -> set[int | None]:
+    ids = [row.pk for row in schedules]
+    active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
+    return set(active.values_list("schedule", flat=True))
+
+
+def _left_result(snapshot: Schedule, created: Sequence[str], *, is_busy: bool) -> SyncResult:
+    """One of the ``created`` schedules may be the same one under a new key.
+
+    It then has neither the pause of this one, nor a lock in common with its running job.
+    """
+    problems = []
+    if created and snapshot.state == Schedule.State.PAUSED:
+        problems.append(_lost_pause_message(created))
+    if is_busy:
+        problems.append(_second_copy_message(snapshot.key, created))
     return SyncResult(
         key=snapshot.key,
         job=snapshot.job,
         defined_in=snapshot.defined_in,
         outcome="left",
-        problems=(_lost_pause_message(created),) if may_lose_pause else (),
+        problems=tuple(problems),
     )
 
 
@@ -301,3 +315,12 @@ def _lost_pause_message(created: Sequence[str]) -> str:
         "of them replaces it, run: python manage.py schedulerctl pause KEY --reason TEXT"
     )
     return message % ", ".join(created)
+
+
+def _second_copy_message(key: str, created: Sequence[str]) -> str:
+    message = _(
+        "it is still running and is no longer in code, but these new schedules can start beside "
+        "it: %(created)s. If one of them replaces it, pause that one until the run has ended. To "
+        "rename a job safely, keep key=%(key)r."
+    )
+    return message % {"created": ", ".join(created), "key": key}

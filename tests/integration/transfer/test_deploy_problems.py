@@ -15,7 +15,7 @@ from distcron_app.management.cli.banner import print_banner
 from distcron_app.models import Schedule
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.code import Code
-from tests.factories import make_node, make_schedule
+from tests.factories import make_node, make_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -165,3 +165,14 @@ def test_migrate_warns_if_a_new_key_may_undo_a_pause(code, migrate, is_paused):
 def test_the_banner_says_where_output_goes_during_development():
     assert "schedulerctl tail" in banner(reloads=True)
     assert "schedulerctl tail" not in banner()
+
+
+@pytest.mark.parametrize(("state", "warns"), [("running", True), ("succeeded", False)])
+def test_migrate_warns_if_a_renamed_job_is_still_running(code, migrate, state, warns):
+    code.define(cron("0 2 * * *"), name=OLD)
+    migrate()
+    make_run(Schedule.objects.get(), state)
+    code.drop(OLD)
+    code.define(cron("0 2 * * *"), name=NEW)
+
+    assert ("keep key='shop-close-books'" in migrate()) == warns

@@ -17,6 +17,8 @@ from distcron_app.conf.validators import (
 )
 from distcron_app.platforms import user_id
 
+_DEPLOY_GRACE_PERIODS = 10
+
 
 @compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +219,11 @@ class Config:
         ``grace_seconds`` is a schedule's misfire grace period, if it has one.
         """
         return self.trigger_interval_seconds + (grace_seconds or self.misfire_grace_seconds)
+
+    @property
+    def deploy_allowance_seconds(self) -> float:
+        """Return how long the schedules and the nodes' code may disagree during a deploy."""
+        return self.allowed_delay_seconds(_DEPLOY_GRACE_PERIODS * self.misfire_grace_seconds)
 
     def serves(self, queue: str) -> bool:
         """Return True if a node with these settings serves ``queue``."""

@@ -178,3 +178,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def write_origins(self, moved: Collection[Schedule]) -> None:
         """Store the new ``defined_in`` of each schedule. The version is unchanged."""
         self._plain().bulk_update(moved, ["defined_in"], batch_size=500)
+
+
+def synced_at(prefix: str = "") -> models.Case:
+    """Return when a schedule in code last changed, and NULL for any other schedule."""
+    is_in_code = ~models.Q(**{f"{prefix}defined_in": ""})
+    return models.Case(models.When(is_in_code, then=f"{prefix}updated_at"))

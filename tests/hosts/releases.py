@@ -50,7 +50,8 @@ JOBS = """
     def long():
         hold("long", "finish-long")
 
-    @job(schedule=every(1, key="relay"))
+    # It holds up its own next runs on purpose, which would count as blocked.
+    @job(schedule=every(1, key="relay", notify="nobody"))
     def relay():
         if not (RECORDS / "finish").exists():
             hold("relay", f"finish-{RELEASE}")

@@ -1,6 +1,7 @@
 """Deploy during running jobs, with the guide's Supervisor programs and scripts."""
 
 import os
+import re
 import shutil
 
 import pytest
@@ -17,6 +18,16 @@ PLAIN_JOB = """
     @job(schedule=every(5, key="plain"))
     def plain():
         count("plain")
+"""
+ALERTS = """
+    import django
+
+    mailer, mailbox = "django.core.mail.backends.filebased.EmailBackend", f"{RECORDS}/mail"
+    if django.VERSION >= (6, 1):
+        MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": mailbox}}}
+    else:
+        EMAIL_BACKEND, EMAIL_FILE_PATH = mailer, mailbox
+    DISTCRON["NOTIFY"] = ["ops@example.com"]
 """
 OLD_JOBS = """
     @job(schedule=every(1, key="removed"))
@@ -77,10 +88,13 @@ def test_one_node_keeps_its_jobs_through_good_and_broken_deploys(host, releases)
 
 def test_three_nodes_lose_nothing_in_twenty_deploys(host, releases):
     host.append("shop/jobs.py", PLAIN_JOB)
+    host.add_settings(ALERTS)
     supervisor = start_nodes(host, releases, 3)
     faults = dict(zip((2, 5, 6, 11, 13, 15, 19), FAULTS, strict=True))
     for number in range(1, 21):
         releases.deploy(RESTART, faults.get(number))
+        if number < min(faults):
+            assert not subjects(host)
         assert len(nodes(host)) == 3
         if number == 9:
             releases.finish_long_job()
@@ -89,6 +103,16 @@ def test_three_nodes_lose_nothing_in_twenty_deploys(host, releases):
     releases.assert_stops_without_loss(supervisor.stop)
     releases.assert_each_occurrence_ran_once("plain", seconds=5)
     assert supervisor.output.count("spawned:") == supervisor.output.count("(exit status 0)") == 3
+    # Only a broken release alerts, once for each node, and the next good one closes that alert.
+    assert not host.query("SELECT * FROM distcron_notification")
+    alerts = [each for each in subjects(host) if not each.endswith("recovered")]
+    assert all(each.endswith("was not restarted") for each in alerts)
+    assert 0 < len(alerts) <= 3 * len(faults)
+
+
+def subjects(host):
+    texts = [path.read_text() for path in host.path.glob("mail/*")]
+    return [each.strip() for text in texts for each in re.findall(r"^Subject:(.*)", text, re.M)]
 
 
 def commit(host, releases, tag, jobs):

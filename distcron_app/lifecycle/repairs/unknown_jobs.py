@@ -23,8 +23,6 @@ from distcron_app.models.nodes import IS_REGISTERED
 logger = logging.getLogger("distcron.lifecycle")
 
 CHECK_SECONDS = 10.0
-# If the schedule still names the job, the nodes that have it may only be restarting.
-_RESTART_GRACE_PERIODS = 10
 _BATCH = 500
 
 _IS_REMOVED = Q(schedule__left_code_at__isnull=False)
@@ -55,8 +53,8 @@ class UnknownJobRuns:
         groups = list(unknown.values_list("job", "queue").distinct())
         if not groups:
             return 0
-        grace_seconds = _RESTART_GRACE_PERIODS * self._config.misfire_grace_seconds
-        patience = timedelta(seconds=self._config.allowed_delay_seconds(grace_seconds))
+        # If the schedule still names the job, the nodes that have it may only be restarting.
+        patience = timedelta(seconds=self._config.deploy_allowance_seconds)
         # Also those with an expired lease, which they renew after a database outage.
         recent = Node.objects.scheduling().filter(
             IS_REGISTERED | Q(expires_at__gt=DatabaseNow(-patience))

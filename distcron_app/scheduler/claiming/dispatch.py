@@ -22,6 +22,7 @@ from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.repairs.rejected import fail_queued
 from distcron_app.locks import is_scope_lock
 from distcron_app.models import Schedule
+from distcron_app.scheduler.claiming import new_code
 from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.claiming.turns import Turns
@@ -202,6 +203,9 @@ class Dispatcher:
             self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
         )
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
+        if refused := new_code.refused_runs(due, self._config):
+            self.defer_runs(refused, new_code.RECHECK_SECONDS)
+            due = [row for row in due if row.pk not in refused]
         overlapping = dict.fromkeys(self._select_overlapping(due), "")
         claimed = self._write_runs(overlapping, node_id) if overlapping else Claimed()
         if capacity + reserved <= 0:
@@ -358,6 +362,9 @@ class Dispatcher:
         unknown = self._planner.for_other_nodes(selected)
         if unknown and self._reader.skip_unknown_jobs():
             wait = 0.0
+        if refused := new_code.refused_schedules(selected, self._config):
+            self._locked_schedules.writes.defer(refused, new_code.RECHECK_SECONDS)
+            unknown, wait = unknown | refused, 0.0
         rows = {row.pk: row for row in selected if row.pk not in unknown}
         decisions, errors = self._planner.decide(list(rows.values()))
         invalid = self._mark_invalid(rows, errors)

@@ -15,6 +15,7 @@ from distcron_app.lifecycle import Decision, Skip, nodes
 from distcron_app.lifecycle.types import new_decision
 from distcron_app.locks import new_owner_tokens
 from distcron_app.models import Run
+from distcron_app.scheduler.claiming.new_code import is_newly_synced
 from distcron_app.scheduler.due import DueSchedule
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
@@ -35,7 +36,8 @@ class Planner:
     def for_other_nodes(self, rows: Sequence[DueSchedule]) -> set[int]:
         """Return the schedules whose job is not registered here, but may be on another node.
 
-        They stay due during their grace period, and for as long as an active node has the job.
+        They stay due during their grace period, during the deploy allowance after a sync, and for
+        as long as an active node has the job.
         """
         unknown = {row.cached.snapshot.job for row in rows}.difference(registry.names())
         if not unknown:
@@ -47,6 +49,7 @@ class Planner:
             if (snapshot := row.cached.snapshot).job in unknown
             and (
                 row.late_seconds <= self._grace_seconds(row)
+                or is_newly_synced(row.cached.synced_at, row.now, self._config)
                 or snapshot.job in jobs_in(snapshot.queue)
             )
         }

@@ -30,6 +30,7 @@ from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST, RULE_CO
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
 from distcron_app.locks import schedule_lock_name, scope_lock_name
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, is_exclusive
+from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.scheduler.due.types import CachedSchedule, from_microseconds
 from distcron_app.timetable.planning import SchedulingRules
 
@@ -63,7 +64,11 @@ class _RulesKey(Func):
 
 
 _RULES_KEY = _RulesKey(*RULE_COLUMNS)
-_CACHED_COLUMNS = (_RULES_KEY, DEFINITION_DIGEST, "version", "concurrency_key", *_SNAPSHOT_COLUMNS)
+_CACHED_COLUMNS = (
+    *(_RULES_KEY, DEFINITION_DIGEST, "version", "concurrency_key"),
+    *_SNAPSHOT_COLUMNS,
+    Microseconds(synced_at()),
+)
 
 
 class ScheduleCache:
@@ -94,7 +99,7 @@ class ScheduleCache:
         if samples := {row[0]: row[4] for row in rows if row[0] not in self._rules}:
             self._rules |= _read_rules(samples.values())
         parse = functools.cache(json.loads)
-        for rules_key, digest, version, concurrency_key, *values in rows:
+        for rules_key, digest, version, concurrency_key, *values, synced in rows:
             pk, key, name, job, arguments, *others = values
             rules = self._rules.get(rules_key)
             if rules is None:
@@ -104,7 +109,15 @@ class ScheduleCache:
             lock_name = ""
             if is_exclusive(rules.overlap, rules.max_active):
                 lock_name = scope_lock_name(scope) if scope else schedule_lock_name(pk)
-            self._schedules[pk] = CachedSchedule(digest, version, rules, snapshot, scope, lock_name)
+            self._schedules[pk] = CachedSchedule(
+                digest,
+                version,
+                rules,
+                snapshot,
+                scope,
+                lock_name,
+                synced and from_microseconds(synced),
+            )
 
 
 def _read_schedules(ids: Collection[int]) -> Collection[tuple[Any, ...]]:

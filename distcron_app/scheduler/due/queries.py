@@ -40,6 +40,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.models.runs import IS_JITTER_PENDING, next_backfill_runs, unindexed
+from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.queries.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
@@ -61,6 +62,7 @@ _QUEUED_COLUMNS = (
     "pending",
     "trigger",
     "recoveries",
+    "synced_at",
 )
 
 
@@ -162,7 +164,11 @@ class RunFilter(NamedTuple):
         queued = self.candidates(queued).filter(schedule__state__isnull=False)
         queued = queued.filter(self.lane.condition("schedule__"))
         queued = queued.exclude(schedule__lock_level__in=self.without)
-        annotated = queued.annotate(now=DatabaseNow(), pending=unindexed(IS_JITTER_PENDING))
+        annotated = queued.annotate(
+            now=DatabaseNow(),
+            pending=unindexed(IS_JITTER_PENDING),
+            synced_at=synced_at("schedule__"),
+        )
         return annotated.values_list(*_QUEUED_COLUMNS)
 
     def candidates(self, queued: RunQuerySet) -> RunQuerySet:

@@ -32,6 +32,8 @@ class CachedSchedule(NamedTuple):
     scope: str
     # The lock of all its runs, or "" if each scheduled time has its own.
     lock_name: str
+    # When it last changed, if it is defined in code.
+    synced_at: datetime | None = None
 
 
 class DueSchedule(NamedTuple):
@@ -101,6 +103,8 @@ class QueuedRun(NamedTuple):
     is_jitter_pending: bool
     trigger: str
     recoveries: int
+    # When its schedule last changed, if that is defined in code.
+    synced_at: datetime | None = None
 
     @property
     def scope(self) -> tuple[int, str]:

@@ -1,0 +1,104 @@
+"""Between ``migrate`` and ``restart``, old nodes leave the new code's work alone."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import models
+
+from distcron_app import lifecycle
+from distcron_app.locks.memory import MemoryLockBackend
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.stalls import classify_schedules
+from distcron_app.scheduler.due import MIN_READ_ROWS
+from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.scheduler.members import Member
+
+pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
+
+ALLOWANCE_SECONDS = 300
+NEW_ARGUMENT, NEW_JOB = {"arguments": {"limit": 50}}, {"job": "shop.added"}
+
+
+@pytest.fixture
+def member(frozen_clock):
+    member = Member(MemoryLockBackend())
+    now = frozen_clock.now()
+    Node.objects.update(started_at=now - timedelta(hours=1), expires_at=now + timedelta(hours=1))
+    return member
+
+
+def synced(clock, values, *, ago=1, defined_in="shop.jobs:1"):
+    """Return a due schedule that the sync of newer code has just changed."""
+    schedule = due_schedule(ago=ago)
+    written = {"defined_in": defined_in, "updated_at": clock.now(), **values}
+    models.QuerySet(Schedule).filter(pk=schedule.pk).update(**written)
+    return Schedule.objects.get(pk=schedule.pk)
+
+
+def verdicts():
+    return classify_schedules(read_membership())
+
+
+@pytest.mark.parametrize("change", [NEW_ARGUMENT, NEW_JOB], ids=["argument", "job"])
+def test_a_schedule_waits_quietly_and_is_then_reported(member, frozen_clock, change):
+    schedule = synced(frozen_clock, change)
+    for seconds in (0, ALLOWANCE_SECONDS - 5):
+        frozen_clock.advance(seconds)
+        tick = member.tick()
+        assert (tick.claimed.runs, tick.invalid, verdicts()) == ((), (), ({}, {}))
+    assert not Run.objects.exists()
+
+    frozen_clock.advance(65)
+    assert list(verdicts().stalls) == [schedule.pk]
+    ticks = [member.tick(), member.tick()]
+    # The worker then fails the run for its arguments.
+    assert any(tick.claimed.runs if change is NEW_ARGUMENT else tick.invalid for tick in ticks)
+
+
+@pytest.mark.parametrize(
+    ("change", "defined_in"), [({}, "shop.jobs:1"), (NEW_ARGUMENT, "")], ids=["accepted", "by user"]
+)
+def test_other_schedules_do_not_wait(member, frozen_clock, change, defined_in):
+    synced(frozen_clock, change, defined_in=defined_in)
+    assert len(member.tick().claimed.runs) == 1
+
+
+@pytest.mark.tier("ci")
+def test_waiting_schedules_do_not_fill_the_batch(member, frozen_clock):
+    for _ in range(MIN_READ_ROWS + 1):
+        synced(frozen_clock, NEW_ARGUMENT, ago=20)
+    own = due_schedule(ago=1)
+
+    runs = [run for _ in range(MIN_READ_ROWS + 2) for run in member.tick(1).claimed.runs]
+
+    assert [run.schedule_id for run in runs] == [own.pk]
+
+
+def test_a_queued_run_waits_only_if_it_has_the_new_arguments(member, frozen_clock):
+    new, old = (
+        lifecycle.queue_manual(synced(frozen_clock, NEW_ARGUMENT, ago=-3600), by="test")
+        for _ in range(2)
+    )
+    Run.objects.filter(pk=old.pk).update(arguments={"removed": 1})
+
+    def claim():
+        return [run.run_id for run in member.dispatcher.claim_queued(member.row.pk, 4).runs]
+
+    assert claim() == [old.pk]
+    frozen_clock.advance(ALLOWANCE_SECONDS - 5)
+    assert (claim(), verdicts().stalls) == ([], {})
+    frozen_clock.advance(10)
+    assert claim() == [new.pk]
+
+
+def test_a_sync_does_not_hide_a_schedule_that_was_overdue_before(member, frozen_clock):
+    schedule = synced(frozen_clock, {}, ago=100)
+    assert list(verdicts().stalls) == [schedule.pk]
+
+
+def test_a_node_that_has_started_since_the_sync_has_no_allowance(member, frozen_clock):
+    schedule = synced(frozen_clock, {})
+    frozen_clock.advance(60)
+    Node.objects.update(started_at=frozen_clock.now())
+    assert list(verdicts().stalls) == [schedule.pk]

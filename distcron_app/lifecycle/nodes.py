@@ -26,6 +26,7 @@ from distcron_app.database.rowlocks import lock_available, locked_keys
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.restarts import project_directory
+from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.locks import wakeup_pipes
 from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.models.relations import unprotected
@@ -199,6 +200,7 @@ def _this_process(
         is_celery=is_celery,
         parent_id=parent_id,
         directory=project_directory(),
+        unsynced=None if is_celery else find_unsynced(),
     )
 
 

@@ -40,7 +40,10 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
             Exists(deleted.filter(differs)), ~Exists(stored)
         )
         is_own = unless_label(is_own_alert(environment), Notification, environment)
-        return self.filter(~is_exception if is_default else is_exception, is_own)
+        # A negative id is a schedule in this environment's code that is not synced.
+        return self.filter(
+            ~is_exception if is_default else is_exception | Q(schedule__lt=0), is_own
+        )
 
     def own(self, environment: Environment | None = None) -> NotificationQuerySet:
         """Exclude those of other environments, whose recipients may only have the same names."""

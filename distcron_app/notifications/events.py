@@ -21,6 +21,7 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, InstantField, SecondsBetween
+from distcron_app.jobs.defined import all_definitions
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
@@ -93,7 +94,12 @@ class _Failure(NamedTuple):
 
 def has_recipients(config: Config) -> bool:
     """Return whether any recipient is configured, using at most one query."""
-    return bool(config.notify or config.notify_channels or _own_recipients().rows(1))
+    if config.notify or config.notify_channels or _own_recipients().rows(1):
+        return True
+    # A definition that is not synced has no row yet, and alerts for that reason.
+    return any(
+        each.columns.get("notify", "") not in ("", NOBODY) for _key, _job, each in all_definitions()
+    )
 
 
 @compiled

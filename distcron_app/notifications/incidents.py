@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.conf import settings
-from django.db.models import OuterRef, QuerySet
+from django.db.models import OuterRef, Q, QuerySet
 from django.utils import translation
 
 from distcron_app.conf import Config, Environment, current_environment
@@ -142,8 +142,11 @@ def _compare(members: Membership, config: Config) -> _Changes:
             due[pk] = incident
         elif incident.alerted_at is not None:
             alerted[pk] = incident
-    names = _names_to_alert(due, alerted, config)
-    for pk, schedule in with_targets().in_bulk(list(names)).items():
+    unsaved = {pk: stall.unsynced for pk, stall in stalls.items() if stall.unsynced and pk < 0}
+    names = _names_to_alert(due, alerted, unsaved, config)
+    schedules = with_targets().in_bulk(list(names))
+    schedules |= {pk: unsaved[pk] for pk in names if pk in unsaved}
+    for pk, schedule in schedules.items():
         incident = changes.saved[pk] = due.get(pk) or alerted[pk]
         if pk in due:
             incident.alerted_at = now
@@ -158,7 +161,7 @@ def _read_incidents() -> tuple[dict[int, BaseIncident], set[int]]:
     """Return this environment's incidents by schedule, and the schedules with another one's."""
     parallel = ParallelIncident.objects.filter(schedule_runs_here(ParallelIncident), is_own_alert())
     own: dict[int, BaseIncident] = {each.schedule_id: each for each in parallel}
-    first = Incident.objects.filter(schedule_runs_here(Incident))
+    first = Incident.objects.filter(schedule_runs_here(Incident) | Q(schedule__lt=0))
     taken = set()
     for each in first.annotate(is_own=is_own_alert()):
         if each.is_own:
@@ -185,12 +188,17 @@ def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: dat
 
 
 def _names_to_alert(
-    due: Mapping[int, BaseIncident], alerted: Mapping[int, BaseIncident], config: Config
+    due: Mapping[int, BaseIncident],
+    alerted: Mapping[int, BaseIncident],
+    unsaved: Mapping[int, Schedule],
+    config: Config,
 ) -> dict[int, list[str]]:
     """Return, by schedule, all recipients of a due alert, and those added since an earlier one."""
-    rows = Schedule.objects.filter(pk__in=[*due, *alerted]).order_by("pk")
+    ids = {*due, *alerted}
+    stored = Schedule.objects.filter(pk__in=ids).order_by("pk")
+    rows = [(pk, each.notify, each.notify_on) for pk, each in unsaved.items() if pk in ids]
     found = {}
-    for pk, notify, notify_on in rows.values_list("pk", "notify", "notify_on"):
+    for pk, notify, notify_on in [*rows, *stored.values_list("pk", "notify", "notify_on")]:
         told = alerted[pk].recipients if pk in alerted else ()
         # A non-ASCII address waits for the reminder, because storing may have dropped it.
         names = [
@@ -220,13 +228,19 @@ def _raise(
         "reason": stall.cause.name.lower(),
     }
     details = {"error": stall.describe(schedule), "run": stall.run_id}
+    if stall.unsynced:
+        details["command"] = "python manage.py schedulerctl sync"
     return _notifications(incident, schedule, Event.LATE, names, details, now)
 
 
 def _resolve(
     incidents: Mapping[int, BaseIncident], changes: _Changes, config: Config, now: datetime
 ) -> None:
-    schedules = with_targets().only("state", "notify_on", "job").in_bulk(list(incidents))
+    stored = with_targets().only("key", "state", "notify_on", "job")
+    schedules = stored.in_bulk(list(incidents))
+    # A schedule that had no row has got its real id from the sync.
+    keys = {each.facts["key"]: pk for pk, each in incidents.items() if pk < 0 and each.facts}
+    schedules |= {keys[each.key]: each for each in stored.filter(key__in=keys) if each.key in keys}
     flapping, hanging = _flapping(config, now), _still_hanging(incidents)
     for pk, incident in incidents.items():
         schedule = schedules.get(pk)

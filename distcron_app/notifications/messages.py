@@ -22,6 +22,7 @@ from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
 from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.shutdowns import translate_error
 
 Event = Notification.Event
 Problem = Incident.Problem
@@ -181,7 +182,8 @@ class _EventFormatter:
         self._data: dict[str, Any] = row.facts
         self._run: int | None = row.facts.get("run")
         page = ("run", self._run) if self._run else ("schedule", row.schedule_id)
-        self._url = _link(config, *page)
+        has_page = self._run or (row.schedule_id or 0) >= 0  # An unsynced schedule may have no row.
+        self._url = _link(config, *page) if has_page else _link(config, "overview")
 
     @property
     def headline(self) -> str:
@@ -212,7 +214,7 @@ class _EventFormatter:
             return ""
         reason = self._data.get("reason", "")
         label = str(Run.Reason(reason).label) if reason in Run.Reason.values else ""
-        return _one_line(self._data.get("error") or label)
+        return _one_line(translate_error(self._data.get("error") or label))
 
     def text(self) -> str:
         lines = [f"{label}: {value}" for label, value in self._details() if value]

@@ -261,8 +261,8 @@ def with_targets() -> QuerySet[Schedule]:
 
 
 def label_of(row: Any) -> str:
-    """Return the job label of a run or schedule that is annotated with its ``target``."""
-    return job_label(row.job, row.target)
+    """Return the job label of a run or schedule, with its ``target`` if that is annotated."""
+    return job_label(row.job, getattr(row, "target", ""))
 
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:

@@ -8,9 +8,11 @@ from datetime import datetime, timedelta
 from django.db.models import Max, Min, Q
 
 from distcron_app.conf import Config
-from distcron_app.models import Notification, NotificationLook, Run
+from distcron_app.models import Node, Notification, NotificationLook, Run
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import next_change_at
+from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.unsynced import stall_times
 
 _SECOND = timedelta(seconds=1)
 
@@ -55,8 +57,13 @@ def _rescan(config: Config, now: datetime) -> datetime | None:
     return last and last + NotificationLook.OVERLAP + _SECOND
 
 
-def _stall(config: Config, _now: datetime) -> datetime | None:
-    return next_change_at(config) if has_recipients(config) else None
+def _stall(config: Config, now: datetime) -> datetime | None:
+    times = [next_change_at(config) if has_recipients(config) else None]
+    if any(Node.objects.accepting().values_list("unsynced", flat=True)):
+        # Just before a schedule would count as not synced, because the code may be new by then.
+        grace = timedelta(seconds=config.allowed_delay_seconds())
+        times += [at - grace for at in stall_times(read_membership(), config) if at - grace > now]
+    return min(filter(None, times), default=None)
 
 
 WORK: dict[str, Callable[[Config, datetime], datetime | None]] = {

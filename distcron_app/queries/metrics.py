@@ -194,6 +194,11 @@ def health_families(health: Health) -> list[Family]:
             "Schedules that have been due and unclaimed for longer than MISFIRE_GRACE_SECONDS.",
             len(health.verdicts.late),
         ),
+        Family.gauge(
+            "distcron_schedules_unsynced",
+            "Blocked schedules that the running code defines. To fix them, run schedulerctl sync.",
+            len(health.verdicts.unsynced_keys),
+        ),
     ]
 
 

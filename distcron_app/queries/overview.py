@@ -247,7 +247,7 @@ def _group_by_error(
 def _blocked(health: Health) -> list[tuple[Schedule, str]]:
     stalls, blocked = health.verdicts.stalls, health.verdicts.ids(Incident.Problem.BLOCKED)
     ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE]
-    schedules = Schedule.objects.filter(pk__in=ids[:_MAX_ROWS])
+    schedules = health.verdicts.schedules(ids[:_MAX_ROWS])
     return [(schedule, stalls[schedule.pk].describe(schedule)) for schedule in schedules]
 
 

@@ -31,6 +31,7 @@ from distcron_app.queries.moving_queues import awaiting_turn
 from distcron_app.queries.nodes import Membership
 from distcron_app.queries.queue_lines import leading_run_ids
 from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.unsynced import unsynced_schedules
 
 if TYPE_CHECKING:
     from distcron_app.queries.locks import foreign
@@ -52,6 +53,7 @@ class Cause(enum.IntEnum):
     """Why a schedule is stalled. If several causes apply, the first one is reported."""
 
     INVALID = enum.auto()
+    UNSYNCED = enum.auto()
     LOST_PARENT = enum.auto()
     UNSERVED_QUEUE = enum.auto()
     FOREIGN_LOCK = enum.auto()
@@ -74,6 +76,10 @@ _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
 _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
 _EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
 _DESCRIPTIONS = {
+    Cause.UNSYNCED: gettext_lazy(
+        "The running code defines this schedule, but it is not synced. Run this with the deployed "
+        "code: python manage.py schedulerctl sync"
+    ),
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
     Cause.FOREIGN_LOCK: gettext_lazy(
         "The run waits for a lock that has outlived its run or belongs to another database. If "
@@ -116,6 +122,8 @@ class Stall(NamedTuple):
     # The job of a run that has not started. The schedule may have another one by now.
     job: str = ""
     paused_nodes: tuple[Node, ...] = ()
+    # The schedule, if it is not synced. It may have no row.
+    unsynced: Schedule | None = None
 
     @property
     def problem(self) -> Incident.Problem:
@@ -167,6 +175,15 @@ class Verdicts(NamedTuple):
         causes = {each for each in Cause if _PROBLEMS.get(each, Problem.BLOCKED) == problem}
         return [pk for pk, stall in self.stalls.items() if stall.cause in causes]
 
+    def schedules(self, ids: Collection[int]) -> list[Schedule]:
+        """Return these stalled schedules, including those that have no row. One query."""
+        unsaved = [self.stalls[pk].unsynced for pk in ids if pk < 0]
+        return [*filter(None, unsaved), *Schedule.objects.filter(pk__in=ids)]
+
+    @property
+    def unsynced_keys(self) -> list[str]:
+        return sorted(stall.unsynced.key for stall in self.stalls.values() if stall.unsynced)
+
     def late_ids(self, lateness: Lateness) -> list[int]:
         return [pk for pk, each in self.late.items() if each is lateness]
 
@@ -182,15 +199,43 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
     """Find the stalled and the late schedules. Takes two queries, and more to confirm suspects."""
     config = config or get_config()
     rows = _read_candidates(members.assigned, members.now, config)
+    unsynced = {
+        each.pk: Stall(each.pk, Cause.UNSYNCED, None, unsynced=each)
+        for each in (() if members.maintenance else unsynced_schedules(members, config))
+    }
     if not rows:
-        return Verdicts()
+        return Verdicts(unsynced)
     candidates = defaultdict[int, list[tuple[int, int]]](list)
     for cause, pk, run_id in sorted(rows):
         candidates[cause].append((pk, run_id))
-    stalls = _confirm(candidates, members, config)
+    _excuse_deploys(candidates, members, config)
+    stalls = _confirm(candidates, members, config) | unsynced
     excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
     unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
     return Verdicts(stalls, {pk: Lateness.STALLED if pk in stalls else excuse for pk in unclaimed})
+
+
+def _excuse_deploys(
+    candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
+) -> None:
+    """Remove the late work that old nodes may be leaving to the new code of a deploy."""
+    ids = {pk for cause in _WAITING for pk, _run in candidates[cause]}
+    if not (ids and members.claiming):
+        return
+    recent = Schedule.objects.from_code().filter(
+        pk_in(ids), updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds)
+    )
+    grace, excused = timedelta(seconds=config.allowed_delay_seconds()), set()
+    for each in recent.only("job", "queue", "updated_at", "next_run_at").order_by():
+        was_late = each.next_run_at is not None and each.next_run_at < each.updated_at - grace
+        nodes = [node for node in members.claiming if node.serves(each.queue)]
+        if not was_late and any(
+            node.started_at < each.updated_at or not node.may_run(each.job, each.queue)
+            for node in nodes
+        ):
+            excused.add(each.pk)
+    for cause in _WAITING:
+        candidates[cause] = [row for row in candidates[cause] if row[0] not in excused]
 
 
 def _confirm(
@@ -237,14 +282,14 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     """
     # Nodes that wait for a trigger are left out, which can only add suspects.
     rows = _served_queues().rows()
-    if not rows:
+    if not rows or any(unsynced for _queues, unsynced in rows):
         return True
-    return bool(_read_candidates(merge_queues([queues for (queues,) in rows]), now, config))
+    return bool(_read_candidates(merge_queues([queues for queues, _unsynced in rows]), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().order_by().values_list("queues")
+    return Node.objects.accepting().order_by().values_list("queues", "unsynced")
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:

@@ -115,10 +115,12 @@ def _blocked(verdicts: Verdicts) -> list[Finding]:
             subject=schedule.key,
             text=stalls[schedule.pk].describe(schedule),
             consequence=_("The schedule is not running."),
-            fix=_("For details run: python manage.py schedulerctl show %s")
+            fix=sync_advice()
+            if stalls[schedule.pk].unsynced
+            else _("For details run: python manage.py schedulerctl show %s")
             % (stalls[schedule.pk].run_id or schedule.key),
         )
-        for schedule in Schedule.objects.filter(pk__in=ids[:_MAX_LISTED])
+        for schedule in verdicts.schedules(ids[:_MAX_LISTED])
     ]
     return findings + _overflow("schedules.blocked", PROBLEM, len(ids))
 

@@ -51,6 +51,8 @@ from distcron_app.queries.nodes import Membership, read_membership, unserved_que
 from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
 from distcron_app.queries.stalls import Lateness
+from distcron_app.queries.versions import shorten_names
+from distcron_app.transfer.deploy_problems import sync_advice
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")
@@ -252,16 +254,23 @@ def _alert_rows(members: Membership) -> Iterator[list[Cell | str]]:
 def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
     for problem in Incident.Problem:
         ids = health.verdicts.ids(problem)
-        yield _row(not ids, str(problem.label), _count_and_keys(ids))
+        yield _row(not ids, str(problem.label), _count_and_keys(ids, health))
+    for text in _unsynced_lines(health):
+        yield _row(False, _("not synced"), text)
     for lateness in (Lateness.IN_TURN, Lateness.IN_MAINTENANCE):
         if ids := health.verdicts.late_ids(lateness):
-            yield _row(True, str(LATENESS_LABELS[lateness.value]), _count_and_keys(ids))
+            yield _row(True, str(LATENESS_LABELS[lateness.value]), _count_and_keys(ids, health))
     failing = sorted(health.failing)
-    yield _row(not failing, pgettext("state", "failing"), _count_and_keys(failing))
+    yield _row(not failing, pgettext("state", "failing"), _count_and_keys(failing, health))
 
 
-def _count_and_keys(ids: list[int]) -> str:
-    keys = sorted(Schedule.objects.filter(pk__in=ids[:_MAX_LISTED]).values_list("key", flat=True))
+def _unsynced_lines(health: Health) -> list[str]:
+    keys = health.verdicts.unsynced_keys
+    return [f"{shorten_names(keys)}. {sync_advice()}"] if keys else []
+
+
+def _count_and_keys(ids: list[int], health: Health) -> str:
+    keys = sorted(each.key for each in health.verdicts.schedules(ids[:_MAX_LISTED]))
     more = ", …" if len(ids) > _MAX_LISTED else ""
     return f"{len(ids)} ({', '.join(keys)}{more})" if ids else "0"
 
@@ -321,7 +330,11 @@ def _serialize(status: _Status) -> dict[str, Any]:
         "checks": status.health.checks,
         "scheduler_healthy": status.scheduler_health.is_healthy,
         "scheduler_problems": status.scheduler_health.problems,
-        "warnings": [*([status.warning] if status.warning else []), *status.unserved],
+        "warnings": [
+            *([status.warning] if status.warning else []),
+            *status.unserved,
+            *_unsynced_lines(status.health),
+        ],
         "database": {"name": status.database, "ping_ms": status.database_ms},
         "locks": {
             "backend": status.locks,

@@ -30,6 +30,7 @@ from distcron_app.jobs.commands.shell_environment import (
     working_directory,
 )
 from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.execution import log_libraries
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.jobs.output.leftovers import DETACH_SECONDS, kill_note
@@ -112,7 +113,9 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         args: Command-line arguments, one per item, such as "--verbosity=2".
     """
     _check_management_command(command)
-    if reads_command_line(command) and run_command_line(command, args or []):
+    has_own_parsing = reads_command_line(command)  # which imports the command
+    log_libraries.watch_new_imports()
+    if has_own_parsing and run_command_line(command, args or []):
         return
     stream = _CaptureStream()
     call_command(command, *(args or []), stdout=stream, stderr=stream, no_color=True)

@@ -24,10 +24,6 @@ _THREAD_ATTRIBUTE = "_distcron_attempt"
 _variables: list[AttemptVar[Any]] = []
 
 
-class _ValuesAtStart(_Values):
-    """The values of the attempt that started a thread, which may since work for other attempts."""
-
-
 class AttemptVar(Generic[T]):
     """A context variable that falls back to its value when the current thread was started."""
 
@@ -45,15 +41,10 @@ class AttemptVar(Generic[T]):
             inherited: _Values = getattr(threading.current_thread(), _THREAD_ATTRIBUTE, {})
             return inherited.get(self)
 
-    def is_from_start(self) -> bool:
-        """Return whether the value is known only because its attempt started this thread."""
-        values = getattr(threading.current_thread(), _THREAD_ATTRIBUTE, None)
-        return self._variable.get(None) is None and isinstance(values, _ValuesAtStart)
-
 
 def _wrap_start(start: Callable[..., None]) -> Callable[..., None]:
     def start_with_values(thread: threading.Thread, *args: Any, **kwargs: Any) -> None:
-        setattr(thread, _THREAD_ATTRIBUTE, _ValuesAtStart(_current_values()))
+        setattr(thread, _THREAD_ATTRIBUTE, _current_values())
         start(thread, *args, **kwargs)
 
     return start_with_values

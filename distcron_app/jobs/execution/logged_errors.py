@@ -1,16 +1,18 @@
-"""Count the records of level ERROR and above that a job logs, and describe the first one."""
+"""Count the records of level ERROR and above that a job logs, and describe them as a failure."""
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import logging
 import os
 import threading
-import traceback
+import zlib
 from typing import Any
 
-from distcron_app.errors import LoggedError
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import LoggedError, RunStopped
+from distcron_app.jobs.execution import log_libraries
 from distcron_app.jobs.execution.error_text import (
     FINGERPRINT_LENGTH,
     TRACEBACK_LIMIT_BYTES,
@@ -18,17 +20,12 @@ from distcron_app.jobs.execution.error_text import (
     exception_names,
     fingerprint,
 )
-from distcron_app.jobs.output.capture import OutputBuffer, clean_text, is_in_shareable_thread
+from distcron_app.jobs.output.capture import OutputBuffer, clean_text, format_record
 
 # asyncio reports an abandoned task when it is garbage collected, which can be during any run.
 _IGNORED_LOGGERS = ("distcron", "asyncio")
 
-
-@dataclasses.dataclass(slots=True)
-class _ThreadErrors:
-    first_record: logging.LogRecord
-    first_line: str
-    count: int = 0
+logger = logging.getLogger("distcron.runner")
 
 
 class LoggedErrors:
@@ -38,93 +35,125 @@ class LoggedErrors:
     """
 
     count = 0
-    # The first error's exception. It keeps the job's frames alive, so it needs ``fails_run``.
+    # The first logged exception. It keeps the job's frames alive, so it needs ``fails_run``.
     exception: BaseException | None = None
-    _text = _location = ""
+    _first_text = ""
 
     def __init__(self, output: OutputBuffer, *, fails_run: bool) -> None:
         self._output = output
         self.fails_run = fails_run
-        self._pending: dict[threading.Thread, _ThreadErrors] = {}
+        # The calls that are known to come from the job.
+        self._calls: set[tuple[type, str, int]] = set()
+        # The text and exception classes of each distinct error, by its fingerprint and line number.
+        self._distinct: dict[tuple[str, int], tuple[str, tuple[str, ...]]] = {}
 
     def __enter__(self) -> LoggedErrors:
         self._output.on_error = self._add
+        if self.fails_run:
+            self._hooks = log_libraries.watch()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._output.on_error = self.exception = None
 
-    def add_ended_threads(self) -> None:
-        """Count the errors of the job's threads that have ended.
-
-        A thread that outlives the job, such as a library's sender, may be working for other runs.
-        """
-        if not self._pending:
-            return
-        with self._output.lock:
-            for thread in list(self._pending):
-                if not thread.is_alive() and (errors := self._pending.pop(thread, None)):
-                    self._count(errors.first_record, errors.first_line, errors.count)
+    def warn_of_missed_libraries(self) -> None:
+        """Warn, in the run's output and the node's log, if a library was not watched throughout."""
+        if self.fails_run:
+            for name, _hook in log_libraries.install().items() - self._hooks.items():
+                text = _(
+                    "fail_on_logged_error may have missed errors, because %s was imported or "
+                    "configured while the job was running. Do that at the top of a module."
+                )
+                logger.warning(text, name)
 
     def fields(self) -> dict[str, Any]:
         """Return the fields of any outcome. A project that stores no output gets only the count."""
-        text = self._text if self._output.limit_bytes else ""
+        text = self._first_text if self._output.limit_bytes else ""
         return {"logged_error_count": self.count, "first_logged_error": text}
 
     def failure(self) -> dict[str, Any]:
-        """Return the fields of a failure.
+        """Return the fields of a failure, which cover every distinct error.
 
         Only the traceback has the logged text. The others are shown without ``view_output``.
         """
-        cause = self.exception
-        error = LoggedError("" if cause is None else type(cause).__name__)
-        error.__cause__ = cause
-        names = exception_names(error)
-        group = clean_text(f"{LoggedError.__name__} in {self._location}")[:FINGERPRINT_LENGTH]
-        if cause is not None:
-            names, group = exception_names(cause) + names, fingerprint(cause)
+        with self._output.lock:
+            groups = sorted(self._distinct, key=lambda key: (key[1] > 0, key))
+            texts, classes = zip(*self._distinct.values(), strict=True)
+        types = dict.fromkeys(names[0].rpartition(".")[2] for names in classes if names)
+        error = LoggedError(", ".join(types))
+        error.__cause__ = self.exception
         return {
             "state": "failed",
             "reason": "error",
             "exception": error,
             "error": error_line(error, self._output.mask),
-            "traceback": self._text,
-            "fingerprint": group,
-            "exceptions": names,
+            "traceback": _limited("".join(texts)),
+            "fingerprint": _joint_fingerprint([group for group, _line in groups]),
+            "exceptions": tuple(dict.fromkeys(sum((*classes, exception_names(error)), ()))),
         }
 
     def _add(self, record: logging.LogRecord, line: str) -> None:
-        """Count a record. ``line`` is its unmasked text, or "" if it cannot be formatted."""
-        if not _is_from_job(record):
+        """Count a record. ``line`` is its unmasked text, or "" if it has not been formatted."""
+        is_wanted = self.fails_run or not isinstance(record, log_libraries.LibraryRecord)
+        if not (is_wanted and self._is_from_job(record)):
             return
         with self._output.lock:
-            self.add_ended_threads()
-            if is_in_shareable_thread():
-                thread = threading.current_thread()
-                self._pending.setdefault(thread, _ThreadErrors(record, line)).count += 1
-            else:
-                self._count(record, line, 1)
+            if self.fails_run:
+                self._add_distinct(log_libraries.original(record), line)
+            self.count += 1
+            if self.count == 1:
+                self._first_text = self._text(record, line)
 
-    def _count(self, record: logging.LogRecord, line: str, count: int) -> None:
-        self.count += count
-        if self.count > count:
-            return
-        if not line:
-            template = record.msg if isinstance(record.msg, str) else type(record.msg).__name__
-            line = f"{record.levelname} {record.name}: {template}\n"
-        text = OutputBuffer(TRACEBACK_LIMIT_BYTES)
-        text.write(self._output.mask(line))
-        self._text, self._location = text.text(), f"{record.module}.{record.funcName}"
+    def _add_distinct(self, record: logging.LogRecord, line: str) -> None:
+        names: tuple[str, ...] = ()
         match record.exc_info:
-            case (_, BaseException() as exception, _) if self.fails_run:
-                self.exception = exception
+            case (_, BaseException() as exception, _):
+                key, names = (fingerprint(exception), 0), exception_names(exception)
+                if self.exception is None or isinstance(exception, RunStopped):
+                    self.exception = exception
+            case _:
+                group = f"{LoggedError.__name__} in {record.module}.{record.funcName}"
+                key = clean_text(group)[:FINGERPRINT_LENGTH], record.lineno or 1
+        if key not in self._distinct:
+            has_traceback = not names or "Traceback" in line
+            self._distinct[key] = self._text(record, line if has_traceback else ""), names
+
+    def _text(self, record: logging.LogRecord, line: str) -> str:
+        template = record.msg if isinstance(record.msg, str) else type(record.msg).__name__
+        line = line or format_record(record) or f"{record.levelname} {record.name}: {template}\n"
+        return _limited(self._output.mask(line))
+
+    def _is_from_job(self, record: logging.LogRecord) -> bool:
+        if str(record.name).partition(".")[0] in _IGNORED_LOGGERS:
+            return False
+        if record.process == os.getpid() and record.thread not in (None, threading.get_ident()):
+            return False  # a queue listener repeats it, and it was counted in its own thread
+        call = type(record), record.pathname, record.lineno
+        may_be_repeat = self.fails_run and not isinstance(record, log_libraries.LibraryRecord)
+        frame = None if call in self._calls else inspect.currentframe()
+        while frame := frame and frame.f_back:
+            # The garbage collector also finalizes the objects of other runs.
+            if frame.f_code.co_name == "__del__":
+                return False
+            if may_be_repeat and log_libraries.is_loguru_repeat(frame):
+                return False
+        self._calls.add(call)
+        return True
 
 
-def _is_from_job(record: logging.LogRecord) -> bool:
-    if str(record.name).partition(".")[0] in _IGNORED_LOGGERS:
-        return False
-    if record.process == os.getpid() and record.thread not in (None, threading.get_ident()):
-        return False  # a queue listener repeats it, and it was counted in its own thread
-    # The garbage collector also finalizes the objects of other runs.
-    frames = traceback.walk_stack(inspect.currentframe())
-    return all(frame.f_code.co_name != "__del__" for frame, _line in frames)
+def _joint_fingerprint(groups: list[str]) -> str:
+    """Return the only fingerprint, or one for this combination, which no other silence covers.
+
+    >>> _joint_fingerprint(["OSError in shop.send", "LoggedError in cache.get"])
+    'OSError in shop.send +1 (932472d0)'
+    """
+    if len(groups) == 1:
+        return groups[0]
+    suffix = f" +{len(groups) - 1} ({zlib.crc32(' '.join(groups).encode()):08x})"
+    return groups[0][: FINGERPRINT_LENGTH - len(suffix)] + suffix
+
+
+def _limited(text: str) -> str:
+    buffer = OutputBuffer(TRACEBACK_LIMIT_BYTES)
+    buffer.write(text)
+    return buffer.text()

@@ -405,7 +405,7 @@ def with_logged_errors(
     fields: OutcomeFields, logged: LoggedErrors, assignment: Assignment, context: JobContext
 ) -> OutcomeFields:
     """Add the errors that an ended job has logged, and apply ``fail_on_logged_error``."""
-    logged.add_ended_threads()
+    logged.warn_of_missed_libraries()
     if not logged.count:
         return fields
     if logged.fails_run and fields["state"] == "succeeded":

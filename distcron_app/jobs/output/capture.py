@@ -413,9 +413,10 @@ def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., Non
 _PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *inheritance.PATCHES)
 
 
-def is_in_shareable_thread() -> bool:
-    """Return whether this thread, which a job has started, could be working for another run."""
-    return _descriptors is None and _active.is_from_start()
+def report_error(record: logging.LogRecord) -> None:
+    """Count an error of another logging library, unless a log handler is forwarding it there."""
+    if not _in_log_handler.get():
+        _report_error(record, "")
 
 
 def _report_error(record: logging.LogRecord, line: str) -> None:
@@ -440,14 +441,20 @@ def _stored_once(
             buffer.write(line)
 
 
-def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
-    """Mask the record's secrets for the project's handlers, and return its line for the buffer."""
-    exc_text = record.exc_text
+def format_record(record: logging.LogRecord) -> str:
+    """Return the record's unmasked line, or "" if the record is malformed."""
     try:
-        text = _FORMATTER.format(record) + "\n"
+        return _FORMATTER.format(record) + "\n"
     except RunStopped:
         raise  # from a signal that arrived just now
     except Exception:  # noqa: BLE001 - the project's handlers report the malformed record
+        return ""
+
+
+def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
+    """Mask the record's secrets for the project's handlers, and return its line for the buffer."""
+    exc_text = record.exc_text
+    if not (text := format_record(record)):
         return ""
     if buffer.mask(text) == text:
         record.exc_text = exc_text  # the project's formatter may render tracebacks differently

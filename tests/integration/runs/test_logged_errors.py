@@ -4,6 +4,7 @@ import hashlib
 import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -18,6 +19,7 @@ from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry
 from distcron_app.scheduler.workers.worker import WorkerOptions
 from distcron_app.testing import run_due, run_job, run_until
+from tests.cost import at_most_calls
 from tests.factories import make_user
 from tests.integration.admin.form_data import inputs
 from tests.integration.api_client import client_for
@@ -98,7 +100,7 @@ def test_the_option_fails_the_run_like_the_logged_exception():
     run, _follower = run_until(NINE + HOUR)
     assert (run.state, run.reason, run.attempt, len(seen)) == ("failed", "error", 2, 1)
     assert run.error == "LoggedError: The job logged an error (PermissionError)."
-    assert run.fingerprint == f"PermissionError in {__name__}.backup"
+    assert run.fingerprint.startswith(f"PermissionError in {__name__}.backup +1 (")
     assert "PermissionError: private detail" in run.text.traceback
 
 
@@ -242,25 +244,71 @@ def test_a_shared_executor_does_not_charge_the_run_that_started_its_thread():
     assert (run.state, run.logged_error_count) == ("succeeded", 0)
 
 
-@pytest.mark.parametrize(
-    ("ends", "outcome"), [(True, ("failed", 2)), (False, ("succeeded", 0))], ids=["own", "shared"]
-)
-def test_a_thread_counts_only_if_it_ends_with_its_job(ends, outcome):
-    logged, stop = threading.Event(), threading.Event()
-    thread = threading.Thread(target=lambda: (backup(), logged.set(), stop.wait(60)))
+def test_a_pool_counts_although_its_threads_outlive_the_job():
+    pools = []
 
     def work():
-        thread.start()
-        assert logged.wait(60)
-        if ends:
-            stop.set()
-            thread.join()
+        pools.append(ThreadPool(2))
+        pools[0].apply(backup)
 
     run = run_once(work, **STRICT)
-    stop.set()
-    thread.join()
-    assert (run.state, run.logged_error_count) == outcome
-    assert ("PermissionError" in run.text.traceback) is ends
+    pools[0].close()
+    pools[0].join()
+    assert (run.state, run.logged_error_count) == ("failed", 2)
+    assert "PermissionError" in run.text.traceback
+
+
+def log_error(kind):
+    if kind == "cold":
+        logger.error("cold")
+    elif kind == "unpaid":
+        logger.error("unpaid")
+    else:
+        try:
+            raise {"timeout": TimeoutError, "invalid": ValueError}[kind](kind)
+        except Exception:
+            logger.exception("caught")
+
+
+@pytest.mark.parametrize("harmless", ["cold", "timeout"])
+@pytest.mark.parametrize("real", ["unpaid", "invalid"])
+def test_a_harmless_error_does_not_hide_a_later_one(harmless, real):
+    plans = iter([[harmless, harmless], [harmless, real], [real, harmless, real]])
+    define(lambda: [log_error(kind) for kind in next(plans)], **STRICT)
+    alone, both, reordered = (run_due(NINE + 24 * HOUR * day)[0] for day in range(3))
+    # Silences store these two.
+    assert alone.fingerprint in (
+        "LoggedError in test_logged_errors.log_error",
+        f"TimeoutError in {__name__}.log_error",
+    )
+    assert alone.fingerprint != both.fingerprint == reordered.fingerprint
+    assert harmless in both.text.traceback
+    assert real in both.text.traceback
+    assert ("ValueError" in both.error) is (real == "invalid")
+
+
+@pytest.mark.parametrize("harmless", ["cold", "timeout"])
+def test_a_later_exception_reaches_give_up_on(harmless):
+    options = {"max_attempts": 2, "give_up_on": [ValueError], **STRICT}
+    define(lambda: [log_error(harmless), log_error("invalid")], **options)
+    assert [(run.state, run.attempt) for run in run_until(NINE + HOUR)] == [("failed", 1)]
+
+
+def test_a_filter_on_its_logger_excludes_an_error(monkeypatch):
+    monkeypatch.setattr(logger, "filters", [lambda record: False])
+    assert run_once(**STRICT).state == "succeeded"
+
+
+def test_the_cost_of_repeated_errors_does_not_depend_on_the_stack(monkeypatch):
+    def work(depth: int = 300):
+        if depth:
+            return work(depth - 1)
+        log_error("cold")
+        with at_most_calls(250):
+            return log_error("cold")
+
+    monkeypatch.setattr(logger, "handlers", [logging.NullHandler()])
+    assert run_once(work, **STRICT).error == "LoggedError: The job logged an error."
 
 
 def test_the_interfaces_read_and_write_the_option(admin_client, admin_user, tmp_path):

@@ -1,0 +1,141 @@
+"""Pass the errors of loguru and structlog, which can bypass ``logging``, to the active run.
+
+Neither library is imported here. The hooks stay in the process, and write and change nothing.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+import logging
+import sys
+import threading
+from types import FrameType
+from typing import Any
+
+from distcron_app.jobs.output import capture
+
+_STRUCTLOG_ERRORS = frozenset({"err", "error", "exception", "failure", "critical", "fatal"})
+_LOGGING_PACKAGES = ("logging", "structlog", "distcron_app")
+
+_mutex = threading.Lock()
+_attempt_hooks: contextvars.ContextVar[dict[str, object]] = contextvars.ContextVar("distcron_hooks")
+# The exception of structlog's latest error. A record that it sends to ``logging`` may lack it.
+_structlog_exception: contextvars.ContextVar[BaseException | None] = contextvars.ContextVar(
+    "distcron_structlog_exception", default=None
+)
+
+
+class LibraryRecord(logging.LogRecord):
+    """An error that has not passed through ``logging``."""
+
+
+class _LoguruSink:
+    """Gets no text, because its filter counts each record and then rejects it."""
+
+    # None unless the sink is attached.
+    handler_id: int | None = None
+
+    def write(self, message: str) -> None: ...
+
+    def stop(self) -> None:
+        self.handler_id = None
+
+
+_sink = _LoguruSink()
+
+
+def watch() -> dict[str, object]:
+    """Install the hooks for this attempt, and return them."""
+    _attempt_hooks.set(hooks := install())
+    return hooks
+
+
+def watch_new_imports() -> None:
+    """Update the attempt's hooks, if it has any, after its code has been imported."""
+    if (hooks := _attempt_hooks.get(None)) is not None:
+        hooks.update(install())
+
+
+def install() -> dict[str, object]:
+    """Hook into the libraries that are loaded, unless that is done.
+
+    Return a value for each library that changes whenever it needs a new hook.
+    """
+    hooks: dict[str, object] = {}
+    with _mutex:
+        # Another thread may be in the middle of importing a library.
+        if loguru := getattr(sys.modules.get("loguru"), "logger", None):
+            if _sink.handler_id is None:
+                _sink.handler_id = loguru.add(_sink, level=logging.ERROR, filter=_on_loguru_error)
+            hooks["loguru"] = _sink.handler_id
+        if hasattr(structlog := sys.modules.get("structlog"), "get_config"):
+            hooks["structlog"] = id(_add_processor(structlog))
+    return hooks
+
+
+def is_loguru_repeat(frame: FrameType) -> bool:
+    """Return whether this frame passes an error to a loguru sink, and the hook sees it too."""
+    return frame.f_globals.get("__name__") == "loguru._handler" and _sink.handler_id is not None
+
+
+def original(record: logging.LogRecord) -> logging.LogRecord:
+    """Restore the caller and the exception of a record that structlog has sent to ``logging``."""
+    if "structlog" in sys.modules and type(record) is not LibraryRecord:
+        frame, is_from_structlog = _caller()
+        if is_from_structlog and not (record.exc_info and record.exc_info[1]):
+            return _record(record.name, record.msg, _structlog_exception.get(), frame)
+    return record
+
+
+def _on_loguru_error(event: dict[str, Any]) -> bool:
+    where = event["name"], event["level"].no, event["file"].path, event["line"]
+    exception = event["exception"] and tuple(event["exception"])
+    capture.report_error(LibraryRecord(*where, event["message"], (), exception, event["function"]))
+    return False
+
+
+def _add_processor(structlog: Any) -> object:
+    processors = structlog.get_config()["processors"]
+    if _on_structlog_event not in processors:
+        if not isinstance(processors, list):
+            structlog.configure(processors=(processors := list(processors)))
+        # In place, as in structlog.testing, because bound loggers keep this list. The position
+        # follows the processors that drop or redact events, and precedes the renderer.
+        processors.insert(-1, _on_structlog_event)
+    return processors
+
+
+def _on_structlog_event(logger: object, method: str, event: Any) -> Any:
+    if method in _STRUCTLOG_ERRORS and isinstance(event, dict):
+        # format_exc_info replaces "exc_info" with "exception".
+        match event.get("exc_info") or "exception" in event:
+            case (_, BaseException() as exception, _) | (BaseException() as exception):
+                logged: BaseException | None = exception
+            case is_wanted:
+                logged = sys.exception() if is_wanted else None
+        is_forwarded = isinstance(logger, logging.Logger | logging.LoggerAdapter)
+        _structlog_exception.set(logged if is_forwarded else None)
+        if not (is_forwarded or type(logger).__module__.startswith("loguru")):
+            frame = _caller()[0]
+            name = frame.f_globals.get("__name__", "")
+            capture.report_error(_record(name, event.get("event", event), logged, frame))
+    return event
+
+
+def _caller() -> tuple[FrameType, bool]:
+    """Return the frame that is logging, and whether it called structlog."""
+    frame: Any = inspect.currentframe()
+    package = callee = "distcron_app"
+    while package in _LOGGING_PACKAGES and frame.f_back:
+        frame, callee = frame.f_back, package
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    return frame, callee == "structlog"
+
+
+def _record(
+    name: str, message: object, error: BaseException | None, frame: FrameType
+) -> LibraryRecord:
+    code, info = frame.f_code, error and (type(error), error, error.__traceback__)
+    where = code.co_filename, frame.f_lineno
+    return LibraryRecord(name, logging.ERROR, *where, message, (), info, code.co_name)

@@ -7,7 +7,8 @@
 
 Only one thread or process per lock backend runs the block at a time. There is no database fallback,
 so the lock cannot be acquired while the backend is unavailable. A background thread renews the
-lease every third of its TTL; if the process is killed, the lock expires.
+lease every third of its TTL; if the process is killed, the lock expires, unless the process belongs
+to a node, which releases it (see ``orphans``).
 
 A lease can be lost while the block runs: after a pause longer than the TTL, a forced release or
 data loss in Redis. ``Held.check()`` reports this, but the block is not interrupted, so protect
@@ -40,6 +41,7 @@ from distcron_app.errors import (
     LockNotAcquired,
     LockUnavailable,
 )
+from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_level
 from distcron_app.platforms import after_fork
@@ -306,6 +308,7 @@ class NamedLock:
                 backend.name, _("the response took longer than the TTL of %g s") % (ttl_ms / 1000)
             )
         try:
+            orphans.report_held(lease, self.level, held._hold_until)
             with _request_slots:
                 held._reserve()
             is_first = _renewer.add(held, self)
@@ -494,6 +497,13 @@ def _release(held: Held) -> bool:
 
     Try twice and never raise. Return False if the lock was already lost.
     """
+    try:
+        return _release_in_backend(held)
+    finally:
+        orphans.report_released(held._lease)
+
+
+def _release_in_backend(held: Held) -> bool:
     for is_last in (False, True):
         try:
             with _request_slots:

@@ -8,14 +8,20 @@ import os
 import socket
 import sys
 import threading
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from distcron_app.jobs.output import capture
+from distcron_app.lazy import deferred
 from distcron_app.platforms.origin import Invocation
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import forking
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.server import Server, WorkerKind, WorkerMain, run_and_exit
+
+if TYPE_CHECKING:
+    from distcron_app.locks.orphans import release as release_locks
+else:
+    release_locks = deferred("distcron_app.locks.orphans:release")
 
 # Without the interpreter's shutdown hooks, the threads of an idle executor never end.
 _JOIN_SECONDS = 5.0
@@ -147,7 +153,10 @@ class ForkServerClient:
             self._control.sendall(_request(pid=pid, signal=signum))
 
     def receive(self) -> list[dict[str, Any]]:
-        """Return messages about started and exited workers. Blocks unless there is data."""
+        """Return messages about started and exited workers, after releasing the latter's locks.
+
+        Blocks unless there is data.
+        """
         try:
             data = self._control.recv(65536)
         except ConnectionError:
@@ -156,10 +165,18 @@ class ForkServerClient:
             self.is_alive = False
             raise PoolBroken(_SERVER_EXITED)
         *lines, self._buffer = (self._buffer + data).split(b"\n")
-        return [json.loads(line) for line in lines]
+        messages = [json.loads(line) for line in lines]
+        for message in messages:
+            if "locks" in message:
+                release_locks(message["locks"])
+        return [message for message in messages if "locks" not in message]
 
     def close(self) -> bool:
         """Wait for the server to kill its workers and exit; return False if it died before."""
+        with contextlib.suppress(OSError, PoolBroken):
+            self._control.shutdown(socket.SHUT_WR)
+            while True:
+                self.receive()  # for the locks of the killed workers
         self._control.close()
         try:
             _pid, status = os.waitpid(self.pid, 0)

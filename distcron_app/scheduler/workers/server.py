@@ -7,7 +7,8 @@ been reused. A worker's exit is reported after everything it started has been ki
 the detached processes of successful runs (see ``sparing``).
 
 If the node dies, the control socket closes and the fork server kills all workers. It leads its own
-session, so that it survives a SIGKILL to the node's process group long enough to do so.
+session, so that it survives a SIGKILL to the node's process group long enough to do so. It then
+has a last worker release the ``lock()`` leases of the killed jobs, as the node would have done.
 
 A new interpreter imports this module without Django, so it must need only the standard library.
 """
@@ -27,14 +28,18 @@ from typing import Any, Literal
 
 from distcron_app.scheduler.workers import processes, worker_signals
 from distcron_app.scheduler.workers.error_pipes import ErrorPipes
+from distcron_app.scheduler.workers.held_locks import HeldLocks
 from distcron_app.scheduler.workers.sparing import SparedProcesses
 
 # shared: jobs in threads. dedicated: one job at a time. own: one job, then it exits.
-WorkerKind = Literal["shared", "loop", "dedicated", "own"]
+# unlock: no job; it releases the locks that it reads from its link.
+WorkerKind = Literal["shared", "loop", "dedicated", "own", "unlock"]
 WorkerMain = Callable[[WorkerKind, socket.socket], None]
 
 # Holds a spawned worker's kind, link and options.
 SPAWN_VARIABLE = "DISTCRON_SPAWNED_WORKER"
+# Time to load the project and release locks after the node has died.
+_UNLOCK_SECONDS = 60.0
 
 
 def serve_spawned() -> None:
@@ -74,6 +79,9 @@ class Server:
         self._main = main
         self._workers: set[int] = set()
         self._spared = SparedProcesses()
+        self._locks = HeldLocks()
+        # The locks of killed jobs that the node can no longer release.
+        self._orphaned_locks: list[Any] = []
         self._errors = ErrorPipes()
         self._fork_process = self._errors.fork if keeps_errors else os.fork
         self._buffer = b""
@@ -94,6 +102,7 @@ class Server:
         signal.set_wakeup_fd(self._wake_write)
         signal.signal(signal.SIGCHLD, worker_signals.do_nothing)
         sources = [self._control.fileno(), self._wake_read, self._spared.fileno()]
+        sources.append(self._locks.fileno())
         while True:
             readable, _, _ = select.select([*sources, *self._errors.workers], [], [])
             self._errors.relay(readable)
@@ -101,11 +110,13 @@ class Server:
                 with contextlib.suppress(BlockingIOError):
                     os.read(self._wake_read, 4096)
             self._spared.read_reports(self._workers)
+            self._locks.read_reports(self._workers)
             self._report_ended()
             if self._control.fileno() in readable:
                 data = self._receive()
                 if not data:
                     self._kill_all()
+                    self._release_orphaned_locks()
                     return
                 *lines, self._buffer = (self._buffer + data).split(b"\n")
                 for line in lines:
@@ -144,6 +155,7 @@ class Server:
         for inherited in (self._wake_read, self._wake_write, *self._descriptors):
             os.close(inherited)
         self._spared.connect_worker()
+        self._locks.connect_worker()
         processes.become_worker(parent)
         os.set_inheritable(descriptor, False)
         self._main(kind, socket.socket(fileno=descriptor))
@@ -165,6 +177,7 @@ class Server:
         ``exited`` maps pids to exit codes. Return the names of the killed programs.
         """
         self._spared.read_reports(self._workers)
+        self._locks.read_reports(self._workers)
         for pid, exit_code in exited.items():
             self._workers.remove(pid)
             self._spared.note_exit(pid, exit_code)
@@ -175,12 +188,33 @@ class Server:
             found = (table.descendants([os.getpid()]) - in_use) | table.started_by(exited)
             return table, found - self._spared.among(table)
 
-        return processes.kill_named(find) or set()
+        def has_survivors(worker: int, holders: set[int]) -> bool:
+            table, unkillable = find()
+            return bool(unkillable or table.started_by([worker]) or table.descendants(holders))
 
-    def _send(self, message: Mapping[str, object]) -> None:
-        # The node may be gone; the next read of the control socket says so.
-        with contextlib.suppress(OSError):
+        killed = processes.kill_named(find) or set()
+        # Before the report of the exit, so that the locks are free when a run is repeated.
+        locks = [each for pid in exited for each in self._locks.take(pid, has_survivors)]
+        if locks and not self._send({"locks": locks}):
+            self._orphaned_locks += locks
+        return killed
+
+    def _send(self, message: Mapping[str, object]) -> bool:
+        try:
             self._control.sendall(json.dumps(message).encode() + b"\n")
+        except OSError:  # the node is gone; the next read of the control socket says so too
+            return False
+        return True
+
+    def _release_orphaned_locks(self) -> None:
+        if not self._orphaned_locks:
+            return
+        ours, theirs = socket.socketpair()
+        self._fork("unlock", theirs.detach())
+        ours.settimeout(_UNLOCK_SECONDS)
+        with contextlib.suppress(OSError):
+            ours.sendall(json.dumps(self._orphaned_locks).encode() + b"\n")
+            ours.recv(1)  # the worker dies with this process, so wait until it closes its end
 
     def _kill_all(self) -> None:
         for pid in self._workers:

@@ -9,7 +9,10 @@ import subprocess
 import threading
 import time
 
+from django.utils.module_loading import import_string
+
 from distcron_app import JobContext, job
+from distcron_app.locks import lock
 from tests.system.app.jobs import traced
 
 
@@ -70,3 +73,37 @@ def finish_at_exit(context: JobContext) -> None:
     atexit.register(exiting.set)
     with traced(context):
         exiting.wait()
+
+
+@job(name="tests.system.app.keep_lock")
+def keep_lock(
+    context: JobContext, level: str = "standard", ttl: int = 3600, hold: int = 0, child: str = ""
+) -> None:
+    """Hold a lock for good, and report the processes that work under it."""
+    with lock("export", ttl=ttl, wait=30, level=level, hold_at_least=hold):
+        # Through a name, so that the job stays in a shared worker.
+        pids = [os.getpid(), *([import_string(child)(["sleep", "300"]).pid] if child else [])]
+        context.progress(1, " ".join(map(str, pids)))
+        while True:
+            with contextlib.suppress(BaseException):
+                time.sleep(300)
+
+
+@job(name="tests.system.app.lock_in_daemon")
+def lock_in_daemon() -> None:
+    """Succeed, and leave a detached process that holds a lock."""
+    read_end, write_end = os.pipe()
+    if not os.fork():
+        os.setsid()
+        with lock("export", ttl=3600):
+            os.write(write_end, b"x")
+            time.sleep(300)
+    os.read(read_end, 1)
+
+
+_kept = []
+
+
+@job(name="tests.system.app.keep_memory")
+def keep_memory() -> None:
+    _kept.append(b"x" * 180 * 1024 * 1024)

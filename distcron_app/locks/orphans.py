@@ -1,0 +1,62 @@
+"""Release the ``lock()`` leases of killed jobs, which would otherwise last for their TTL.
+
+A job's process reports each lease to its node's fork server (see ``workers.held_locks``). That
+hands them to ``release()`` once the worker and everything that it started have exited. A report
+that is lost only means that the lock expires.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import math
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from distcron_app.clock import Clock
+from distcron_app.conf import get_config
+from distcron_app.locks.base import Lease
+from distcron_app.locks.levels import part_backends
+
+logger = logging.getLogger("distcron.locks")
+
+# File and database locks end with their process.
+_EXPIRING_PARTS = frozenset({"redis", "redlock"})
+
+
+def report_held(lease: Lease, level: str, hold_until: float) -> None:
+    """Report a lease whose minimum hold ends at the monotonic time ``hold_until``."""
+    if not _EXPIRING_PARTS.isdisjoint(get_config().levels.get(level, ())):
+        _send(lease, {"pid": os.getpid(), "lease": lease, "level": level, "hold_until": hold_until})
+
+
+def report_released(lease: Lease) -> None:
+    _send(lease, None)
+
+
+def release(reports: Iterable[Mapping[str, Any]]) -> None:
+    """Release the locks that still have these owners, after their minimum holds. Never raise."""
+    for report in reports:
+        lease = Lease(*report["lease"])
+        hold_ms = math.ceil((report["hold_until"] - Clock().monotonic()) * 1000)
+        try:
+            backends = part_backends(report["level"])
+            for part in _EXPIRING_PARTS & backends.keys():
+                if hold_ms > 0:
+                    backends[part].release_after(lease, hold_ms)
+                else:
+                    backends[part].release([lease])
+        except Exception as error:  # noqa: BLE001 - the lock expires, and the node must go on
+            logger.warning("lock_release_failed name=%r error=%r", lease.name, str(error))
+
+
+def _send(lease: Lease, report: Mapping[str, Any] | None) -> None:
+    with contextlib.suppress(KeyError, OSError, ValueError):
+        path, inode, worker = os.environ["DISTCRON_LOCK_PIPE"].split()
+        # A detached process can outlive the server, whose pid another process may then have.
+        if os.stat(path).st_ino == int(inode):
+            line = json.dumps([int(worker), lease.owner_token, report]) + "\n"
+            with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as pipe:
+                pipe.write(line.encode())

@@ -1,0 +1,114 @@
+"""A job's ``lock()`` is released once its node has ended the job, and no sooner."""
+
+import os
+import signal
+
+import pytest
+
+from distcron_app.scheduler.workers.processes import ProcessTable
+from tests.services import wait_for
+from tests.system.cluster import PATIENCE_SECONDS, next_second
+from tests.system.schedulerctl import ctl
+
+pytestmark = pytest.mark.usefixtures("default_lease")
+
+ONCE = {"every": 3600, "max_recoveries": 0, "kill_grace_seconds": 1}
+# The node's flags and settings, and the schedule's options.
+MODES = {
+    "thread": ([], {}, {}),
+    "own": ([], {}, {"isolation": "own"}),
+    "spawn": ([], {"WORKER_START_METHOD": "spawn"}, {}),
+    "fresh": (["--fresh"], {}, {}),
+}
+
+
+def lock_ttls(cluster):
+    """Return the remaining seconds of the lock on each server that has it."""
+    ttls = []
+    for server in (cluster.redis, *cluster.quorum):
+        with server.client() as client:
+            ttls += [client.ttl(key) for key in client.keys("*:name:export")]
+    return ttls
+
+
+def wait(condition, what):
+    return wait_for(condition, PATIENCE_SECONDS, what)
+
+
+def force_stop(cluster, run, mode):
+    words = ["cancel", str(run["id"]), "--reason", "hung"]
+    ctl(cluster, *words)
+    if mode == "thread":  # a separate process is killed without being forced
+        cluster.pass_seconds(ONCE["kill_grace_seconds"] + 1)
+        ctl(cluster, *words, "--force")
+
+
+def start(make_cluster, mode="thread", **arguments):
+    """Return the cluster, its node, the run that holds the lock, and the job's processes."""
+    flags, config, options = MODES[mode]
+    cluster = make_cluster(config={"DRAIN_SECONDS": 1, **config})
+    node = cluster.start_node(*flags)
+    cluster.add("export", "keep_lock", first=next_second(), arguments=arguments, **ONCE, **options)
+    run = cluster.wait_for_run("export", progress_percent=1)
+    assert lock_ttls(cluster)
+    return cluster, node, run, [int(pid) for pid in run["progress_message"].split()]
+
+
+@pytest.mark.parametrize(
+    ("mode", "end"),
+    [
+        pytest.param("thread", "drain", marks=pytest.mark.tier("ci")),
+        pytest.param("thread", "kill", marks=pytest.mark.tier("ci")),
+        *(("thread", end) for end in ("cancel", "crash")),
+        *(("own", end) for end in ("drain", "cancel")),
+        *(("fresh", end) for end in ("drain", "kill", "crash")),
+        ("spawn", "kill"),
+    ],
+)
+def test_the_lock_is_released_after_the_jobs_processes_have_ended(make_cluster, mode, end):
+    cluster, node, run, pids = start(make_cluster, mode, child="subprocess.Popen")
+    {
+        "drain": lambda: node.send(signal.SIGTERM),
+        "kill": lambda: os.killpg(node.pid, signal.SIGKILL),
+        "crash": lambda: os.kill(pids[0], signal.SIGKILL),
+        "cancel": lambda: force_stop(cluster, run, mode),
+    }[end]()
+    wait(lambda: not lock_ttls(cluster), "the release")
+    assert not ProcessTable().descendants(pids)
+    if end in ("drain", "kill"):
+        wait(lambda: not node.members(), "the node's processes to exit")
+
+
+@pytest.mark.parametrize(("level", "quorum"), [("standard", 0), ("critical", 0), ("quorum", 3)])
+def test_the_lock_is_free_when_a_timeout_is_recorded(make_cluster, level, quorum):
+    cluster = make_cluster(quorum=quorum)
+    cluster.start_node()
+    # A quorum allows no longer TTL than LOCK_TTL_SECONDS.
+    arguments = {"level": level, "ttl": 3 if quorum else 3600}
+    cluster.add("export", "keep_lock", run_timeout_seconds=8, arguments=arguments, **ONCE)
+    run = cluster.wait_for_run("export", state="failed")
+    assert (run["reason"], run["progress_percent"]) == ("timeout", 1)
+    assert len(lock_ttls(cluster)) <= quorum // 2
+
+
+def test_a_minimum_hold_outlasts_the_job(make_cluster):
+    cluster, node, _run, _pids = start(make_cluster, hold=900)
+    node.terminate()
+    (ttl,) = lock_ttls(cluster)
+    assert 0 < ttl <= 900
+
+
+def test_the_lock_of_a_later_holder_is_kept(make_cluster):
+    cluster, node, _run, _pids = start(make_cluster)
+    with cluster.redis.client() as client:
+        client.set(client.keys("*:name:export")[0], "another owner", ex=3600)
+    node.terminate()
+    assert lock_ttls(cluster)
+
+
+def test_a_process_that_outlives_its_worker_keeps_its_lock(cluster):
+    node = cluster.start_node()
+    cluster.add("export", "lock_in_daemon", isolation="own", **ONCE)
+    cluster.wait_for_run("export", state="succeeded")
+    node.terminate()
+    assert lock_ttls(cluster)

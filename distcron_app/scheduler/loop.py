@@ -50,7 +50,7 @@ from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 from distcron_app.scheduler.tasks.task_tracker import TaskTracker
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
-from distcron_app.scheduler.workers.events import describe_fault
+from distcron_app.scheduler.workers.events import GROWTH_MARK, describe_fault, describe_growth
 
 
 class Scheduler:
@@ -282,6 +282,8 @@ class Scheduler:
         problems = [self._sweeper.notifier.problem(), *faults, alert]
         if self._restarts:
             problems.append(self._restarts.problem)
+        if growing := self._pool.growing:  # last, because doctor splits the line at the mark
+            problems.append(GROWTH_MARK + describe_growth(*growing))
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
         self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
         if self._status_requested:

@@ -114,3 +114,16 @@ def test_job_that_blocks_every_loop_is_kept_away_from_the_next(cluster):
     cluster.wait_for_run("healthy", count=6, state="succeeded")
 
     assert len(node.events("worker_broken")) == 2
+
+
+def test_a_growing_worker_is_reported_once_and_keeps_running(cluster, default_lease):
+    node = cluster.start_node()
+    cluster.add("cache", "keep_memory", every=1, max_runs=4)
+
+    event = node.wait_for_event("worker_growing")
+
+    assert (event["jobs"], event["severity"]) == (["tests.system.app.keep_memory"], "warning")
+    wait(lambda: "[worker_growing] " in node_alert(cluster, node), "the node's alert")
+    cluster.wait_for_run("cache", count=4, state="succeeded")
+    assert node.events("worker_growing") == [event]
+    assert event["pid"] in node.workers()

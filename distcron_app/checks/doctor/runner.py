@@ -27,6 +27,7 @@ from distcron_app.checks.doctor.shutdown import check_shutdown
 from distcron_app.checks.doctor.system_checks import run_deployment_checks, run_system_checks
 from distcron_app.checks.doctor.timing import evaluate_timing
 from distcron_app.checks.doctor.trigger import check_trigger
+from distcron_app.checks.doctor.worker_memory import take_growth_warnings
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
@@ -113,6 +114,7 @@ def _check_schedules_and_alerts(config: Config) -> list[Finding]:
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:
     now = database_now()
     alive = alive_nodes(now)
+    growth = take_growth_warnings(alive)
     # While a separate process has a slot, a shared worker may still hold that slot's connection.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
     slots = [node.busy_slots if node.retired_at else node.slots for node in alive]
@@ -122,6 +124,7 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
         *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
         *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
         *check_nodes(config, alive, now, vendor=info.vendor),
+        *growth,
         *check_pauses(),
         *check_long_jobs(config, alive),
         *check_killed_drains(),

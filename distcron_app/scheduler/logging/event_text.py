@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
-from distcron_app.scheduler.workers.events import describe_fault
+from distcron_app.scheduler.workers.events import describe_fault, describe_growth
 
 Fields = Mapping[str, Any]
 
@@ -208,6 +208,9 @@ class EventFormatter:
     def _on_worker_broken(self, fields: Fields) -> str:
         cause = describe_fault(fields["fault"], fields["schedules"])
         return _("worker process %(pid)s gets no more runs: %(cause)s") % {**fields, "cause": cause}
+
+    def _on_worker_growing(self, fields: Fields) -> str:
+        return describe_growth(fields["pid"], fields["grown_mb"], fields["jobs"])
 
     def _on_node_paused(self, fields: Fields) -> str:
         return _("node paused, no new runs will start here")

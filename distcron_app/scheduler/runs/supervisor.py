@@ -34,6 +34,7 @@ from distcron_app.scheduler.workers import (
     Stuck,
     WorkerEvent,
 )
+from distcron_app.scheduler.workers.events import Growing
 from distcron_app.scheduler.workers.fresh_pool import FreshPool
 
 
@@ -217,6 +218,8 @@ class RunSupervisor:
             self._log("worker_recycled", pid=event.pid, runs=event.runs, cause=event.cause)
         elif isinstance(event, Broken):
             self._log("worker_broken", pid=event.pid, fault=event.fault, schedules=event.schedules)
+        elif isinstance(event, Growing):
+            self._log("worker_growing", pid=event.pid, grown_mb=event.grown_mb, jobs=event.jobs)
         elif not isinstance(event, Ended):
             self._session.progress.add(event)
 

@@ -13,6 +13,8 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 
 Fault = Literal["loop_blocked", "no_descriptors"]
 _MAX_SUSPECTS = 3
+# Precedes ``describe_growth()`` in a node's alert, in every language.
+GROWTH_MARK = "[worker_growing] "
 
 
 # A tuple, because it is cheaper to create and every run has one.
@@ -109,6 +111,22 @@ def describe_fault(fault: Fault, schedules: Sequence[str]) -> str:
     return _("a worker's file descriptors were used up by %s") % culprit
 
 
+class Growing(NamedTuple):
+    """A worker's memory keeps growing. ``jobs`` were running as it grew."""
+
+    pid: int
+    grown_mb: int
+    jobs: Sequence[str]
+
+
+def describe_growth(pid: int, grown_mb: int, jobs: Sequence[str]) -> str:
+    text = _(
+        "worker process %(pid)d keeps growing: %(size)d MB more after runs of %(jobs)s; "
+        "set WORKER_MAX_MEMORY_MB to replace such workers"
+    )
+    return text % {"pid": pid, "size": grown_mb, "jobs": ", ".join(jobs[:_MAX_SUSPECTS])}
+
+
 @dataclasses.dataclass(frozen=True, slots=True)
 class Returned:
     """A worker returned assignments that it had not started. They must be submitted again."""
@@ -140,6 +158,7 @@ WorkerEvent = (
     | Recycled
     | Returned
     | Broken
+    | Growing
 )
 
 

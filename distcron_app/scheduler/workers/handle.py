@@ -19,6 +19,7 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.platforms import SIGKILL, native
 from distcron_app.scheduler.workers.children import with_kill_note
 from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
+from distcron_app.scheduler.workers.growth import GrowthMonitor
 from distcron_app.scheduler.workers.ipc import WorkerConnection
 from distcron_app.scheduler.workers.server import WorkerKind
 
@@ -90,14 +91,22 @@ class WorkerHandle:
         self.killed_programs: list[str] = []
         # The end of its standard error, if the fork server keeps that.
         self.stderr = ""
+        self.growth: GrowthMonitor | None = None
 
     def mark_spawned(self, pid: int) -> None:
         self.pid = pid
+        self._watch_growth()
 
     def mark_ready(self) -> None:
         self.is_ready = True
+        self._watch_growth()
         if not self.running:
             self.quiet_since = self._clock.monotonic()
+
+    def _watch_growth(self) -> None:
+        # The fork server and the worker report in either order.
+        if self.pid and self.is_ready and self.kind != "own":
+            self.growth = GrowthMonitor(self.pid)
 
     def mark_stopping(self, reason: str, cause: str) -> None:
         """Record a stop request. The first one is kept."""

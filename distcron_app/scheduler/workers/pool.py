@@ -30,6 +30,7 @@ from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
     Ended,
+    Growing,
     PoolBroken,
     Recycled,
     Returned,
@@ -204,6 +205,12 @@ class ProcessPool:
         if self._last_leak and self._clock.monotonic() < self._last_leak[1]:
             faults.append(self._last_leak[0])
         return faults
+
+    @property
+    def growing(self) -> Growing | None:
+        """Return the worker that has grown the most, among those that keep growing."""
+        found = [each.growth.event() for each in self._workers if each.growth]
+        return max(filter(None, found), key=lambda event: event.grown_mb, default=None)
 
     def room(self, ahead: int) -> int:
         """Return how many runs may be submitted if ``ahead`` of them may wait for a thread.
@@ -700,7 +707,11 @@ class ProcessPool:
         # A process that is being stopped is not reused: its signal may still be on the way.
         if worker.kind in SHARED_KINDS or not (worker.is_retired or worker.stop):
             ended = worker.ended(outcome)
+            job = worker.running[outcome.run_id].job if outcome.run_id in worker.running else ""
             self._release(worker, outcome.run_id)
+            if job and worker.growth and not self._max_memory_mb:
+                now = self._clock.monotonic()
+                self._pending_events += worker.growth.note_end(job, worker.running, now)
             return ended
         self._timeouts.clear(outcome.run_id)
         if worker.stop is not None:

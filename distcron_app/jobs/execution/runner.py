@@ -486,7 +486,10 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
             and fields.get("reason") == "error"
             and _NOT_MAIN_THREAD in fields["traceback"]
         ):
-            hint = _("Nodes run this schedule in a separate process from now on.")
+            hint = _(
+                "Nodes run this job in a separate process from now on. With isolation='own', "
+                "a schedule has one from its first run."
+            )
             fields["error"] = with_hint(fields["error"], hint)
             fields["needs_main_thread"] = True
         elif fields.get("reason") == "error":

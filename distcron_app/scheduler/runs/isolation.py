@@ -31,6 +31,8 @@ class IsolationPolicy:
 
     def __init__(self) -> None:
         self._isolated: set[int] = set()
+        # Kept until the node exits, because a one-off is deleted together with its row.
+        self._main_thread_jobs: set[str] = set()
         self._unsaved: list[tuple[Reason, list[int]]] = []
 
     def apply(self, assignment: Assignment) -> Assignment:
@@ -40,6 +42,7 @@ class IsolationPolicy:
         earlier = assignment.recovered_from
         if (
             assignment.schedule_id in self._isolated
+            or assignment.job in self._main_thread_jobs
             or assignment.job == SHELL_COMMAND
             or needs_process(assignment.job)
             # A recovery can arrive from another node before the next sync.
@@ -61,8 +64,9 @@ class IsolationPolicy:
         self._isolated.update(involved)
         self._unsaved.append((Reason.CRASHED if len(involved) == 1 else Reason.SUSPECT, involved))
 
-    def require_main_thread(self, schedule_id: int) -> None:
-        """Isolate a schedule whose job could not install a signal handler."""
+    def require_main_thread(self, schedule_id: int, job: str) -> None:
+        """Isolate a job that could not install a signal handler, in all of its schedules."""
+        self._main_thread_jobs.add(job)
         self._isolated.add(schedule_id)
         self._unsaved.append((Reason.MAIN_THREAD, [schedule_id]))
 
@@ -72,6 +76,9 @@ class IsolationPolicy:
             _save(*self._unsaved[0])
             del self._unsaved[0]
         expiry = dict(_stored().rows()) if _stored().exists() else {}
+        if any(at is None and pk not in self._isolated for pk, at in expiry.items()):
+            rows = IsolatedSchedule.objects.filter(reason=Reason.MAIN_THREAD)
+            self._main_thread_jobs.update(rows.values_list("schedule__job", flat=True))
         self._isolated = {pk for pk, at in expiry.items() if at is None or at > now}
         if len(self._isolated) < len(expiry):
             IsolatedSchedule.objects.filter(expires_at__lte=now).delete()

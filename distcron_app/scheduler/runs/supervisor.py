@@ -164,7 +164,7 @@ class RunSupervisor:
         for outcome in outcomes:
             if outcome.needs_main_thread and outcome.run_id in self._runs:
                 schedule = self._runs[outcome.run_id].claim.schedule
-                self.isolation.require_main_thread(schedule.schedule_id)
+                self.isolation.require_main_thread(schedule.schedule_id, schedule.job)
         self._session.outcomes.add(outcomes)
 
     def _submit(self, runs: Sequence[ClaimedRun], slots: Slots) -> None:

@@ -29,7 +29,7 @@ def test_suspects_are_isolated_on_every_node_until_the_culprit_is_known():
     first, second, now = IsolationPolicy(), IsolationPolicy(), utc_now()
     first.record_crash([1, 2, 3])
     first.record_crash([4, 5])
-    first.require_main_thread(6)
+    first.require_main_thread(6, "shop.crawl")
     first.sync(now)
     second.sync(now)
     assert isolated(second) == [1, 2, 3, 4, 5, 6]
@@ -39,6 +39,20 @@ def test_suspects_are_isolated_on_every_node_until_the_culprit_is_known():
     assert isolated(first) == [2, 4, 5, 6]
     first.sync(now + timedelta(days=36))
     assert isolated(first) == [6] == [row.pk for row in IsolatedSchedule.objects.all()]
+
+
+@pytest.mark.django_db
+def test_a_signal_handler_isolates_later_schedules_of_its_job_on_every_node():
+    first, second, one_off = IsolationPolicy(), IsolationPolicy(), make_schedule(job="tests.echo")
+    first.require_main_thread(one_off.pk, one_off.job)
+    assert isolated(first) == [1, 2, 3, 4, 5, 6]
+    first.sync(utc_now())
+    second.sync(utc_now())
+    one_off.delete()
+    second.sync(utc_now())
+    assert isolated(second) == [1, 2, 3, 4, 5, 6]
+    other = Assignment(7, 7, "", "shop.other", {}, utc_now(), 1, 1)
+    assert not second.apply(other).dedicated_process
 
 
 def test_the_schedule_page_names_the_culprit(admin_client):

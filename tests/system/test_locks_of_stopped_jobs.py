@@ -83,11 +83,13 @@ def test_the_lock_is_released_after_the_jobs_processes_have_ended(make_cluster, 
 def test_the_lock_is_free_when_a_timeout_is_recorded(make_cluster, level, quorum):
     cluster = make_cluster(quorum=quorum)
     cluster.start_node()
-    # A quorum allows no longer TTL than LOCK_TTL_SECONDS.
+    # New servers of a quorum vote only after LOCK_TTL_SECONDS, which is also its longest TTL.
+    cluster.add("first", "touch", every=1, lock_level=level)
+    cluster.wait_for_run("first", count=2, state="succeeded")
     arguments = {"level": level, "ttl": 3 if quorum else 3600}
     cluster.add("export", "keep_lock", run_timeout_seconds=8, arguments=arguments, **ONCE)
     run = cluster.wait_for_run("export", state="failed")
-    assert (run["reason"], run["progress_percent"]) == ("timeout", 1)
+    assert (run["reason"], run["progress_percent"]) == ("timeout", 1), run["error"]
     assert len(lock_ttls(cluster)) <= quorum // 2
 
 

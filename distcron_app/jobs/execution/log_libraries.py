@@ -136,6 +136,6 @@ def _caller() -> tuple[FrameType, bool]:
 def _record(
     name: str, message: object, error: BaseException | None, frame: FrameType
 ) -> LibraryRecord:
-    code, info = frame.f_code, error and (type(error), error, error.__traceback__)
+    code, info = frame.f_code, None if error is None else (type(error), error, error.__traceback__)
     where = code.co_filename, frame.f_lineno
     return LibraryRecord(name, logging.ERROR, *where, message, (), info, code.co_name)

@@ -20,7 +20,7 @@ STEP_MB = 25
 # Other systems start a program for each measurement.
 SAMPLE_SECONDS = 0.25 if sys.platform == "linux" else 10.0
 # A job is named if it accounts for this part of the growth.
-_NAMED_SHARE = 0.1
+_NAMED_SHARE = 0.2
 
 
 class GrowthMonitor:

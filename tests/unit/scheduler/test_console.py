@@ -36,6 +36,8 @@ FIELDS = {
     "details": None,
     "stack": ["main"],
     "fault": "loop_blocked",
+    "grown_mb": 900,
+    "jobs": ["shop.leak"],
     "schedules": ["a\nb"],
     "ended": Counter(),
 }

@@ -20,7 +20,7 @@ import dataclasses
 import uuid
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import datetime, timedelta, tzinfo
+from datetime import date, datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
 
 from django.core.exceptions import ValidationError
@@ -41,6 +41,7 @@ from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
+from distcron_app.models.zones import zone_or_default
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from distcron_app.models import schedule_batches
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
+    from distcron_app.parsing import instants
     from distcron_app.queries import cron_preview, related_rows, schedule_lookup
     from distcron_app.queries.cron_preview import Preview, preview
     from distcron_app.transfer import upserts
@@ -65,6 +67,7 @@ else:
     related_rows = deferred("distcron_app.queries.related_rows")
     as_text = deferred("distcron_app.transfer.values:as_text")
     parsing = deferred("distcron_app.parsing")
+    instants = deferred("distcron_app.parsing.instants")
     pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
     schedule_batches = deferred("distcron_app.models.schedule_batches")
     upserts = deferred("distcron_app.transfer.upserts")
@@ -284,17 +287,21 @@ def pause(
     key: str,
     *,
     reason: str,
-    until: datetime | timedelta | None = None,
+    until: datetime | date | timedelta | None = None,
     actor: str = "",
     user: AbstractBaseUser | None = None,
 ) -> Schedule:
     """Pause the schedule, optionally until a time or for a duration. Active runs continue.
 
-    A schedule that is already paused keeps its reason and end time.
+    A date ends the pause before that day's first run, in the schedule's time zone. A schedule that
+    is already paused keeps its reason and end time.
     """
     with _operation():
         end = None if until is None else _clean("until", until, _instant)
-        actions.PAUSE.perform([get(key)], until=end, **_author(reason, actor, user))
+        schedule = get(key)
+        if end and not isinstance(until, datetime | timedelta):
+            end = instants.end_before_day(until, zone_or_default(schedule.timezone)) or end
+        actions.PAUSE.perform([schedule], until=end, **_author(reason, actor, user))
         return get(key)
 
 

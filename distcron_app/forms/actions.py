@@ -24,6 +24,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import BackfillRequest, actions, may_catch_up
 from distcron_app.operations.actor import REASON_LENGTH, InvalidInput
 from distcron_app.parsing import fields as parsed
+from distcron_app.parsing.instants import end_before_day
 from distcron_app.queries.run_explanations import escape_control_characters
 from distcron_app.timetable.spread import MAX_OFFSET_SECONDS
 
@@ -187,11 +188,11 @@ class PauseForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        note = _(
-            "A run that is due at exactly this time still falls within the pause. "
-            "Leave blank to pause until resumed manually."
-        )
-        fields["until"].set_zone(self.zone, note)
+        fields["until"].set_zone(self.zone, _("Leave blank to pause until resumed manually."))
+
+    def clean_until(self) -> datetime | None:
+        until: datetime | None = self.cleaned_data["until"]
+        return until and (end_before_day(self["until"].data, self.zone) or until)
 
 
 class ResumeForm(ActionForm):

@@ -39,6 +39,18 @@ def read_end(text: str, default_zone: tzinfo) -> datetime:
     return midnight.astimezone(UTC) - timedelta(microseconds=1)
 
 
+def end_before_day(value: object, zone: tzinfo) -> datetime | None:
+    """Return the last instant before a date alone, or None for any other valid time or duration.
+
+    A pause includes its end, so one that ended at midnight would skip that day's first run.
+    """
+    text = clean_value(value)
+    found = None if _is_dotted_time(text) else split_date(text)
+    if found is None or found[1]:
+        return None
+    return parse_instant(text, zone) - timedelta(microseconds=1)
+
+
 def read_relative(
     text: str, default_zone: tzinfo, *, now: datetime, direction: int
 ) -> datetime | None:
@@ -49,9 +61,7 @@ def read_relative(
     text = clean_value(text)
     if has_duration_unit(text):
         return now + direction * parse_duration(text)
-    # "18.30.00" is a time, although it has the shape of a date; "01.03.27" could be either.
-    is_dotted_time = text.count(".") == 2 and text.endswith(".00") and len(text) <= 8
-    if not is_dotted_time and split_date(text):
+    if not _is_dotted_time(text) and split_date(text):
         return None
     of_day = match_time(text)
     if of_day is None:
@@ -63,3 +73,8 @@ def read_relative(
     if (at > now) == (direction > 0):
         return at
     return datetime.combine(today + timedelta(days=direction), of_day, place).astimezone(UTC)
+
+
+def _is_dotted_time(text: str) -> bool:
+    # "18.30.00" is a time, although it has the shape of a date; "01.03.27" could be either.
+    return text.count(".") == 2 and text.endswith(".00") and len(text) <= 8

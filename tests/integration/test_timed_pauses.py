@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -10,6 +10,7 @@ from django.http import QueryDict
 
 from distcron_app import schedules
 from distcron_app.admin.preview import build_preview
+from distcron_app.forms.actions import PauseForm
 from distcron_app.forms.fields import UntilField
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.queries.badges import feed
@@ -17,7 +18,8 @@ from distcron_app.queries.run_explanations import upcoming_runs
 from distcron_app.queries.schedule_summary import summarize_schedules
 from distcron_app.queries.schedules import next_effective_run
 from distcron_app.testing import frozen_clock, run_until
-from tests.factories import make_schedule
+from tests.factories import make_schedule, make_user
+from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -226,3 +228,54 @@ def test_a_time_without_a_date_means_the_next_such_time(typed, expected):
     value = field.widget.value_from_datadict({"until_date": "", "until_time": typed}, {}, "until")
 
     assert field.clean(value) == datetime.fromisoformat(expected)
+
+
+def pause_in_form(day, at):
+    data = {"until_date": day, "until_time": at, "idempotency_key": "a" * 8}
+    form = PauseForm(data, schedules=[schedules.get("close")])
+    assert form.is_valid(), form.errors
+    schedules.pause("close", reason="Stocktaking", until=form.cleaned_data["until"])
+
+
+def pause_in_cli(day, at):
+    ctl("pause", "close", "--reason", "Stocktaking", "--until", f"{day} {at}".strip())
+
+
+def pause_in_api(day, at):
+    api = client_for(make_user("view_schedule", "pause_schedule"))
+    api("POST schedules/close/pause", {"reason": "Stocktaking", "until": f"{day} {at}".strip()})
+
+
+def pause_in_python(day, at):
+    until = datetime.fromisoformat(f"{day}T{at}+07:00") if at else date.fromisoformat(day)
+    schedules.pause("close", reason="Stocktaking", until=until)
+
+
+@pytest.mark.parametrize("pause", [pause_in_form, pause_in_cli, pause_in_api, pause_in_python])
+@pytest.mark.parametrize(("at", "first_day"), [("", 9), ("00:00", 10)])
+def test_a_pause_until_a_date_ends_before_its_midnight_run(pause, at, first_day):
+    make_schedule("close", cron="@daily", timezone="Asia/Jakarta")
+
+    pause("2090-03-09", at)
+
+    midnight = datetime(2090, 3, first_day, tzinfo=ZoneInfo("Asia/Jakarta"))
+    assert schedules.get("close").upcoming(1) == [midnight]
+
+
+@pytest.mark.tier("ci")
+def test_a_node_starts_the_midnight_run_after_a_pause_until_its_date():
+    paused(cron="@daily", until=date(2090, 3, 7))
+
+    run_until(datetime(2090, 3, 7, 1, tzinfo=UTC))
+
+    runs = Run.objects.order_by("scheduled_at")
+    assert [(run.scheduled_at.day, run.state) for run in runs] == [(6, "skipped"), (7, "succeeded")]
+
+
+@pytest.mark.parametrize("typed", ["21.10.00", "21:10", "+1h"])
+def test_a_pause_until_a_time_is_not_shortened(typed):
+    make_schedule("close", timezone="UTC")
+
+    pause_in_cli(typed, "")
+
+    assert schedules.get("close").paused_until == datetime(2090, 3, 5, 21, 10, tzinfo=UTC)

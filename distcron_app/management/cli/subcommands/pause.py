@@ -14,8 +14,10 @@ from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
+from distcron_app.management.cli.times import zone_for_times
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.parsing.instants import end_before_day
 from distcron_app.queries.json_schema import Schemas
 
 HELP = gettext_lazy("Pause schedules. Active runs continue.")
@@ -39,6 +41,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["until"]:
         zone_name = console.options.zone or _common_zone(selected_schedules(options))
         until = until_option(options["until"], zone_name)
+        until = end_before_day(options["until"], zone_for_times(zone_name)) or until
     change_state(console, options, actions.PAUSE, until=until, **actor_kwargs(user))
 
 

@@ -23,7 +23,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
 
+from django.apps import apps
 from django.core.exceptions import ValidationError
+from django.db import DatabaseError
 from django.utils import timezone
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
@@ -133,7 +135,8 @@ class Entry:
 def get(key: str) -> Schedule:
     """Return the schedule with exactly this key."""
     key = _clean("key", key, as_text)
-    schedule = schedule_lookup.find_schedule(key)
+    with _startup_advice():
+        schedule = schedule_lookup.find_schedule(key)
     if schedule is None or schedule.key != key:  # MySQL ignores case.
         raise Schedule.DoesNotExist(_("Schedule %r does not exist.") % key)
     return schedule
@@ -192,7 +195,7 @@ def apply(
         paused[key] = entry.options.get("paused")
         return key, values
 
-    with called_by_project():
+    with _startup_advice(), called_by_project():
         changes = apply_entries(map(read, entries), author, prefix=prefix, dry_run=dry_run)
     _warn_if_state_is_kept(paused)
     return changes
@@ -253,7 +256,8 @@ def run_once(
             raise _error("run_at", message % run_at, "never_runs")
         return saved.schedule
 
-    schedule = schedule_batches.in_transaction(save)
+    with _startup_advice():
+        schedule = schedule_batches.in_transaction(save)
     _warn_if_state_is_kept({schedule.key: options.get("paused")})
     return schedule
 
@@ -346,9 +350,27 @@ def _operation() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _errors_by_field() -> Iterator[None]:
+def _startup_advice() -> Iterator[None]:
+    """Add a note to a database error during ``django.setup()``. Callers may catch its type."""
     try:
         yield
+    except DatabaseError as error:
+        if not apps.ready and not hasattr(error, "__notes__"):
+            note = _(
+                "distcron_app.schedules was called while Django was starting, for example in "
+                "AppConfig.ready(). That code also runs before migrate can create the tables. Use "
+                "@job(schedule=...) instead, or run this after migrate: "
+                "python manage.py schedulerctl add KEY JOB CRON --if-missing"
+            )
+            error.add_note(note)
+        raise
+
+
+@contextlib.contextmanager
+def _errors_by_field() -> Iterator[None]:
+    try:
+        with _startup_advice():
+            yield
     except actions.InvalidInput as error:
         raise _error(error.field, error.problem) from None
     except UnknownJob as error:

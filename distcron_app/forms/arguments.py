@@ -42,12 +42,13 @@ from distcron_app.jobs.conversion import TEXT_KINDS, Parameter, ValueType, to_js
 from distcron_app.jobs.registry import Job
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK, allowed_tasks
-from distcron_app.parsing.arguments import parse_argument
+from distcron_app.parsing.arguments import ambiguity, parse_argument
 from distcron_app.parsing.instants import read_instant
+from distcron_app.parsing.numbers import AmbiguousNumber
 
 _BUILT_FOR, _DISPLAYED, _KEPT = "arguments_of", "arguments_shown", "arguments_kept"
 _CHECKED = "arguments_checked"  # sent after a save attempt, to report missing values
-_CONFLICT = "arguments_conflict"  # set by merge_inputs(), and never rendered
+_REFUSAL = "arguments_refusal"  # why merge_inputs() left the JSON as it was; never rendered
 _INPUT_PREFIX = "argument."  # followed by the parameter name
 _COMMAND_LINE = f"{_INPUT_PREFIX}args"
 _YES = "true"
@@ -122,7 +123,10 @@ def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
             _merge_with_json(data, shown, edited, zone)
         return
     before, selected = _find_job(data[_BUILT_FOR]), _find_job(data.get("job"))
-    arguments = _read_panel(edited, data, zone)
+    try:
+        arguments = _read_panel(edited, data, zone)
+    except AmbiguousNumber as error:
+        arguments, data[_REFUSAL] = edited, str(error)
     if selected is not None and selected is not before:
         known = set() if before is None else {each.name for each in before.parameters}
         kept = _parse_object(data.get(_KEPT, "")) or {}
@@ -137,10 +141,9 @@ def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
 
 
 def refuse_conflicts(data: Mapping[str, Any]) -> None:
-    """After ``merge_inputs()``, raise ValidationError if an input contradicts the edited JSON."""
-    if name := data.get(_CONFLICT):
-        message = _("“%s” has one value in its field and another in the JSON. Make them agree.")
-        raise ValidationError(message % name, code="conflict")
+    """After ``merge_inputs()``, raise ValidationError if it could not apply an input."""
+    if message := data.get(_REFUSAL):
+        raise ValidationError(message, code="conflict")
 
 
 def options_warning(data: Mapping[str, Any]) -> str:
@@ -156,11 +159,11 @@ def options_warning(data: Mapping[str, Any]) -> str:
 def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> ArgumentsPanel:
     """Return the inputs for the selected job, filled from the JSON in ``data``.
 
-    While the JSON is invalid or contradicts them, they keep what was typed. Missing arguments are
-    reported only after a save attempt.
+    While the JSON is invalid or cannot take their values, they keep what was typed. Missing
+    arguments are reported only after a save attempt.
     """
     text = data.get("arguments") or "{}"
-    entered = None if _CONFLICT in data else _parse_object(text)
+    entered = None if _REFUSAL in data else _parse_object(text)
     if entered is None:
         text = data.get(_DISPLAYED) or "{}"
     arguments = _parse_object(text) or {}
@@ -201,14 +204,15 @@ def _merge_with_json(
     rendered = {each.name: each.text for each in panel.inputs}
     posted = {each.name: _posted_text(each, data) for each in panel.inputs}
     untouched = _read_panel(shown, panel.hidden | rendered, zone)
-    typed = _read_panel(shown, panel.hidden | posted, zone)
     try:
-        merged = merge_edits(shown, untouched, typed, edited)
+        typed = _read_panel(shown, panel.hidden | posted, zone)
+        if (merged := merge_edits(shown, untouched, typed, edited)) is not edited:
+            data["arguments"] = format_json(merged)
+    except AmbiguousNumber as error:
+        data[_REFUSAL] = str(error)
     except Conflict as conflict:
-        data[_CONFLICT] = str(conflict)
-        return
-    if merged is not edited:
-        data["arguments"] = format_json(merged)
+        message = _("“%s” has one value in its field and another in the JSON. Make them agree.")
+        data[_REFUSAL] = message % conflict
 
 
 def _posted_text(shown: ArgumentInput, data: Mapping[str, Any]) -> str:
@@ -298,15 +302,24 @@ def _read_inputs(
             continue
         entered = data.get(prefix + name, "" if control != "check" else "false")
         entered = entered.replace("\r\n", "\n")
-        if entered == _input_text(parameter, arguments) and not _is_unset_checkbox(
-            parameter, arguments
-        ):
+        shown = _input_text(parameter, arguments)
+        if entered == shown and not _is_unset_checkbox(parameter, arguments):
             continue
+        _refuse_ambiguous(prefix + name, parameter.type, entered, shown)
         if entered:
             arguments[name] = _parse_value(parameter.type, entered, zone)
         else:
             arguments.pop(name, None)
     return arguments
+
+
+def _refuse_ambiguous(name: str, type_: ValueType, entered: str, shown: str) -> None:
+    """Raise AmbiguousNumber for a newly typed line. A displayed one has a decimal point."""
+    kind = (type_.item or ValueType()).kind if type_.kind == "list" else type_.kind
+    displayed = set(shown.splitlines())
+    for line in entered.splitlines()[:_MAX_ITEMS]:
+        if line.strip() not in displayed and (problem := ambiguity(kind, line)):
+            raise AmbiguousNumber(f"{name.removeprefix(_INPUT_PREFIX)}: {problem}")
 
 
 def _is_unset_checkbox(parameter: Parameter, arguments: Mapping[str, Any]) -> bool:

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from datetime import tzinfo
 
 from django.utils.duration import duration_iso_string
+from django.utils.formats import get_format
 
 from distcron_app.parsing.dates import parse_date
 from distcron_app.parsing.datetimes import parse_datetime, parse_instant, parse_time
 from distcron_app.parsing.durations import parse_duration
-from distcron_app.parsing.numbers import parse_boolean, parse_integer, parse_number
+from distcron_app.parsing.numbers import AmbiguousNumber, parse_boolean, parse_integer, parse_number
 
 
 def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:
@@ -32,6 +33,21 @@ def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:
         return parsers[kind]() if kind in parsers else None
     except ValueError:
         return None
+
+
+def ambiguity(kind: str, text: str) -> str:
+    """Return why a number that was typed in a form has two readings, or "".
+
+    In a language with a decimal comma, the point of ``1.500`` may separate thousands.
+    """
+    is_number = kind in ("int", "float", "Decimal") or (kind == "json" and "," not in text)
+    if is_number or kind == "timedelta":
+        parse = parse_number if is_number else parse_duration
+        try:
+            parse(text, point_is_decimal=get_format("DECIMAL_SEPARATOR") == ".")
+        except ValueError as error:
+            return str(error) if isinstance(error, AmbiguousNumber) else ""
+    return ""
 
 
 def _with_offset(text: str, default_zone: tzinfo) -> str:

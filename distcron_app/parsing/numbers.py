@@ -16,6 +16,10 @@ _TRUE = frozenset({"true", "t", "yes", "y", "on", "1", "ya", "benar"})
 _FALSE = frozenset({"false", "f", "no", "n", "off", "0", "tidak", "salah"})
 
 
+class AmbiguousNumber(ValueError):
+    """A number whose separator can mark thousands or decimals."""
+
+
 def parse_number(value: object, *, point_is_decimal: bool = False) -> Decimal:
     """Return a finite number. Raise ValueError.
 
@@ -31,7 +35,7 @@ def parse_number(value: object, *, point_is_decimal: bool = False) -> Decimal:
         whole, _separator, digits = ambiguous.groups()
         # Any number of decimal places other than three is unambiguous.
         places = digits.rstrip("0") if digits.endswith("0") else f"{digits}0"
-        raise ValueError(
+        raise AmbiguousNumber(
             _(
                 "%(text)r is ambiguous: the separator can mark thousands or decimals. "
                 "Write %(large)s or %(small)s."

@@ -317,7 +317,7 @@ def _notes(
     timetable = schedule.timetable()
     runs = Run.objects.of_schedule(schedule.pk) if schedule.pk else None
     p95 = None if runs is None else p95_duration(runs.newest_few(_SAMPLE_SIZE))
-    warnings = timetable_warnings(timetable, after=now, p95=p95)
+    warnings = timetable_warnings(timetable, after=now, p95=p95, timezone=schedule.timezone)
     notes = [_note(mark, timetable, layout) for mark in warnings]
     if schedule.kind == Schedule.Kind.CRON:
         notes += [Note(text=mark.text) for mark in spelling_warnings(data.get("cron", ""))]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import functools
@@ -14,6 +15,7 @@ from django.db.models.functions import Left
 from django.db.models.lookups import Exact
 from django.utils.translation import gettext as _
 
+from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
@@ -26,6 +28,7 @@ from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.statistics import p95_duration
 from distcron_app.timetable import zone
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
+from distcron_app.timetable.text.warnings import drift_warning
 
 # The filters of ``schedules_matching()`` that also select runs, through their schedule.
 SHARED_FILTERS = ("tag", "owner", "key_prefix", "pause_reason")
@@ -194,10 +197,19 @@ def schedule_warnings(
 
     ``runs`` are its newest runs, from which the typical duration is taken.
     """
+    herd, p95 = _count_simultaneous(schedule), p95_duration(runs)
     warnings = timetable_warnings(
-        schedule.timetable(), after=now, herd=_count_simultaneous(schedule), p95=p95_duration(runs)
+        schedule.timetable(), after=now, herd=herd, p95=p95, timezone=schedule.timezone
     )
     return [*warnings, *calendar_warnings(schedule, now)]
+
+
+def interval_warning(schedule: Schedule) -> str:
+    """Return a warning if DST will move the runs of an interval schedule, or ""."""
+    if schedule.kind == Schedule.Kind.INTERVAL:
+        with contextlib.suppress(TimetableError):  # The schedule is reported as invalid.
+            return drift_warning(schedule.timetable(), schedule.timezone, utc_now())
+    return ""
 
 
 def calendar_warnings(schedule: Schedule, now: datetime) -> list[TimetableWarning]:

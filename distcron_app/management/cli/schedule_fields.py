@@ -26,7 +26,7 @@ from distcron_app.management.cli.width import wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
-from distcron_app.queries.schedules import next_effective_run, no_run_warning
+from distcron_app.queries.schedules import interval_warning, next_effective_run, no_run_warning
 from distcron_app.queries.versions import old_node_warning
 from distcron_app.timetable import build
 from distcron_app.timetable.limits import MAX_CRON_LINES
@@ -89,10 +89,13 @@ def warn_about_old_nodes(console: Console, result: ImportResult) -> None:
 
 
 def warn_about_zones(console: Console, result: ImportResult) -> None:
-    """Print a warning for each time without an offset that differs in the project's zone."""
+    """Warn of an interval that DST moves, and of times that differ in the project's zone."""
     schedule, project = result.after, default_timezone()
     if schedule is None or not result.is_accepted:
         return
+    is_retimed = result.before is None or {"interval_seconds", "timezone"} & {*result.changed}
+    if is_retimed and (warning := interval_warning(schedule)):
+        console.info(f"⚠ {schedule.key}: {warning}", "yellow")
     message = _(
         "%(key)s: %(field)s is read in the schedule's time zone as %(time)s, not in the "
         "project's (%(project)s). Add an offset to hide this warning."

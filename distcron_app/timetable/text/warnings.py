@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app import timetable as timetables
-from distcron_app.timetable import CalendarInterval, Cron, Never, Timetable
+from distcron_app.timetable import CalendarInterval, Cron, Interval, Never, Timetable
 from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable.calendars import Excluding
 from distcron_app.timetable.text.outlines import outline
@@ -31,6 +31,8 @@ HERD = 20  # warn if this many other schedules start in the same second
 
 _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
 _FIFTH = 5
+_DAY = 86_400
+_FAR_FUTURE = datetime(9999, 1, 1, tzinfo=UTC)  # leaves room for any UTC offset
 _SAMPLE_SIZE = 10  # occurrences used to find the shortest period
 # The number of values in the minute, hour, month and weekday fields, by field index.
 _CYCLES = {0: 60, 1: 24, 3: 12, 4: 7}
@@ -51,18 +53,40 @@ def timetable_warnings(
     after: datetime | None = None,
     herd: int = 0,
     p95: timedelta | None = None,
+    timezone: str = "UTC",
 ) -> list[TimetableWarning]:
     """Return the warnings for the occurrence ``at``, or for the whole timetable without it.
 
     An occurrence is checked for gap, fold and moved. A timetable is checked for either, both,
     uneven and missing_days; with ``after`` also for never and rare, and for overlap if the ``p95``
     duration exceeds an upcoming period. ``herd`` is the number of other schedules that start in the
-    same second.
+    same second. ``timezone`` is the schedule's, for the drift of an interval after ``after``.
     """
     warnings = (
         _check_timetable(timetable, after, p95) if at is None else _check_occurrence(timetable, at)
     )
-    return [*dict.fromkeys(warnings), *_check_herd(herd)]
+    text = drift_warning(timetable, timezone, after) if after and at is None else ""
+    drift = [TimetableWarning(code="drift", text=text)] if text else []
+    return [*dict.fromkeys(warnings), *drift, *_check_herd(herd)]
+
+
+def drift_warning(timetable: Timetable, timezone: str, after: datetime) -> str:
+    """Describe how DST moves an interval of whole days in its next year of runs, or return ""."""
+    rule = timetable.timetable if isinstance(timetable, Excluding) else timetable
+    if not isinstance(rule, Interval) or rule.seconds % _DAY:
+        return ""
+    zone = timetables.zone(timezone)
+    times = rule.between(after, _FAR_FUTURE, limit=366 * _DAY // rule.seconds + 2)
+    for old, new in pairwise(at.astimezone(zone) for at in times):
+        if old.time() != new.time():
+            message = _(
+                "This interval counts elapsed time, so DST in %(zone)s moves its runs from %(old)s "
+                "to %(new)s on %(date)s. To keep the time of day, repeat it by days or weeks "
+                "instead (kind=calendar)."
+            )
+            clocks = {"old": f"{old:%H:%M}", "new": f"{new:%H:%M}"}
+            return message % {"zone": timezone, "date": long_date(new), **clocks}
+    return ""
 
 
 def dst_warning(timetable: Timetable, at: datetime) -> str:

@@ -16,7 +16,9 @@ def test_a_key_in_place_of_a_run_names_the_latest_run(verb):
     assert ctl(verb, "other").error.endswith("got 'other'")
 
 
-@pytest.mark.parametrize("text", ["every 90 minutes", "setiap 90 menit"])
+@pytest.mark.parametrize(
+    "text", ["every 90 minutes", "setiap 90 menit", "@every 1h30m", "rate(90 minutes)"]
+)
 def test_an_interval_in_place_of_cron_names_its_option(text):
     answer = ctl("add", "close", "project.demo.heartbeat", text)
 

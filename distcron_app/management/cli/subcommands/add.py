@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -43,7 +44,8 @@ from distcron_app.management.cli.schedule_fields import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
-from distcron_app.parsing import parse_duration, parse_zone
+from distcron_app.parsing import parse_zone
+from distcron_app.parsing.durations import parse_seconds
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -61,6 +63,7 @@ EXAMPLES = (
     'tidy-up "manage.py clearsessions" "0 3 * * *"',
     "alive project.demo.heartbeat --set interval_seconds=60 --dry-run",
 )
+_INTERVAL = re.compile(r"(?:@?every|setiap|tiap) (.+)|rate\((.+)\)", re.IGNORECASE)
 
 SCHEMAS: Schemas = {
     "add": [
@@ -179,14 +182,23 @@ def _import_entry(key: str, options: dict[str, Any]) -> ImportEntry:
 
 def _reject_interval(text: str) -> None:
     """Raise Exit with the right option for a text such as "every 90 minutes"."""
-    first, _space, rest = text.lower().partition(" ")
-    if first in ("every", "setiap", "tiap"):
-        try:
-            seconds = parse_duration(rest).total_seconds()
-        except ValueError:
-            return
+    match = _INTERVAL.fullmatch(text)
+    try:
+        seconds = parse_seconds(match[1] or match[2]) if match else 0
+    except ValueError:
+        return
+    days, rest = divmod(seconds, 86_400)
+    if rest:
         message = _("%(text)r is an interval. Replace it with --set interval_seconds=%(seconds)d.")
         raise Exit(USAGE, message % {"text": text, "seconds": seconds})
+    if days:
+        # Unlike elapsed seconds, this kind keeps its time of day when DST begins or ends.
+        flags = (
+            f"--set kind=calendar --set calendar_every={days} "
+            "--set calendar_date=YYYY-MM-DD --set calendar_time=HH:MM"
+        )
+        message = _("%(text)r is an interval. Replace it with its first date and time: %(flags)s")
+        raise Exit(USAGE, message % {"text": text, "flags": flags})
 
 
 def _target(job: str, timezone: str) -> Schedule:

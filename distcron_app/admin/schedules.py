@@ -409,6 +409,9 @@ class ScheduleAdmin(ScheduleListAdmin):
             self.message_user(request, warning, messages.WARNING)
 
     def _warn_about_cron(self, request: HttpRequest, obj: Schedule, form: Any) -> None:
+        is_retimed = not {"kind", "interval_seconds", "timezone"}.isdisjoint(form.changed_data)
+        if is_retimed and (warning := schedule_queries.interval_warning(obj)):
+            self.message_user(request, warning, messages.WARNING)
         if obj.kind != Schedule.Kind.CRON:
             return
         warnings = (

@@ -55,13 +55,14 @@ _SHORT_DATE = re.compile(
     rf"(?:{_MONTH}\.? )?(?P<day>\d\d?)(?:(?:st|nd|rd|th)? {_MONTH}|\b)",
     re.I,
 )
+# Headings are compared without separators, so "HolidayDate" equals "holiday_date".
 _HEADINGS = {
-    "first": r"(holiday )?(dates?|tanggal|tgl)( libur)?|(start|first|begin) ?(date|day)?|from|dari"
-    r"|(tanggal )?(mulai|awal)",
-    "last": r"(end|last) ?(date|day)?|to|until|sampai|hingga|(tanggal )?(selesai|akhir)",
-    "end_time": r"end ?time",
-    "name": r"(holiday |event )?name|holiday|summary|subject|title|description|event|keterangan"
-    r"|nama.*|hari libur",
+    "first": r"(holiday)?(dates?|tanggal|tgl)(libur)?|(start|first|begin)(date|day)?|from|dari"
+    r"|(tanggal)?(mulai|awal)",
+    "last": r"(end|last)(date|day)?|to|until|sampai|hingga|(tanggal)?(selesai|akhir)",
+    "end_time": r"endtime",
+    "name": r"(holiday|event)?name|holiday|summary|subject|title|description|event|keterangan"
+    r"|nama.*|harilibur",
 }
 
 
@@ -128,6 +129,8 @@ def read_date_list(text: str, *, order: DateOrder | None = None) -> Listing:
             raise _too_large()
         for event in events:
             listing.add(*event)
+    if header is None:
+        listing.notes += _range_notes(rows, skipped, order)
     listing.notes += _exclusive_end_notes(listing.events) + _skipped_notes(skipped)
     return listing
 
@@ -166,7 +169,7 @@ def _find_header(rows: list[_Row]) -> _Header | None:
         columns: dict[str, int] = {}
         for index, cell in enumerate(row.cells):
             for role, pattern in _HEADINGS.items():
-                if re.fullmatch(pattern, cell.lower().replace("_", " ").strip(".:")):
+                if re.fullmatch(pattern, re.sub(r"[ _]|\b-", "", cell.lower()).strip(".:")):
                     columns.setdefault(role, index)
         if "first" in columns and not _FULL_DATE.search(row.text):
             return _Header(row, **columns)
@@ -330,6 +333,24 @@ def _ignored_columns(header: _Header | None) -> list[str]:
     used = (*header.timing, header.name)
     names = [cell for index, cell in enumerate(header.row.cells) if cell and index not in used]
     return [_("Columns that are not imported: %s.") % ", ".join(names)] if names else []
+
+
+def _range_notes(rows: list[_Row], skipped: list[_Row], order: DateOrder | None) -> list[str]:
+    """Name two columns that were read as a range, although their headings are unknown."""
+    numbers, heading = {row.number for row in skipped}, None
+    for row in rows:
+        if row.number in numbers:
+            heading = row if sum(map(bool, row.cells)) > 1 else heading
+        elif heading:
+            cells = zip(heading.cells, row.cells, strict=False)
+            days = {day: name for name, cell in cells if (day := _read_cell(cell, order))}
+            if len(days) == 2:
+                message = _(
+                    "The columns “%(first)s” and “%(last)s” were read as the first and last day of "
+                    "each holiday. If that is wrong, name the holiday's column “date”."
+                )
+                return [message % dict(zip(("first", "last"), days.values(), strict=True))]
+    return []
 
 
 def _exclusive_end_notes(events: list[Event]) -> list[str]:

@@ -192,3 +192,28 @@ def test_end_dates_that_look_exclusive_are_kept_with_a_warning(header, ends, war
 
     assert tuple(event.last.day for event in listing.events) == ends
     assert any("move each end date back" in note for note in listing.notes) is warns
+
+
+UPDATED = "\n2027-01-01,2027-06-10,New Year\n2027-05-03,2027-06-10,Spring day"
+
+
+@pytest.mark.parametrize("first", ["HolidayDate", "HOLIDAYDATE", "holiday-date", "TanggalLibur"])
+def test_the_words_of_a_heading_can_be_joined(first):
+    listing = read_date_list(f"{first},LastUpdated,HolidayName{UPDATED}")
+    assert listing.events == [
+        (date(2027, 1, 1), date(2027, 1, 1), "New Year"),
+        (date(2027, 5, 3), date(2027, 5, 3), "Spring day"),
+    ]
+
+
+@pytest.mark.parametrize("title", ["", "Holidays,,\n"])
+def test_a_range_under_unknown_headings_names_its_columns(title):
+    listing = read_date_list(f"{title}Observed,Updated,What{UPDATED}")
+    assert "“Observed” and “Updated” were read as the first and last day" in listing.notes[0]
+
+
+@pytest.mark.parametrize(
+    "text", [UPDATED, f"Start,End,Name{UPDATED}", "Von,Bis,Was\n2027-01-01,2027-01-01,Neujahr"]
+)
+def test_other_lists_get_no_note_about_their_columns(text):
+    assert not any("were read as" in note for note in read_date_list(text).notes)

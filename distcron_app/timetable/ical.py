@@ -157,6 +157,9 @@ def _check_length(block: Block, event: Any) -> None:
         return
     start, end = event["DTSTART"].dt, event[line.name].dt
     if line.name == "DTEND" and isinstance(start, datetime) != isinstance(end, datetime):
+        # The day in such a value is unknown: 14:00Z is midnight of the next day in Sydney.
+        if re.search(r";VALUE=DATE[;:]", block.single["DTSTART"].text, re.IGNORECASE):
+            block.single["DTSTART"].refuse(_("VALUE=DATE allows no time. Write only the day."))
         line.refuse(_("DTSTART and DTEND must both have a time, or none."))
     length = end - start if line.name == "DTEND" else end
     if length < timedelta(0):

@@ -302,3 +302,9 @@ def test_any_event_gives_days_or_an_error_with_a_line():
         except TimetableError as error:
             is_right = error.position is not None
         assert is_right, text
+
+
+def test_a_time_that_contradicts_value_date_is_the_quoted_line() -> None:
+    with pytest.raises(TimetableError, match="VALUE=DATE allows no time") as caught:
+        days("DTSTART;VALUE=DATE:20270719T140000Z", "DTEND;VALUE=DATE:20270721")
+    assert caught.value.token == "DTSTART;VALUE=DATE:20270719T140000Z"

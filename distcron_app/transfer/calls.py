@@ -91,7 +91,7 @@ def job_columns(
     """Return ``job`` and ``arguments`` for a call. ``jobs`` maps function names to job names."""
     if function == _CALL_COMMAND and jobs.get(function, MANAGEMENT_COMMAND) == MANAGEMENT_COMMAND:
         return {"job": MANAGEMENT_COMMAND, "arguments": _command_arguments(args, dict(kwargs))}
-    job = _find_job(function, jobs)
+    job = find_job(function, jobs)
     names = [parameter.name for parameter in job.parameters]
     if len(args) > len(names):
         counts = {"job": job.name, "given": len(args), "most": len(names)}
@@ -133,7 +133,8 @@ def _innermost(function: Any) -> object:
     return getattr(inner, "__func__", inner)
 
 
-def _find_job(function: str, jobs: Mapping[str, str]) -> registry.Job:
+def find_job(function: str, jobs: Mapping[str, str]) -> registry.Job:
+    """Return the job that a function is mapped to or registered as. Raise UnsupportedRow."""
     # Celery names a task after its module, tasks.py.
     name = jobs.get(function, function)
     if function not in jobs and name not in registry.names():

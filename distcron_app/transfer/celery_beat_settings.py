@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
@@ -11,8 +12,9 @@ from django.conf import settings
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.tasks.celery_app import project_app
+from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.private_apis import has_private
-from distcron_app.transfer.calls import Draft, UnsupportedRow
+from distcron_app.transfer.calls import Draft, UnsupportedRow, find_job, with_own_job
 from distcron_app.transfer.celery_beat_tasks import (
     BACKEND_CLEANUP,
     CRONTAB_FIELDS,
@@ -50,10 +52,14 @@ def translate_entry(draft: Draft, row: Mapping[str, Any], jobs: Mapping[str, str
     expires = options.pop("expires", options.pop("expire_seconds", None))
     if isinstance(expires, timedelta):
         expires = expires.total_seconds()
+    try:
+        timing = _timing(entry.get("schedule"))
+    except UnsupportedRow as error:
+        raise UnsupportedRow(f"{error} {_add_advice(draft, jobs)}") from None
     task = {
         **row,
         **dict.fromkeys(("interval", "crontab", "clocked", "solar_id")),
-        **_timing(entry.get("schedule")),
+        **timing,
         **{name: options.pop(name, None) for name in ROUTING_FIELDS},
         "args": _dump("args", entry.get("args")),
         "kwargs": _dump("kwargs", entry.get("kwargs")),
@@ -67,6 +73,18 @@ def translate_entry(draft: Draft, row: Mapping[str, Any], jobs: Mapping[str, str
     if entry.get("relative") or getattr(entry["schedule"], "relative", False):
         draft.drop(["relative"])
     draft.notes.append(_("Defined in beat_schedule, which --disable-source does not edit."))
+
+
+def _add_advice(draft: Draft, jobs: Mapping[str, str]) -> str:
+    """Return the command that schedules the entry's task. Its arguments may be secret."""
+    app = project_app()
+    jobs = with_own_job(draft.function, jobs, app and app.tasks.get(draft.function))
+    try:
+        words = [find_job(draft.function, jobs).name, "CRON"]
+    except UnsupportedRow:
+        words = [CELERY_TASK, "CRON", "--arg", f"task={draft.function}"]
+    message = _("Choose a key and a cron expression, pass any arguments with --arg, and run: %s")
+    return message % f"python manage.py schedulerctl add KEY {shlex.join(words)}"
 
 
 def _dump(field: str, value: object) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 from celery import Celery, chain
-from celery.schedules import crontab
+from celery.schedules import crontab, schedule
 
 from distcron_app import job
 from distcron_app.jobs import registry
@@ -183,3 +183,19 @@ def test_a_workflow_is_explained_and_not_added_to_the_allowlist(app, entries):
 
     assert (answer.code, answer.data["required_settings"]) == (3, {})
     assert "workflow" in report(answer)
+
+
+@pytest.mark.parametrize(
+    ("task", "target"),
+    [
+        ("shop.total", "distcron.celery_task CRON --arg task=shop.total"),
+        ("project.demo.heartbeat", "project.demo.heartbeat CRON"),
+    ],
+)
+def test_an_entry_with_its_own_schedule_class_names_the_add_command(entries, task, target):
+    entries["own"] = entry(task=task, schedule=type("Own", (schedule,), {})(60))
+
+    answer = ctl(IMPORT, "--dry-run", "--json")
+
+    assert f"schedulerctl add KEY {target}" in answer.out
+    assert ctl("add", "own", *target.replace("CRON", "@daily").split()).code == 0

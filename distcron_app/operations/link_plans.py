@@ -21,6 +21,9 @@ from distcron_app.operations.permissions import RUN_SCHEDULE, job_permissions
 _MAX_CYCLES = 50
 _MAX_CYCLE_KEYS = 50  # in a message
 _EVENTS = ChainLink.Event.values
+# An export adds this to the key of a lost parent. The lost link's event is unknown, so an import
+# must find no such parent, even if the key is in use again.
+LOST_SUFFIX = " (lost)"
 
 
 class Link(NamedTuple):
@@ -230,7 +233,8 @@ def _lost_parents(plan: LinkPlan, request: LinkRequest) -> Iterator[tuple[str, s
     """A deliberate change of a schedule's parents settles an earlier loss."""
     implicit = filter(request.is_implicit, plan.removed) if request.is_implicit else ()
     lost = {link.follower: "" for link in (*plan.changed, *plan.from_code)}
-    lost |= {link.follower: link.parent[:100] for link in (*implicit, *plan.left_out)}
+    for link in (*implicit, *plan.left_out):
+        lost[link.follower] = link.parent.removesuffix(LOST_SUFFIX)[:100]
     lost |= dict.fromkeys(request.settled, "")
     for key, parent in lost.items():
         row = plan.schedules.get(key)

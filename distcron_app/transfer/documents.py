@@ -22,6 +22,7 @@ from distcron_app.formatting import field_error
 from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, Schedule
+from distcron_app.operations.link_plans import LOST_SUFFIX
 from distcron_app.parsing import parse_boolean
 from distcron_app.queries.parents import hidden_parents
 from distcron_app.queries.schedules import read_chains
@@ -55,14 +56,15 @@ def export_document(
 ) -> dict[str, Any]:
     """Return the schedules and the calendars that they use, as JSON values.
 
-    Exports leave out the schedules in code, so a link from one is listed under its follower's
-    ``after``, unless that parent is not ``visible``.
+    A link from a parent that the export leaves out, such as one in code, is listed under its
+    follower's ``after``, unless that parent is not ``visible``. So is a lost parent.
     """
-    chains = read_chains([schedule.pk for schedule in schedules])
+    ids = {schedule.pk for schedule in schedules}
+    chains = read_chains(list(ids))
     incoming = itertools.chain.from_iterable(chains.started_by.values())
-    from_code = {link for link in incoming if link.schedule.is_in_code}
-    hidden = hidden_parents(from_code, visible)
-    listed = {link for link in from_code if link.schedule_id not in hidden}
+    outside = {link for link in incoming if link.schedule.is_in_code or link.schedule_id not in ids}
+    hidden = hidden_parents(outside, visible)
+    listed = {link for link in outside if link.schedule_id not in hidden}
     calendars = {
         schedule.calendar.name: schedule.calendar for schedule in schedules if schedule.calendar
     }
@@ -74,6 +76,8 @@ def export_document(
             row["starts"] = [{"event": link.event, "key": link.follower.key} for link in links]
         if links := [link for link in chains.started_by.get(schedule.pk, ()) if link in listed]:
             row["after"] = [{"event": link.event, "key": link.schedule.key} for link in links]
+        elif schedule.lost_parent and not chains.started_by.get(schedule.pk):
+            row["after"] = [{"event": "succeeded", "key": schedule.lost_parent + LOST_SUFFIX}]
         rows.append(row)
     return {
         "calendars": [_export_calendar(calendars[name]) for name in sorted(calendars)],

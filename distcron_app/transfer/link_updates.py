@@ -107,7 +107,7 @@ class _Listing:
             if not is_kept or name in self._created:
                 link = Link(self._keys.get(name, name), event, key)
                 self.wanted[link].append((index, "after"))
-                # An export leaves out the parents in code, which another project may not have.
+                # Another project may not have the parents that an export leaves out.
                 if entry.is_exported and name not in self._keys:
                     self._optional.add(link)
         if entry.starts is not None and not is_kept:

@@ -111,6 +111,30 @@ def test_an_export_imports_without_its_parent_in_code(tmp_path, load):
     assert lost() == {"report": "fetch"}
 
 
+def test_an_export_of_only_the_follower_names_its_parent(tmp_path):
+    manual("fetch"), manual("report")
+    link("fetch", "report")
+    (tmp_path / "export").write_text(ctl("export", "report").out)
+    load = ("import", str(tmp_path / "export"), "--yes", "--json")
+    assert (outcomes(ctl(*load)), links()) == (["unchanged"], {"fetch>report"})
+    Schedule.objects.all().delete()
+    assert (reported(ctl(*load)), lost()) == ({"fetch>report": "skipped"}, {"report": "fetch"})
+    manual("fetch")
+    assert (reported(ctl(*load)), lost()) == ({"fetch>report": "added"}, {})
+
+
+def test_an_export_keeps_a_lost_parent_without_guessing_its_link(tmp_path):
+    manual("fetch"), manual("report")
+    link("fetch", "report")
+    schedules.delete("fetch", reason="test")
+    (tmp_path / "export").write_text(ctl("export").out)
+    load = ("import", str(tmp_path / "export"), "--yes", "--json")
+    assert (outcomes(ctl(*load)), lost()) == (["unchanged"], {"report": "fetch"})
+    Schedule.objects.all().delete()
+    manual("fetch")
+    assert (ctl(*load).code, links(), lost()) == (0, set(), {"report": "fetch"})
+
+
 def test_a_sync_without_after_leaves_no_link_for_a_rollback_to_find(code):
     fetch = cron("0 1 * * *", key="fetch")
     code.define(fetch, after("fetch", key="report"))

@@ -36,8 +36,9 @@ _PRIMARY_CHECK_SECONDS = 1.0
 _SENTINEL_BACKOFF_SECONDS = 30.0
 # After these errors, the request may or may not have been executed.
 _CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, RedisClusterException, OSError)
-# Redis 6 wraps these codes in a script error, and redis-py has no class for NOREPLICAS.
-_FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS) ")
+# Redis 6 wraps these codes in a script error, and redis-py has no class for NOREPLICAS. Up to 5.2,
+# it has one for MASTERDOWN only in a Cluster.
+_FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS|MASTERDOWN) ")
 
 _Command = Sequence[str | bytes | int]
 
@@ -48,6 +49,11 @@ def suggests_failover(reply: object) -> bool:
         return False
     is_replica = isinstance(reply, redis.ReadOnlyError | MasterDownError)
     return is_replica or bool(_FORMER_PRIMARY_CODES.search(str(reply)))
+
+
+def failover_count() -> int:
+    """Return a number that grows whenever this process follows an address to a new primary."""
+    return _ServerRoute.failovers
 
 
 def publish(source: str, channel: str) -> None:
@@ -128,10 +134,11 @@ class RedisConnection:
         try:
             try:
                 return self._execute_once(commands, started)
-            except (*_CONNECTION_ERRORS, MasterDownError):
+            except (*_CONNECTION_ERRORS, redis.ResponseError) as error:
                 # A replica without a primary may already reject redis-py's health check.
+                may_retry = isinstance(error, _CONNECTION_ERRORS) or suggests_failover(error)
                 now = self._clock.monotonic()
-                if now - started > _RETRY_WITHIN_SECONDS:
+                if not may_retry or now - started > _RETRY_WITHIN_SECONDS:
                     raise
                 return self._execute_once(commands, now)
         except (redis.RedisError, RedisClusterException, OSError) as error:
@@ -169,6 +176,8 @@ class _Route(Protocol):
 class _ServerRoute:
     """A connection to one server, checked out of the pool until closed or garbage collected."""
 
+    failovers = 0
+
     def __init__(self, pool: Any) -> None:
         self._pool = pool
         self._is_closed = False
@@ -188,6 +197,8 @@ class _ServerRoute:
                 # the old one accepted last.
                 self._reconnect()
                 replies = self._exchange(commands)
+                if not any(map(suggests_failover, replies)):
+                    _ServerRoute.failovers += 1
         except BaseException:
             # A reply may still be in flight, and the next call would read it as its own.
             self._connection.disconnect()

@@ -97,6 +97,7 @@ class WakeupListener:
         while not self._stopping.wait(backoff_seconds):
             try:
                 self._listen(config, is_first=backoff_seconds == 0.0)
+                backoff_seconds = _FIRST_BACKOFF_SECONDS
             except _errors() as error:
                 # Reset the backoff if the connection had been working.
                 was_ready = self.ready.is_set()
@@ -106,9 +107,11 @@ class WakeupListener:
                 self.ready.clear()
 
     def _listen(self, config: Config, *, is_first: bool) -> None:
+        """Return after a failover, because a former primary may keep the subscription open."""
+        failovers = redis_connection.failover_count()
         with get_client(config.redis_source).pubsub() as subscription:
             subscription.subscribe(_channel(config))
-            while not self._stopping.is_set():
+            while not self._stopping.is_set() and failovers == redis_connection.failover_count():
                 message = subscription.get_message(timeout=_WAIT_SECONDS)
                 if message is not None:
                     self._handle(message, is_first=is_first)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import contextlib
 
 import pytest
+import redis
 
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import get_level, scripts, wakeup
 from distcron_app.locks.redis_clients import get_client, take_connection
+from distcron_app.locks.redis_connection import suggests_failover
 from distcron_app.locks.redlock import RedlockBackend
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.liveness.leases import Grant
@@ -158,6 +160,26 @@ def test_wakeup_reaches_the_subscribers_of_the_new_primary(pair):
         assert wait_for(subscription.get_message)["type"] == "subscribe"
         wakeup.wake_nodes()
         assert wait_for(subscription.get_message)["type"] == "message"
+
+
+def test_listener_follows_the_locks_from_a_primary_that_only_rejects_writes(pair):
+    backend, calls = lock_backend(), []
+    backend.ping()
+    listener = wakeup.WakeupListener(lambda: calls.append(1))
+    listener.start()
+    try:
+        assert listener.ready.wait(60)
+        demote(pair, "NOREPLICAS")
+        backend.ping()
+        wait_for(lambda: calls, what="the poll after the new subscription")
+        wakeup.wake_nodes()
+        wait_for(lambda: len(calls) == 2, what="the wake-up")
+    finally:
+        listener.stop(timeout=60)
+
+
+def test_masterdown_is_recognized_without_its_exception_class():
+    assert suggests_failover(redis.ResponseError("MASTERDOWN Link with MASTER is down"))
 
 
 def test_quorum_member_follows_its_address(pair, shared_redis, settings):

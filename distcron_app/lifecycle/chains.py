@@ -24,6 +24,7 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import admit, uncount
 from distcron_app.lifecycle.policies.overlap import (
+    BY_POLICY,
     OVERLAP_FIELDS,
     REPLACE_CAUSE,
     OpenRuns,
@@ -285,6 +286,8 @@ class _FollowerBatch:
             schedule, existing, due_at=run.due_at, now=self._now
         )
         if action == "skip":
+            if schedule.overlap == Schedule.Overlap.QUEUE_ONE:
+                details = (details or {}) | {BY_POLICY: schedule.overlap}
             _skip(run, reason, details)
             return
         run.reason, run.details = reason, details
@@ -302,8 +305,9 @@ class _FollowerBatch:
         self.replaced.setdefault(scope, ("queue", blocking))
         for row in self.rows:
             if row.schedule_id == scope.schedule_id and row.state == Run.State.QUEUED:
+                details = {"blocked_by": existing.blocked_by, "replaced": True}
                 _skip(
-                    row, Run.Reason.OVERLAP, {"blocked_by": existing.blocked_by, "replaced": True}
+                    row, Run.Reason.OVERLAP, details | {BY_POLICY: Schedule.Overlap.REPLACE.value}
                 )
 
 

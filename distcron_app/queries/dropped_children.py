@@ -15,14 +15,18 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.lifecycle.policies.overlap import BY_POLICY
 from distcron_app.models import ChainLink, Run, Schedule
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.reruns import TAKEN_STATES
 
-# A run is dropped if its schedule meets the first condition, and the run the second.
+# A run is dropped if its schedule meets the first condition, and the run the second. The first is
+# needed because older nodes do not record the policy in the run.
 WANTS_EVERY_CHILD = ~Q(overlap__in=[Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.REPLACE])
 IS_OVERLAPPED_CHILD = Q(
-    unindexed(Q(trigger=Run.Trigger.CHAIN, reason=Run.Reason.OVERLAP)), state=Run.State.SKIPPED
+    unindexed(Q(trigger=Run.Trigger.CHAIN, reason=Run.Reason.OVERLAP)),
+    ~Q(details__has_key=BY_POLICY),
+    state=Run.State.SKIPPED,
 )
 DROPPED_ADVICE = gettext_lazy(
     "Chained runs were dropped because the schedule was busy. To run after every parent, set "

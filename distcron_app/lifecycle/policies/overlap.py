@@ -18,6 +18,9 @@ from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import unindexed
 
 # Stored in Run.cancel_cause and matched for translation, so the text must not change.
+# In the details of a chained run: the overlap policy that asked for its skip. The schedule's policy
+# may have changed since.
+BY_POLICY = "by_policy"
 REPLACE_CAUSE = "a newer occurrence replaces it"
 
 OverlapAction = Literal["start", "queue", "skip"]
@@ -251,13 +254,13 @@ def replace_runs(
     """
     if not overlapped:
         return []
-    index = ScopeIndex(overlapped)
+    index, replacing = ScopeIndex(overlapped), {scope.schedule_id for scope in overlapped}
     affected = Run.objects.open().not_held().filter(_IS_REPLACEABLE | _IS_STOPPABLE).order_by()
     rows = affected.values_list("pk", "state", "schedule_id", "concurrency_key")
     blockers: dict[int, int | None] = {}
     stopping: list[int] = []
     for pk, state, schedule_id, key in (
-        *rows.filter(schedule__in=inline_ids({scope.schedule_id for scope in overlapped})),
+        *rows.filter(schedule__in=inline_ids(replacing)),
         *rows.filter(concurrency_key__in={scope.key for scope in overlapped if scope.key}),
     ):
         for scope in index.affected_by(Scope(schedule_id or 0, key)):
@@ -271,6 +274,8 @@ def replace_runs(
     for run in skipped:
         run.state, run.reason, run.finished_at = Run.State.SKIPPED, Run.Reason.OVERLAP, now
         run.details = {"blocked_by": blockers[run.pk], "replaced": True}
+        if run.trigger == Run.Trigger.CHAIN and run.schedule_id in replacing:
+            run.details[BY_POLICY] = Schedule.Overlap.REPLACE.value
     update_instances(skipped, ["state", "reason", "finished_at", "details"])
     if stopping:
         active = Run.objects.filter(pk_in(stopping), _IS_STOPPABLE)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
+import shlex
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
@@ -329,6 +330,10 @@ def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
         )
     elif run.trigger == Run.Trigger.CHAIN:
         advice = str(DROPPED_ADVICE)
+    if run.trigger == Run.Trigger.CHAIN and run.schedule:
+        words = ["run", run.schedule.key, "--at", run.scheduled_time.isoformat(), "--behind"]
+        message = _("To make up for this run: python manage.py schedulerctl %s")
+        advice = f"{advice} {message % shlex.join(words)}"
     blocked_by = _as_int(details.get("blocked_by"))
     waiting = _as_int(details.get("waiting"))
     if details.get("replaced"):

@@ -474,7 +474,8 @@ class TestTheFollower:
             link(parent, "succeeded", then)
             lifecycle.finish([report(start_next(parent, node))])
         older, newer = children(then)
-        assert (older.state, older.details) == ("skipped", {"blocked_by": None, "replaced": True})
+        details = {"blocked_by": None, "replaced": True, "by_policy": "replace"}
+        assert (older.state, older.details) == ("skipped", details)
         assert [run.run_id for run in claim_queued(newer, node).runs] == [newer.pk]
 
     def test_several_ends_in_one_report_are_decided_sequentially(self) -> None:

@@ -1,5 +1,8 @@
 """Dropped chained runs alert once, and stay visible although later runs succeed."""
 
+import re
+import shlex
+
 import pytest
 from django.urls import reverse
 
@@ -67,6 +70,30 @@ def test_a_burst_alerts_once_unless_the_policy_asks_for_it(node, alerts, options
         assert Run.objects.filter(state="skipped").exists()
         assert alerts() == [("report", "late")] * is_reported
     assert bool(find_dropped()) is is_reported
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("overlap", ["queue_one", "replace"])
+def test_skips_that_a_policy_asked_for_stay_quiet_after_it_changes(node, alerts, overlap):
+    chain(overlap=overlap)
+    burst(node), burst(node)
+    assert Run.objects.filter(state="skipped").exists()
+
+    schedules.update("report", overlap="queue_all")
+
+    assert (alerts(), find_dropped()) == ([], {})
+
+
+def test_show_names_the_command_that_makes_up_for_a_dropped_run(node):
+    chain()
+    burst(node, 2)
+    dropped = Run.objects.get(state="skipped")
+    shown = " ".join(ctl("show", str(dropped.pk)).out.split())
+
+    command = re.search(r"schedulerctl (run report .*? --behind)", shown)[1]
+
+    assert ctl(*shlex.split(command)).code == 0
+    assert find_dropped() == {}
 
 
 def test_a_burst_that_is_partly_a_catch_up_alerts_once(node, alerts):

@@ -37,7 +37,9 @@ class RunsExport(Page):
         form = RunFilters(request.GET)
         if not form.is_valid():
             return self.render_page("distcron_app/export_error.html", {"form": form}, status=400)
-        lines = self.lines(_serialize(run) for run in _iter_runs(form.search()))
+        records = map(_serialize, _iter_runs(form.search()))
+        # The first page is read now, while a database error can still become an error page.
+        lines = self.lines(chain(list(islice(records, 1)), records))
         return StreamingHttpResponse(
             _async_chunks(lines) if isinstance(request, ASGIRequest) else lines,
             content_type=self.content_type,

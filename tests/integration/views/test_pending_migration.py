@@ -53,6 +53,19 @@ def test_pages_answer_503(admin_client, pending, monkeypatch, settings, is_atomi
         assert (response.status_code, COMMAND in response.text) == (503, True), url
 
 
+@pytest.mark.parametrize("extension", ["csv", "json"])
+def test_an_export_answers_503_before_it_streams(admin_client, pending, extension):
+    rename = "ALTER TABLE distcron_run RENAME COLUMN {} TO {}"
+    with connection.cursor() as cursor:
+        cursor.execute(rename.format("triggered_by", "hidden"))
+        try:
+            response = admin_client.get(f"/cron/runs/export.{extension}")
+        finally:
+            cursor.execute(rename.format("hidden", "triggered_by"))
+
+    assert (response.status_code, COMMAND in response.text) == (503, True)
+
+
 def test_the_badge_and_the_api_name_the_command(client, pending):
     schedule = make_schedule()
     badge = client.get(f"/cron/badge/{schedule.key}.svg", {"sign": signature("badge", schedule)})

@@ -29,7 +29,7 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
-from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
+from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
 from distcron_app.operations import pauses
@@ -64,6 +64,7 @@ class SweepResult:
     """The changes made by one sweep, and the requests that it found for this node."""
 
     dead: tuple[UUID, ...] = ()
+    dead_names: dict[UUID, str] = dataclasses.field(default_factory=dict)
     recovered: Recovered = dataclasses.field(default_factory=Recovered)
     invalid: tuple[str, ...] = ()
     cancelled: int = 0
@@ -80,7 +81,7 @@ class SweepResult:
 
     def log_to(self, log: EventLog) -> None:
         for node_id in self.dead:
-            log("node_dead", node=node_id)
+            log("node_dead", node=node_id, dead_node_name=self.dead_names.get(node_id))
         if self.recovered.requeued or self.recovered.lost:
             log("recovered", requeued=self.recovered.requeued, lost=self.recovered.lost)
         for event, keys in (
@@ -186,6 +187,7 @@ class Sweeper:
         slices = TimeSlices(self._clock)
         result = SweepResult(
             dead=tuple(dead),
+            dead_names=_node_names(dead),
             recovered=recovered + strays,
             cancelled=cancelled,
             expired=expired,
@@ -326,6 +328,10 @@ def _maintain_partitions() -> None:
         logger.exception("partitions_failed")
     finally:
         connection.close()
+
+
+def _node_names(ids: Collection[UUID]) -> dict[UUID, str]:
+    return dict(Node.objects.filter(pk__in=ids).values_list("pk", "name")) if ids else {}
 
 
 def _resume_expired_pauses(blocked: BlockedRows, slices: TimeSlices) -> tuple[str, ...]:

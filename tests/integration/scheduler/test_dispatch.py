@@ -636,6 +636,13 @@ class TestSweep:
         assert sweeper.sweep(node.pk, [], database_up_seconds=14.0).dead == ()
         assert sweeper.sweep(node.pk, [], database_up_seconds=15.0).dead == (silent.pk,)
 
+    def test_the_log_names_the_dead_node(self) -> None:
+        node, silent = make_node(), make_node(name="vm-1", expires_at=whole_second(-60))
+        events = {}
+        swept = Sweeper(config=CONFIG, clock=Clock()).sweep(node.pk, [], 60.0)
+        swept.log_to(lambda event, **fields: events.update({event: fields}))
+        assert events["node_dead"] == {"node": silent.pk, "dead_node_name": "vm-1"}
+
     def test_runs_of_a_dead_node_are_recovered_in_the_same_sweep(self) -> None:
         node, silent = make_node(), make_node(expires_at=whole_second(-60))
         run = make_run(state="running", node=silent)

@@ -32,7 +32,7 @@ from distcron_app.forms.widgets import (
     PillSelectMultiple,
 )
 from distcron_app.jobs import registry
-from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
+from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import level_names
@@ -264,11 +264,13 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
     def _set_job_choices(self) -> None:
         command_choices = [(choice, choice) for choice in allowed_commands()]
         groups = {_("Management commands"): command_choices} if command_choices else {}
+        is_hidden = {
+            CELERY_TASK: not get_config().celery_tasks,
+            SHELL_COMMAND: not get_config().shell_commands,
+            MANAGEMENT_COMMAND: True,  # Each allowed command is a choice of its own.
+        }
         for job in registry.all_jobs():
-            if job.name == CELERY_TASK and not get_config().celery_tasks:
-                continue
-            is_replaced = job.name == MANAGEMENT_COMMAND and command_choices
-            if self._may_use(job) and not is_replaced:
+            if self._may_use(job) and not is_hidden.get(job.name):
                 groups.setdefault(_app_of(job), []).append((job.name, _label(job)))
         offered = {name for choices in groups.values() for name, _text in choices}
         current = self.initial["job"] = commands.choice_for(

@@ -23,6 +23,7 @@ from django.utils.translation import get_language, get_language_info, pgettext_l
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import admin_url, page_url, period_query
+from distcron_app.errors import UnknownJob
 from distcron_app.formatting import (
     LATENESS_LABELS,
     STATE_ICONS,
@@ -404,6 +405,16 @@ def command_line(row: Any) -> str:
 def job_name(row: Any) -> str:
     """Return the job of a schedule or run, or ``manage.py NAME`` without the options."""
     return command_names.command_label(row.arguments["command"]) if command_line(row) else row.job
+
+
+@register.filter
+def takes_arguments(schedule: Any) -> bool:
+    """Return whether a schedule's job has parameters. One that is unknown here may have some."""
+    try:
+        job = registry.get(schedule.job)
+    except UnknownJob:
+        return True
+    return bool(job.parameters) or job.accepts_extra
 
 
 @register.filter

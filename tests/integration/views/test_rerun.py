@@ -6,8 +6,12 @@ from datetime import UTC, datetime
 import pytest
 from django.urls import reverse
 
+from distcron_app import job
+from distcron_app.clock import utc_now
 from distcron_app.models import Run
-from tests.factories import make_past_run, make_schedule
+from distcron_app.views.cache import clear_caches
+from tests.code import Code
+from tests.factories import make_past_run, make_run, make_schedule
 from tests.integration.views.run_page import values_of
 
 pytestmark = pytest.mark.django_db
@@ -107,3 +111,22 @@ def test_exports_end_with_the_scheduled_time(admin_client):
 
     assert (row["scheduled_at"], row["scheduled_time"]) == (None, "2025-11-02T05:30:00Z")
     assert header.endswith(b",duration_seconds,scheduled_time,node_id,logged_error_count")
+
+
+@pytest.mark.parametrize("state", ["failed", "succeeded"])
+def test_other_arguments_are_offered_only_if_the_job_takes_some(admin_client, monkeypatch, state):
+    Code(monkeypatch)
+    job(name="shop.tick")(tick)
+    for name, is_offered in [("shop.tick", False), ("tests.call_api", True)]:
+        arguments = {"api_key": "a"} if is_offered else {}
+        run = make_run(make_schedule(job=name, arguments=arguments), state, finished_at=utc_now())
+        urls = [run.get_absolute_url()]
+        if state == "failed":
+            urls += [reverse("distcron:run_again", args=[run.pk]), reverse("distcron:overview")]
+        clear_caches()
+        for url in urls:
+            assert ("different arguments" in admin_client.get(url).text) is is_offered, url
+
+
+def tick():
+    pass

@@ -41,7 +41,14 @@ MOVED_MODULES = {
 # An old path exports every name of its module, except these later, internal ones.
 _NOT_ALIASED = {
     "audit": {"wake_host_on_commit"},
-    "nodes": {"current_environment", "presume_dead", "project_directory", "retire", "wakeup_pipes"},
+    "nodes": {
+        "current_environment",
+        "find_unsynced",
+        "presume_dead",
+        "project_directory",
+        "retire",
+        "wakeup_pipes",
+    },
     "wakeup": {"redis_connection"},
 }
 

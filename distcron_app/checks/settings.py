@@ -130,7 +130,7 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
 @register("distcron", deploy=True)
 def check_database(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
     """Warn if SQLite could lose claims in a power failure, or block other nodes."""
-    missing = missing_options(db_alias())
+    missing = missing_options(settings.DATABASES.get(db_alias(), {}))
     if not missing:
         return []
     return [

@@ -8,7 +8,7 @@ own transactions, and this module for those of the admin and of jobs.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
@@ -29,9 +29,8 @@ _FULL = "synchronous=FULL"
 _uses_wal: dict[str, bool] = {}
 
 
-def missing_options(alias: str) -> list[str]:
-    """Return the recommended options that an SQLite database lacks. Runs no query."""
-    database = connections.settings.get(alias, {})
+def missing_options(database: Mapping[str, Any]) -> list[str]:
+    """Return the recommended options that an entry of ``DATABASES`` lacks, if it is SQLite."""
     if not str(database.get("ENGINE", "")).endswith("sqlite3"):
         return []
     options = database.get("OPTIONS", {})
@@ -44,8 +43,8 @@ def missing_options(alias: str) -> list[str]:
 
 def options_advice() -> str:
     """Return a sentence with the options that prevent "database is locked", or "" if set."""
-    for alias in connections:
-        if {_IMMEDIATE, _WAL}.intersection(missing_options(alias)):
+    for alias, database in connections.settings.items():
+        if {_IMMEDIATE, _WAL}.intersection(missing_options(database)):
             advice = _("To avoid lock errors, set DATABASES[%(alias)r]['OPTIONS'] to %(options)s.")
             return advice % {"alias": alias, "options": RECOMMENDED_OPTIONS}
     return ""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
+import pytest
 from django.conf import settings
 from django.core import mail
 from django.db.models.functions import Coalesce
@@ -22,6 +23,7 @@ from distcron_app.errors import ScheduleBusy
 from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock
+from tests.code import Code
 from tests.integration.scenarios.generator import FOLLOWER_JOBS, ROOT_JOBS
 from tests.integration.scenarios.history import History, Row
 from tests.integration.scenarios.node import Node, start_nodes
@@ -123,6 +125,8 @@ def new_project(webhook: WebhookServer, kind: type[Driver] | None = None) -> Ite
     mail.outbox.clear()
     webhook.posts.clear()
     with override_settings(DISTCRON=configuration), contextlib.ExitStack() as stack:
+        # Without the demo's schedule, which would be reported as not synced.
+        Code(stack.enter_context(pytest.MonkeyPatch.context()))
         # Not atomic(), inside which a transactional job cannot run.
         stack.callback(connection.savepoint_rollback, connection.savepoint())
         if connection.vendor == "postgresql":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 
 from django.apps import AppConfig
@@ -12,6 +13,7 @@ class SystemConfig(AppConfig):
     label = "system"
 
     def ready(self) -> None:
+        from distcron_app.jobs import registry
         from tests.system.app import (  # noqa: F401
             failpoints,
             guard_removal,
@@ -22,6 +24,9 @@ class SystemConfig(AppConfig):
             stubborn_jobs,
         )
 
+        # The demo's schedule is never synced here, and would be reported as a stall.
+        for name, job in registry._jobs.items():
+            registry._jobs[name] = dataclasses.replace(job, schedules=())
         slow_start.install()
         failpoints.install()
         observer.install()

@@ -26,7 +26,8 @@ class SystemConfig(AppConfig):
 
         # The demo's schedule is never synced here, and would be reported as a stall.
         for name, job in registry._jobs.items():
-            registry._jobs[name] = dataclasses.replace(job, schedules=())
+            if name.startswith("project.demo."):
+                registry._jobs[name] = dataclasses.replace(job, schedules=())
         slow_start.install()
         failpoints.install()
         observer.install()

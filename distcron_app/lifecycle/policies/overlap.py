@@ -17,10 +17,10 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import unindexed
 
-# Stored in Run.cancel_cause and matched for translation, so the text must not change.
 # In the details of a chained run: the overlap policy that asked for its skip. The schedule's policy
 # may have changed since.
 BY_POLICY = "by_policy"
+# Stored in Run.cancel_cause and matched for translation, so the text must not change.
 REPLACE_CAUSE = "a newer occurrence replaces it"
 
 OverlapAction = Literal["start", "queue", "skip"]

@@ -25,12 +25,13 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError
+from django.db import DatabaseError, OperationalError
 from django.utils import timezone
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
+from distcron_app.database.failures import lock_advice
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
@@ -379,6 +380,11 @@ def _errors_by_field() -> Iterator[None]:
         raise _error("arguments", str(error)) from None
     except InvalidBackfill as error:
         raise _error("missed", str(error)) from None
+    except OperationalError as error:
+        advice = lock_advice(error)
+        if advice and advice not in getattr(error, "__notes__", ()):
+            error.add_note(advice)
+        raise
 
 
 def _save(

@@ -25,6 +25,9 @@ _IMMEDIATE = '"transaction_mode": "IMMEDIATE"'
 _WAL = "journal_mode=WAL"
 _FULL = "synchronous=FULL"
 
+# Each takes the default timeout of 5 s, so a job waits for a minute in all.
+_FURTHER_WAITS = 11
+
 # Whether each alias uses WAL. Cached, because a connection is not reused after a PRAGMA.
 _uses_wal: dict[str, bool] = {}
 
@@ -43,11 +46,14 @@ def missing_options(database: Mapping[str, Any]) -> list[str]:
 
 def options_advice() -> str:
     """Return a sentence with the options that prevent "database is locked", or "" if set."""
-    for alias, database in connections.settings.items():
-        if {_IMMEDIATE, _WAL}.intersection(missing_options(database)):
-            advice = _("To avoid lock errors, set DATABASES[%(alias)r]['OPTIONS'] to %(options)s.")
-            return advice % {"alias": alias, "options": RECOMMENDED_OPTIONS}
-    return ""
+    settings = [
+        f"DATABASES[{alias!r}]['OPTIONS']"
+        for alias, database in connections.settings.items()
+        if {_IMMEDIATE, _WAL}.intersection(missing_options(database))
+    ]
+    advice = _("To avoid lock errors, set %(settings)s to %(options)s.")
+    values = {"settings": ", ".join(settings), "options": RECOMMENDED_OPTIONS}
+    return advice % values if settings else ""
 
 
 class WriteReserver:
@@ -67,9 +73,12 @@ class WriteReserver:
         is_first, self._is_begun = self._is_begun, False
         with contextlib.suppress(Error):
             if is_first:
-                reserve_write(context["connection"].alias)
+                self._reserve(context["connection"])
             self._is_begun = self._begins(sql, context["connection"])
         return execute(sql, params, many, context)
+
+    def _reserve(self, connection: Any) -> None:
+        reserve_write(connection.alias)
 
     def _begins(self, sql: str, connection: Any) -> bool:
         return sql.startswith("BEGIN")
@@ -80,6 +89,14 @@ class _JobReserver(WriteReserver):
 
     With WAL, a transaction that only reads blocks nobody, and the write lock would change that.
     """
+
+    def _reserve(self, connection: Any) -> None:
+        """Wait longer than by default, since reading would keep the holder from committing."""
+        has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
+        for _wait in range(0 if has_timeout else _FURTHER_WAITS):
+            with contextlib.suppress(Error):
+                return reserve_write(connection.alias)
+        return reserve_write(connection.alias)
 
     def _begins(self, sql: str, connection: Any) -> bool:
         if sql != "BEGIN":  # Django adds the transaction mode if there is one.
@@ -100,7 +117,7 @@ def reserve_writes_in_worker() -> None:
 
 def _add_job_reserver(*, connection: Any, **_kwargs: Any) -> None:
     has_one = any(isinstance(each, WriteReserver) for each in connection.execute_wrappers)
-    if connection.vendor == "sqlite" and not has_one:
+    if connection.vendor == "sqlite" and connection.alias in _aliases() and not has_one:
         # First, because an enclosing execute_wrapper() block removes the last one.
         connection.execute_wrappers.insert(0, _JobReserver())
 
@@ -109,20 +126,28 @@ def _add_job_reserver(*, connection: Any, **_kwargs: Any) -> None:
 def reserving_in_job() -> Iterator[None]:
     """Cover this thread's transactions, in a process that also runs the project's other code."""
     with contextlib.ExitStack() as stack:
-        for connection in connections.all():
-            _wrap(stack, connection, _JobReserver())
+        for alias in _aliases():
+            _wrap(stack, connections[alias], _JobReserver())
         yield
 
 
 @contextlib.contextmanager
-def reserving_in_view() -> Iterator[None]:
-    """Cover the transactions of a view that writes, including that of ``ATOMIC_REQUESTS``."""
+def reserving_writes() -> Iterator[None]:
+    """Cover transactions that are known to write, including one that has begun without a query."""
     with contextlib.ExitStack() as stack:
-        # The admin's log is in the default database.
-        for alias in {db_alias(), DEFAULT_DB_ALIAS}:
+        for alias in _aliases():
             connection = connections[alias]
             _wrap(stack, connection, WriteReserver(is_begun=connection.in_atomic_block))
         yield
+
+
+def _aliases() -> set[str]:
+    """Return the databases that nodes or views write to.
+
+    Jobs may only read from another one. Without WAL, a transaction that has the write lock cannot
+    commit beside a reader, even if it has changed nothing.
+    """
+    return {db_alias(), DEFAULT_DB_ALIAS}
 
 
 def _wrap(stack: contextlib.ExitStack, connection: Any, reserver: WriteReserver) -> None:

@@ -29,6 +29,7 @@ from distcron_app.database.atomicity import atomicity_problem
 from distcron_app.database.failover import tied_to
 from distcron_app.database.failures import is_outage, is_read_only
 from distcron_app.database.identity import SERVER_SQL
+from distcron_app.database.sqlite import reserving_writes
 from distcron_app.db import atomic, connection, db_alias
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
@@ -125,8 +126,10 @@ def run_in_transaction(
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,
-            # The transaction is the job's, so the job's first query takes SQLite's write lock.
+            # The outcome is written in this transaction, but the job may compute for long before
+            # its first query. That query takes SQLite's write lock.
             atomic(durable=True, writes=False),
+            reserving_writes(),
             watch.watching(),
         ):
             if connection.vendor == "postgresql":

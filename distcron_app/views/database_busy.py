@@ -11,7 +11,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase
 from django.template.loader import render_to_string
 
 from distcron_app.database.failures import is_sqlite_locked, lock_advice
-from distcron_app.database.sqlite import reserving_in_view
+from distcron_app.database.sqlite import reserving_writes
 
 logger = logging.getLogger("distcron.views")
 
@@ -26,7 +26,7 @@ def busy_page(request: HttpRequest, error: BaseException) -> HttpResponse:
 def call_admin_view(request: HttpRequest, view: Callable[[], HttpResponseBase]) -> HttpResponseBase:
     """Let a post wait for SQLite's write lock. Return the 503 page if the wait times out."""
     try:
-        with reserving_in_view() if request.method == "POST" else contextlib.nullcontext():
+        with reserving_writes() if request.method == "POST" else contextlib.nullcontext():
             return view()
     except OperationalError as error:
         if not is_sqlite_locked(error):

@@ -22,6 +22,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.management.cli.banner import print_banner
 from distcron_app.models import Calendar, Schedule
 from distcron_app.scheduler.logging.console import JsonConsole
+from distcron_app.scheduler.transactional import run_in_transaction
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs
 from tests.integration.schedulerctl import ctl
@@ -46,6 +47,7 @@ def configure(monkeypatch):
         monkeypatch.setattr(sqlite, "_uses_wal", {})
 
     reconnect(timeout=30, init_command="PRAGMA journal_mode=DELETE")
+    connection.ensure_connection()
     yield reconnect
     connection.close()
 
@@ -164,6 +166,39 @@ def test_a_job_that_only_reads_outlasts_another_writer(configure):
         assert not Schedule.objects.exists()
 
 
+@pytest.mark.parametrize(("options", "waits"), [({}, 12), ({"timeout": 5}, 1)])
+def test_a_job_waits_longer_unless_the_project_has_set_a_timeout(configure, options, waits):
+    configure(**options, init_command="PRAGMA busy_timeout=0")
+    statements = []
+    with other_writer(), sqlite.reserving_in_job(), transaction.atomic():
+        connection.connection.set_trace_callback(statements.append)
+        Group.objects.count()
+    assert sum("sqlite_sequence" in each for each in statements) == waits
+
+
+def test_a_transactional_job_takes_the_lock_even_with_wal(configure):
+    configure(init_command="PRAGMA journal_mode=WAL")
+    attempt = Assignment(1, 1, "stock", "tests.add_group", {}, utc_now(), 1, 1)
+    held = []
+
+    def read():
+        held.append(holds_write_lock())
+        Group.objects.count()
+        held.append(holds_write_lock())
+        return {"state": "failed"}
+
+    run_in_transaction(attempt, attempt.context(), read)
+    assert held == [False, True]
+
+
+def test_the_advice_names_every_database_that_lacks_the_options(monkeypatch):
+    reports = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {}}
+    with monkeypatch.context() as patch:
+        patch.setitem(connections.settings, "reports", reports)
+        advice = sqlite.options_advice()
+    assert "DATABASES['default']['OPTIONS'], DATABASES['reports']['OPTIONS']" in advice
+
+
 @pytest.mark.parametrize("atomic_requests", [False, True])
 def test_a_remaining_error_names_the_options(admin_client, configure, monkeypatch, atomic_requests):
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", atomic_requests)
@@ -175,8 +210,8 @@ def test_a_remaining_error_names_the_options(admin_client, configure, monkeypatc
         page = admin_client.post(url, data)
         command = ctl("pause", "invoices", "--reason", "test")
         outcome = execute(attempt, context=attempt.context(), output_limit_bytes=100)
-        with pytest.raises(OperationalError), atomic():
-            pass
+        with pytest.raises(OperationalError, match=ADVICE):
+            schedules.run_now("invoices")
 
     assert page.status_code == 503
     assert [text.count(ADVICE) for text in (page.text, command.error, outcome.error)] == [1, 1, 1]

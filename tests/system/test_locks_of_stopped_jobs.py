@@ -108,9 +108,27 @@ def test_the_lock_of_a_later_holder_is_kept(make_cluster):
     assert lock_ttls(cluster)
 
 
+@pytest.mark.tier("ci")
 def test_a_process_that_outlives_its_worker_keeps_its_lock(cluster):
     node = cluster.start_node()
     cluster.add("export", "lock_in_daemon", isolation="own", **ONCE)
     cluster.wait_for_run("export", state="succeeded")
     node.terminate()
     assert lock_ttls(cluster)
+
+
+def test_a_program_that_another_runs_success_has_spared_keeps_the_lock(make_cluster):
+    cluster = make_cluster(config={"DRAIN_SECONDS": 1})
+    node = cluster.start_node()
+    cluster.add("export", "lock_around_program", first=next_second(), **ONCE)
+    program = int(cluster.wait_for_run("export", progress_percent=1)["progress_message"])
+    cluster.add("other", "run_program", first=next_second(), **ONCE)
+    cluster.wait_for_run("other", state="succeeded")
+
+    node.terminate()
+
+    is_alive = bool(ProcessTable().descendants([program]))
+    is_locked = bool(lock_ttls(cluster))
+    if is_alive:
+        os.kill(program, signal.SIGKILL)
+    assert is_locked == is_alive

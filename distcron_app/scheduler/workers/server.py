@@ -188,9 +188,12 @@ class Server:
             found = (table.descendants([os.getpid()]) - in_use) | table.started_by(exited)
             return table, found - self._spared.among(table)
 
+        sessions = {pid: self._spared.take_sessions(pid) for pid in exited}
+
         def has_survivors(worker: int, holders: set[int]) -> bool:
             table, unkillable = find()
-            return bool(unkillable or table.started_by([worker]) or table.descendants(holders))
+            spared = table.started_by([worker]) | table.in_sessions(sessions[worker])
+            return bool(unkillable or spared or table.descendants(holders))
 
         killed = processes.kill_named(find) or set()
         # Before the report of the exit, so that the locks are free when a run is repeated.

@@ -28,6 +28,8 @@ class SparedProcesses:
         self._reporters: set[int] = set()
         self._marks: set[int] = set()
         self._was_unused = False
+        # The sessions that each live worker's reports have spared.
+        self._sessions_of: dict[int, set[int]] = {}
 
     def fileno(self) -> int:
         return self._reports
@@ -49,12 +51,23 @@ class SparedProcesses:
             others.discard(worker)
             # A search can miss the children of a worker that exits meanwhile.
             self._sessions.update(sessions)
+            self._sessions_of.setdefault(worker, set()).update(sessions)
             if sessions:
                 self._reporters.add(worker)
         table = ProcessTable(os.getpid(), skip=others)
         attached = {os.getpid(), *workers}
         candidates = table.descendants([os.getpid()]) - table.started_by(others)
-        self._sessions |= set(map(session_of, candidates)) - attached - {0}
+        found = set(map(session_of, candidates)) - attached - {0}
+        for worker in set(workers) - others:
+            self._sessions_of[worker] |= found - self._sessions
+        self._sessions |= found
+
+    def take_sessions(self, worker: int) -> set[int]:
+        """Forget an exited worker, and return the sessions that were spared for its runs.
+
+        In a shared worker, one of them may belong to a run that had not ended.
+        """
+        return self._sessions_of.pop(worker, set())
 
     def note_start(self, worker: int) -> None:
         """Forget an earlier owner of this pid."""

@@ -101,6 +101,21 @@ def lock_in_daemon() -> None:
     os.read(read_end, 1)
 
 
+@job(name="tests.system.app.lock_around_program")
+def lock_around_program(context: JobContext) -> None:
+    """Wait under a lock for a program that has its own session and environment."""
+    with lock("export", ttl=3600):
+        start = import_string("subprocess.Popen")
+        program = start(["/bin/sleep", "300"], start_new_session=True, env={})
+        context.progress(1, str(program.pid))
+        program.wait()
+
+
+@job(name="tests.system.app.run_program")
+def run_program() -> None:
+    import_string("subprocess.run")(["true"], check=True)
+
+
 _kept = []
 
 

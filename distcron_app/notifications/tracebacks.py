@@ -18,6 +18,7 @@ from django.db.models import F
 from django.utils import translation
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.models import Attempt, Notification, Run, RunOutput
 from distcron_app.queries.run_explanations import escape_control_characters
 
@@ -66,11 +67,13 @@ def _sections(event: Mapping[str, Any]) -> Iterator[str]:
     attempt = _read_attempt(event["run"], event["attempt"])
     # A command prints why it fails, and its traceback only shows where it exited.
     has_exited = attempt["reason"] == Run.Reason.EXIT_CODE
-    is_command = has_exited or attempt["error"].startswith("CommandError")
+    is_command = event.get("job") == MANAGEMENT_COMMAND or attempt["error"].startswith(
+        "CommandError"
+    )
     with translation.override(settings.LANGUAGE_CODE):
         output_heading = _("Output of run %(run)d (%(key)s):") % event
         traceback_heading = _("Traceback of run %(run)d (%(key)s):") % event
-    if is_command and (text := _end_of(attempt["output"], MAX_OUTPUT_LENGTH)):
+    if (has_exited or is_command) and (text := _end_of(attempt["output"], MAX_OUTPUT_LENGTH)):
         yield f"{output_heading}\n{text}"
     if text := _end_of(attempt["traceback"], MAX_TRACEBACK_LENGTH):
         yield f"{traceback_heading}\n{text}"

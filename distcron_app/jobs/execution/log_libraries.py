@@ -107,9 +107,11 @@ def _add_processor(structlog: Any) -> object:
 
 
 def _on_structlog_event(logger: object, method: str, event: Any) -> Any:
-    if method in _STRUCTLOG_ERRORS and isinstance(event, dict):
+    if method in _STRUCTLOG_ERRORS:
+        # The event is text already if another processor follows the renderer.
+        fields = event if isinstance(event, dict) else {"event": event, "exc_info": True}
         # format_exc_info replaces "exc_info" with "exception".
-        match event.get("exc_info") or "exception" in event:
+        match fields.get("exc_info") or "exception" in fields:
             case (_, BaseException() as exception, _) | (BaseException() as exception):
                 logged: BaseException | None = exception
             case is_wanted:
@@ -119,7 +121,7 @@ def _on_structlog_event(logger: object, method: str, event: Any) -> Any:
         if not (is_forwarded or type(logger).__module__.startswith("loguru")):
             frame = _caller()[0]
             name = frame.f_globals.get("__name__", "")
-            capture.report_error(_record(name, event.get("event", event), logged, frame))
+            capture.report_error(_record(name, fields.get("event", fields), logged, frame))
     return event
 
 

@@ -6,6 +6,7 @@ import inspect
 import logging
 import os
 import threading
+import traceback
 import zlib
 from typing import Any
 
@@ -19,6 +20,7 @@ from distcron_app.jobs.execution.error_text import (
     error_line,
     exception_names,
     fingerprint,
+    is_library,
 )
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text, format_record
 
@@ -108,7 +110,9 @@ class LoggedErrors:
         names: tuple[str, ...] = ()
         match record.exc_info:
             case (_, BaseException() as exception, _):
-                key, names = (fingerprint(exception), 0), exception_names(exception)
+                # Negative, so that exceptions sort before plain messages.
+                key = fingerprint(exception), -_raising_line(exception)
+                names = exception_names(exception)
                 if self.exception is None or isinstance(exception, RunStopped):
                     self.exception = exception
             case _:
@@ -139,6 +143,13 @@ class LoggedErrors:
                 return False
         self._calls.add(call)
         return True
+
+
+def _raising_line(exception: BaseException) -> int:
+    """Return the number of the innermost line of the project's code in the traceback, or 0."""
+    frames = traceback.walk_tb(exception.__traceback__)
+    lines = [line for frame, line in frames if not is_library(frame.f_code.co_filename)]
+    return lines[-1] if lines else 0
 
 
 def _joint_fingerprint(groups: list[str]) -> str:

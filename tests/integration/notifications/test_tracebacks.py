@@ -13,7 +13,7 @@ from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.jobs.output.capture import write
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.models import Notification, RunOutput
+from distcron_app.models import Notification, Run, RunOutput, Schedule
 from distcron_app.notifications.scanner import scan
 from distcron_app.notifications.tracebacks import (
     MAX_OUTPUT_LENGTH,
@@ -145,3 +145,13 @@ def test_the_end_of_a_failed_commands_output_is_included(ending, is_retried, is_
     assert "in load_prices" in emails[ADDRESS]
     assert not any(text in emails[ADDRESS] for text in ("hunter22", "first line", "\x1b"))
     assert "The feed" not in emails["list@example.com"] + str(Notification.objects.get().facts)
+
+
+def test_a_management_commands_output_is_included_whatever_it_raises():
+    make_user(VIEW_OUTPUT, email=ADDRESS)
+    run = started_run(make_node())
+    Schedule.objects.all()._write(job="distcron.management_command")
+    Run.objects.update(job="distcron.management_command")
+    failure = {"reason": "error", "error": "FeedError: stopped", "output": "Row 7 has no price"}
+    lifecycle.finish([report(run, "failed", **failure)])
+    assert "Row 7 has no price" in send_emails()[ADDRESS]

@@ -59,6 +59,9 @@ SETUPS = {
     "logging to loguru": from_logging,
     "structlog": structlog.get_logger,
     "structlog cached": lambda: rendered(cache_logger_on_first_use=True),
+    "structlog with a step after the renderer": lambda: with_structlog(
+        structlog.processors.KeyValueRenderer(), lambda _logger, _method, text: f"shop: {text}"
+    ),
     "structlog with a tuple": as_tuple,
     "structlog to loguru": lambda: rendered(logger_factory=lambda: loguru),
     "structlog filtering to logging": lambda: rendered(logger_factory=lambda: standard),

@@ -287,6 +287,21 @@ def test_a_harmless_error_does_not_hide_a_later_one(harmless, real):
     assert ("ValueError" in both.error) is (real == "invalid")
 
 
+def test_two_errors_of_one_class_in_one_function_are_distinct():
+    def work():
+        for is_harmless in (True, False, True):
+            try:
+                if is_harmless:
+                    raise ValueError("cache miss")
+                raise ValueError("payment failed")
+            except ValueError:
+                logger.exception("item failed")
+
+    run = run_once(work, **STRICT)
+    assert "ValueError: payment failed" in run.text.traceback
+    assert " +1 (" in run.fingerprint
+
+
 @pytest.mark.parametrize("harmless", ["cold", "timeout"])
 def test_a_later_exception_reaches_give_up_on(harmless):
     options = {"max_attempts": 2, "give_up_on": [ValueError], **STRICT}

@@ -139,21 +139,17 @@ def test_it_says_what_each_node_has_loaded_and_marks_one_left_behind(before, aft
     assert [each["directory"] for each in answer.data["nodes"]] == [f"/srv/{n}" for n in after]
 
 
-def test_the_release_that_first_sets_an_environment_replaces_the_nodes_without_one(settings):
-    old = make_hot_node()
-    make_hot_node("staging", environment="staging")
+def test_after_a_change_of_environment_the_error_has_the_command_that_works(settings):
+    old = make_hot_node("web 1")
     settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": "production"}
-    answer = restart(answer=replacing(old, environment="production"))
-    assert (answer.code, outcomes(answer)) == (0, {"web-1": "replaced"})
 
-
-def test_an_environment_whose_nodes_are_down_gets_advice_instead_of_other_nodes(settings):
-    make_hot_node("web 1")
-    make_hot_node("stopped", environment="staging", state="left")
-    settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": "staging"}
+    # The node may as well be another site's on this database, so it is not restarted unasked.
     answer = restart()
     assert (answer.code, outcomes(answer)) == (1, {})
     assert "schedulerctl restart 'web 1'" in answer.error
+
+    answer = restart("web 1", answer=replacing(old, environment="production"))
+    assert (answer.code, outcomes(answer)) == (0, {"web 1": "replaced"})
 
 
 def test_a_parent_without_a_node_fails_after_a_while():

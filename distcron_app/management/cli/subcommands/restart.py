@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.conf import current_environment
 from distcron_app.database.deadline import response_deadline
 from distcron_app.db import atomic, connection
 from distcron_app.management.cli.arguments import add_reason, add_user, seconds
@@ -150,9 +149,6 @@ def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
     """Return one node of each parent. A name means another environment's node only if it must."""
     running = Node.objects.registered().exclude(state=Node.State.DRAINING)
     here = list(running.scheduling().here())
-    if not Node.objects.scheduling().filter(environment=current_environment().stamp).exists():
-        # The first release that sets ENVIRONMENT replaces the nodes that have none.
-        here += running.scheduling().filter(environment="")
     selected = [] if queries else here
     for query in queries:
         matches = find_nodes(query)

@@ -63,8 +63,12 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         return self.filter(is_celery=False)
 
     def killed_while_draining(self) -> NodeQuerySet:
-        """Return the nodes that began a drain with a deadline, and died before they could stop."""
-        return self.scheduling().filter(state=Node.State.DEAD, drain_until__isnull=False)
+        """Return the nodes that were told to stop, and died before they could.
+
+        A retired node may drain for hours, so nothing suggests that it was killed for that.
+        """
+        dead = self.scheduling().filter(state=Node.State.DEAD, retired_at=None)
+        return dead.exclude(drain_until=None)
 
     def expired(self, grace_seconds: float = 0.0) -> NodeQuerySet:
         """Return nodes that should be alive and whose lease ended ``grace_seconds`` ago."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
@@ -332,17 +331,17 @@ def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:
 
 
 def _recover_part(rows: Sequence[Run]) -> Recovered:
-    """Tell a node that was killed while it drained from one that crashed."""
+    """Recover runs of dead nodes, with an error if their node was killed while it drained."""
     nodes = Node.objects.killed_while_draining().filter(pk__in={run.node_id for run in rows})
     killed = set(nodes.values_list("pk", flat=True))
-    recover_runs = functools.partial(_recover_runs, final_state=Run.State.LOST)
-    stopped = [run for run in rows if run.node_id in killed]
-    crashed = [run for run in rows if run.node_id not in killed]
     recovered = Recovered()
-    if stopped:
-        recovered += recover_runs(stopped, Run.Reason.SHUTDOWN, detail=KILLED_IN_DRAIN)
-    if crashed:
-        recovered += recover_runs(crashed, Run.Reason.NODE_DIED, detail="")
+    for detail, part in (
+        (KILLED_IN_DRAIN, [run for run in rows if run.node_id in killed]),
+        ("", [run for run in rows if run.node_id not in killed]),
+    ):
+        if part:
+            reason = Run.Reason.NODE_DIED
+            recovered += _recover_runs(part, reason, final_state=Run.State.LOST, detail=detail)
     return recovered
 
 
@@ -369,7 +368,8 @@ def _recover_runs(
         if (is_drained and _may_repeat(run)) or can_recover(
             run, limits.get(run.schedule_id or 0, 0)
         ):
-            attempts.append(ended_attempt(run, reason, now))
+            error = detail if reason == Run.Reason.NODE_DIED else ""
+            attempts.append(ended_attempt(run, reason, now, error))
             run.recoveries += 1
             _requeue(run)
             run.reason = Run.Reason.RECOVERY

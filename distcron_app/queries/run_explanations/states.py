@@ -18,6 +18,7 @@ from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.lifecycle.repairs.recovery import KILLED_IN_DRAIN
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.queries.dropped_children import DROPPED_ADVICE
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
@@ -373,7 +374,7 @@ def _explain_lost(run: Run) -> Explanation:
         )
     elif was_killed(run):
         why = _("Node %(node)s was stopped, and killed the job.") % params
-    elif run.reason == Run.Reason.SHUTDOWN:
+    elif run.reason == Run.Reason.SHUTDOWN or run.error == KILLED_IN_DRAIN:
         why = _("Node %(node)s was stopped while the job was running.") % params
     elif run.reason == Run.Reason.WORKER_DIED:
         why = _("The worker process on node %(node)s exited while the job was running.") % params

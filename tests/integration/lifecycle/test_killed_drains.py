@@ -28,9 +28,17 @@ def drain(node_id):
     nodes.drain(node_id, 25)
 
 
+def retire_with_limit(node_id):
+    nodes.retire(node_id)
+    nodes.drain(node_id, 3600)
+
+
 def test_only_its_runs_name_the_stop_timeout():
     drained = run_on_killed_node("stopped", drain)
-    others = [run_on_killed_node("crashed"), run_on_killed_node("retired", nodes.retire)]
+    others = [run_on_killed_node("crashed"), run_on_killed_node("retired", retire_with_limit)]
+    clean = make_node("clean")
+    drain(clean.pk)
+    nodes.deregister(clean.pk)
     run_on_killed_node("stopped", drain, delivery="at_least_once")
 
     recovered = lifecycle.recover()
@@ -38,11 +46,13 @@ def test_only_its_runs_name_the_stop_timeout():
     assert (sorted(recovered.lost), len(recovered.requeued)) == ([drained, *others], 1)
     runs = Run.objects.filter(state="lost").order_by("pk")
     assert [(run.reason, "stop timeout" in run.error) for run in runs] == [
-        ("shutdown", True),
+        ("node_died", True),
         *[("node_died", False)] * 2,
     ]
-    assert Attempt.objects.get().reason == "shutdown"
-    assert "stop timeout" in " ".join(ctl("show", str(drained)).out.split())
+    assert "stop timeout" in Attempt.objects.get().error
+    shown = " ".join(ctl("show", str(drained)).out.split())
+    assert "stop timeout" in shown
+    assert "heartbeats" not in shown
     (finding,) = check_killed_drains()
     assert (finding.subject, finding.is_advice) == ("stopped", True)
 

@@ -54,6 +54,7 @@ from distcron_app.queries.serializers import (
     serialize_run_details,
     serialize_schedule,
 )
+from distcron_app.queries.shutdowns import translate_error
 from distcron_app.transfer.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")
@@ -244,7 +245,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     yield _("job"), _format_call(run.job, run.arguments)
     if run.progress_percent is not None and not run.is_final:
         yield _("progress"), f"{run.progress_percent:.0f} % {run.progress_message}"
-    yield _("error"), run.error
+    yield _("error"), translate_error(run.error)
     yield _("logged errors"), str(run.logged_error_count or "")
     if run.attempt > 1 or attempts:
         yield _("attempt"), str(run.attempt)
@@ -258,7 +259,7 @@ def _attempt_text(attempt: Attempt, zone_name: str) -> str:
         _("attempt %d") % attempt.number,
         run_explanations.node_label(attempt),
         times.format_datetime(attempt.ended_at, zone_name),
-        attempt.error or str(attempt.get_reason_display()),
+        translate_error(attempt.error) or str(attempt.get_reason_display()),
         format_logged_errors(attempt.logged_error_count),
     ]
     return " · ".join(filter(None, parts))

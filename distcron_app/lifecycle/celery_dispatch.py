@@ -13,7 +13,8 @@ from uuid import UUID
 
 from django.db.models import BigIntegerField, CharField, QuerySet
 
-from distcron_app.conf import Environment, current_environment
+from distcron_app.clock import utc_now
+from distcron_app.conf import Environment, current_environment, get_config
 from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
@@ -22,6 +23,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
+from distcron_app.lifecycle.new_code import SYNC_FIELDS
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Run, Schedule
 
@@ -36,7 +38,7 @@ _RUN_COLUMNS = [
 _SCHEDULE_COLUMNS = [
     field.attname
     for field in Schedule._meta.concrete_fields
-    if field.attname in {*SCHEDULE_FIELDS, "lock_level", "overlap", "max_active"}
+    if field.attname in {*SCHEDULE_FIELDS, *SYNC_FIELDS, "lock_level", "overlap", "max_active"}
 ]
 _COLUMNS = [*_RUN_COLUMNS, *(f"schedule__{name}" for name in _SCHEDULE_COLUMNS)]
 # CASE leaves the planner only the primary keys. Otherwise planning takes longer than the update.
@@ -47,6 +49,7 @@ WHERE r.id = %(id)s AND s.id = r.schedule_id AND CASE WHEN
   r.state = 'claimed' AND r.owner_token = %(token)s AND r.attempt = 0
   AND r.job = ANY (string_to_array(%(jobs)s, ' ')) AND s.lock_level = ANY (%(levels)s)
   AND coalesce(r.requested_in = %(environment)s, s.environments = ANY (%(here)s))
+  AND (s.defined_in = '' OR s.updated_at < %(synced_by)s)
   AND {NODE_IS_ALIVE} THEN true END
 RETURNING {", ".join(f'r."{name}"' for name in _RUN_COLUMNS)},
           {", ".join(f's."{name}"' for name in _SCHEDULE_COLUMNS)}
@@ -99,7 +102,8 @@ def start_if_ready(
     """Do ``start_dispatched`` and ``read_started`` in one statement, if that is possible.
 
     It is for a first attempt on PostgreSQL, of one of ``jobs``, at one of ``lock_levels``, whose
-    schedule lists at most one environment. If it returns None, call ``read_dispatched``.
+    schedule lists at most one environment and was not just synced. If it returns None, call
+    ``read_dispatched``.
     """
     if connection.vendor != "postgresql":
         return None
@@ -114,6 +118,7 @@ def start_if_ready(
                 "new_token": new_token,
                 # One string is much cheaper than a list. The names have no spaces.
                 "jobs": " ".join(jobs),
+                "synced_by": utc_now() - timedelta(seconds=get_config().deploy_allowance_seconds),
                 "levels": list(lock_levels),
                 "environment": environment.name,
                 "here": list(filter(environment.runs, ("", EVERYWHERE, environment.name))),

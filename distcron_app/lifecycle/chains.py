@@ -14,13 +14,14 @@ from typing import Any, NamedTuple
 
 from django.db.models import Count, Exists, Min, OuterRef, Q
 
-from distcron_app.conf import Environment, current_environment
+from distcron_app.conf import Environment, current_environment, get_config
 from distcron_app.database.bulk import inline_ids, insert_instances
 from distcron_app.database.exact import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.new_code import SYNC_FIELDS, awaits_new_code
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import admit, uncount
 from distcron_app.lifecycle.policies.overlap import (
@@ -49,7 +50,7 @@ _PARENT_FIELDS = (
 )
 _FOLLOWER_FIELDS = (
     *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
-    *("environments", *PAUSE_FIELDS, *OVERLAP_FIELDS),
+    *("environments", *PAUSE_FIELDS, *OVERLAP_FIELDS, *SYNC_FIELDS),
 )
 
 _EVENTS = {
@@ -280,11 +281,22 @@ class _FollowerBatch:
             if (run.state, run.reason) == (Run.State.SKIPPED, Run.Reason.OVERLAP)
         }
 
+    def _waits_for_deploy(self, schedule: Schedule, existing: OpenRuns) -> bool:
+        """Return whether the schedule only seems busy, because its run waits for new code."""
+        has_room = (
+            schedule.overlap == Schedule.Overlap.SKIP and existing.waiting < schedule.max_queued
+        )
+        if existing.executing or not has_room:
+            return False
+        return awaits_new_code(schedule, self._now, get_config())
+
     def _queue(self, run: Run, schedule: Schedule) -> None:
         existing = self._open_runs.get(schedule.pk, OpenRuns())
         action, reason, details, replaces = admit(
             schedule, existing, due_at=run.due_at, now=self._now
         )
+        if action == "skip" and self._waits_for_deploy(schedule, existing):
+            action = "queue"
         if action == "skip":
             if schedule.overlap == Schedule.Overlap.QUEUE_ONE:
                 details = (details or {}) | {BY_POLICY: schedule.overlap}

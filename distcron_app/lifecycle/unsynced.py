@@ -1,69 +1,106 @@
-"""Note the schedules that a node's code defines, but that no sync has created or restored.
+"""Note the schedules that a node's code defines, but that do not run as it defines them.
 
-Only a node knows the code that it runs, so it stores them in ``Node.unsynced`` when it starts.
+Only a node knows the code that it runs, so it stores them in ``Node.unsynced``.
 ``queries.unsynced`` decides which of them are stalls.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import TypedDict
+from collections.abc import Collection, Mapping
+from typing import Any, TypedDict
+from uuid import UUID
 
-from distcron_app.conf import current_environment
+from distcron_app.clock import Clock
+from distcron_app.conf import Config, current_environment
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped
 from distcron_app.jobs.defined import all_definitions
 from distcron_app.models import Node, Schedule
+from distcron_app.models.normalization import normalized
 
+# The state of a schedule that has no row.
+MISSING = ""
 # Every page reads the rows of the nodes.
 _MAX_ENTRIES = 100
-_FIELDS = ("queue", "notify", "notify_on")
+_ALERT_FIELDS = ("name", "queue", "notify", "notify_on", "owner", "runbook_url")
+# Without dates, which a definition may compute when it is imported.
+_TIMING_FIELDS = ("kind", "cron", "interval_seconds", "calendar_every", "calendar_unit")
 
 
 class Entry(TypedDict):
     """One value of ``Node.unsynced``. ``fields`` has what an alert needs if there is no row."""
 
     fields: dict[str, str]
-    # The value of ``gaps()``, which shows whether a sync has happened since.
-    gap: str
-    # When a node first found this gap, in ISO 8601.
+    # The value of ``stored_states()``, which shows whether a sync has happened since.
+    state: str
+    # When a node first found the schedule in this state, in ISO 8601.
     since: str
 
 
 def find_unsynced() -> dict[str, Entry]:
     """Return this process's value for ``Node.unsynced``. No query if the code defines nothing."""
-    environment, defined = current_environment(), {}
-    for key, job, definition in all_definitions():
-        columns = definition.columns
-        if environment.runs(str(columns.get("environments") or "")):
-            fields = {name: escaped(str(columns[name])) for name in _FIELDS if columns.get(name)}
-            defined[key] = fields | {"job": job.name}
-    found = gaps(defined)
-    if not found:
+    environment = current_environment()
+    defined = {
+        key: {**definition.columns, "job": job.name}
+        for key, job, definition in all_definitions()
+        if environment.runs(str(definition.columns.get("environments") or ""))
+    }
+    states = stored_states(defined)
+    keys = sorted(key for key, state in states.items() if state != _timing(defined[key]))
+    if not keys:
         return {}
     # A restart, a wake or the next --once process must not start the deploy allowance again.
-    previous = Node.objects.scheduling().here().order_by("-heartbeat_at").first()
-    earlier = (previous and previous.unsynced) or {}
+    latest = Node.objects.scheduling().here().order_by("-heartbeat_at")
+    earlier = [node.unsynced for node in (*latest[:1], *latest.leased()) if node.unsynced]
     now, entries = database_now().isoformat(), {}
-    for key in sorted(found)[:_MAX_ENTRIES]:
-        is_known = key in earlier and earlier[key]["gap"] == found[key]
-        since = earlier[key]["since"] if is_known else now
-        entries[key] = Entry(fields=defined[key], gap=found[key], since=since)
+    for key in keys[:_MAX_ENTRIES]:
+        known = [each[key] for each in earlier if key in each]
+        since = min((each["since"] for each in known if each["state"] == states[key]), default=now)
+        columns = defined[key]
+        names = [name for name in ("job", *_ALERT_FIELDS) if columns.get(name)]
+        fields = {name: escaped(str(columns[name])) for name in names}
+        entries[key] = Entry(fields=fields, state=states[key], since=since)
     return entries
 
 
-def gaps(keys: Collection[str]) -> dict[str, str]:
-    """Return the keys that only a sync would make run.
+def stored_states(keys: Collection[str]) -> dict[str, str]:
+    """Describe the schedules: ``MISSING``, when a sync removed one, or else its timing.
 
-    The value is "" if the schedule does not exist, or else the time when a sync of other code
-    paused it. A schedule that a user has paused is left out.
+    Those that a user has created, paused, or resumed after their removal are left out.
     """
-    stored = Schedule.objects.only("key", "state", "state_at", "left_code_at").order_by()
-    rows = stored.in_bulk(list(keys), field_name="key")
-    found = {}
+    names = ("key", "state", "state_at", "left_code_at", "defined_in", *_TIMING_FIELDS)
+    rows = Schedule.objects.only(*names).order_by().in_bulk(list(keys), field_name="key")
+    states = {}
     for key in keys:
         if key not in rows:
-            found[key] = ""
+            states[key] = MISSING
         elif rows[key].is_paused_by_code:
-            found[key] = str(rows[key].left_code_at.timestamp())
-    return found
+            states[key] = f"removed {rows[key].left_code_at.timestamp()}"
+        elif rows[key].is_in_code and rows[key].state != Schedule.State.PAUSED:
+            states[key] = _timing({name: getattr(rows[key], name) for name in _TIMING_FIELDS})
+    return states
+
+
+def _timing(values: Mapping[str, Any]) -> str:
+    """Return a text that is equal for a definition and the row that a sync makes of it."""
+    timing = {name: values.get(name) or "" for name in _TIMING_FIELDS}
+    words = " ".join(map(str, (timing | normalized(timing)).values())).split()
+    return escaped(" ".join(words))
+
+
+class UnsyncedWatch:
+    """A sweep step that updates ``Node.unsynced``, because another release may sync at any time."""
+
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._seconds = config.misfire_grace_seconds
+        self._clock = clock
+        self._next_at = clock.monotonic() + self._seconds
+        self._stored: dict[str, Entry] | None = None
+
+    def update(self, node_id: UUID) -> None:
+        if self._clock.monotonic() < self._next_at:
+            return
+        self._next_at = self._clock.monotonic() + self._seconds
+        if all_definitions() and (found := find_unsynced()) != self._stored:
+            Node.objects.filter(pk=node_id).update(unsynced=found)
+            self._stored = found

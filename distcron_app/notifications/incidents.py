@@ -228,8 +228,6 @@ def _raise(
         "reason": stall.cause.name.lower(),
     }
     details = {"error": stall.describe(schedule), "run": stall.run_id}
-    if stall.unsynced:
-        details["command"] = "python manage.py schedulerctl sync"
     return _notifications(incident, schedule, Event.LATE, names, details, now)
 
 

@@ -250,6 +250,8 @@ class _EventFormatter:
     def _command(self) -> str:
         if command := self._data.get("command"):
             return _one_line(command)
+        if self._data.get("reason") == "unsynced":
+            return ""  # The error has the command, and "show" may not find the schedule.
         if self.event in Problem.values:
             return f"python manage.py schedulerctl show {self._run or self._data['key']}"
         if self.event == Event.PAUSED:

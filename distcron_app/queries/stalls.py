@@ -77,8 +77,8 @@ _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
 _EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSYNCED: gettext_lazy(
-        "The running code defines this schedule, but it is not synced. Run this with the deployed "
-        "code: python manage.py schedulerctl sync"
+        "The definition in the nodes' code is not synced. Restart any nodes that run old code. "
+        "Otherwise, run this with the deployed code: python manage.py schedulerctl sync"
     ),
     Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
     Cause.FOREIGN_LOCK: gettext_lazy(
@@ -209,7 +209,7 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
     for cause, pk, run_id in sorted(rows):
         candidates[cause].append((pk, run_id))
     _excuse_deploys(candidates, members, config)
-    stalls = _confirm(candidates, members, config) | unsynced
+    stalls = unsynced | _confirm(candidates, members, config)
     excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
     unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
     return Verdicts(stalls, {pk: Lateness.STALLED if pk in stalls else excuse for pk in unclaimed})
@@ -219,13 +219,16 @@ def _excuse_deploys(
     candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
 ) -> None:
     """Remove the late work that old nodes may be leaving to the new code of a deploy."""
-    ids = {pk for cause in _WAITING for pk, _run in candidates[cause]}
+    # A run that waits for a new Celery worker makes the schedule skip its next ones.
+    causes = (*_WAITING, Cause.SKIPPED) if config.celery_queues else _WAITING
+    ids = {pk for cause in causes for pk, _run in candidates[cause]}
     if not (ids and members.claiming):
         return
     recent = Schedule.objects.from_code().filter(
         pk_in(ids), updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds)
     )
-    grace, excused = timedelta(seconds=config.allowed_delay_seconds()), set()
+    grace = timedelta(seconds=config.allowed_delay_seconds())
+    excused: set[tuple[Cause, int]] = set()
     for each in recent.only("job", "queue", "updated_at", "next_run_at").order_by():
         was_late = each.next_run_at is not None and each.next_run_at < each.updated_at - grace
         nodes = [node for node in members.claiming if node.serves(each.queue)]
@@ -233,9 +236,11 @@ def _excuse_deploys(
             node.started_at < each.updated_at or not node.may_run(each.job, each.queue)
             for node in nodes
         ):
-            excused.add(each.pk)
-    for cause in _WAITING:
-        candidates[cause] = [row for row in candidates[cause] if row[0] not in excused]
+            excused |= {(cause, each.pk) for cause in _WAITING}
+        if each.queue in config.celery_queues:
+            excused.add((Cause.SKIPPED, each.pk))
+    for cause in causes:
+        candidates[cause] = [row for row in candidates[cause] if (cause, row[0]) not in excused]
 
 
 def _confirm(

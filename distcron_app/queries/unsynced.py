@@ -1,4 +1,4 @@
-"""Schedules that the running code defines, but that do not run because no sync has stored them."""
+"""Schedules that the running code defines, but that no sync has stored as it defines them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 from distcron_app.clock import EPOCH
 from distcron_app.conf import Config, current_environment
 from distcron_app.jobs.definitions import default_name
-from distcron_app.lifecycle.unsynced import Entry, gaps
-from distcron_app.models import Schedule
+from distcron_app.lifecycle.unsynced import MISSING, Entry, stored_states
+from distcron_app.models import Node, Schedule
 from distcron_app.queries.nodes import Membership
 
 
@@ -23,10 +23,10 @@ def unsynced_schedules(members: Membership, config: Config) -> list[Schedule]:
     entries = {
         key: entry for key, entry, stalls_at in _agreed(members, config) if stalls_at <= members.now
     }
-    current = gaps(entries)
-    keys = [key for key, entry in entries.items() if current.get(key) == entry["gap"]]
-    removed = Schedule.objects.filter(key__in=[key for key in keys if current[key]])
-    return [*removed, *(_stand_in(key, entries[key]) for key in keys if not current[key])]
+    states = stored_states(entries)
+    keys = [key for key, entry in entries.items() if states.get(key) == entry["state"]]
+    missing = [_stand_in(key, entries[key]) for key in keys if states[key] == MISSING]
+    return [*Schedule.objects.filter(key__in=keys), *missing]
 
 
 def stall_times(members: Membership, config: Config) -> list[datetime]:
@@ -41,18 +41,26 @@ def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, d
     """
     running = (node for node in members.alive if node.takes_runs)
     nodes = [node for node in (*running, *members.waiting) if node.is_here]
-    reported: dict[str, Entry] = {}
-    for node in nodes:
-        reported |= node.unsynced or {}
+    if any(node.unsynced is None for node in nodes):
+        return  # A node of an earlier release would close the alert of a schedule without a row.
+    reports = {node: _report(node) for node in nodes}
+    reported = {key: entry for report in reports.values() for key, entry in report.items()}
     allowance = timedelta(seconds=config.deploy_allowance_seconds)
     for key, entry in sorted(reported.items()):
         queue = Schedule(**entry["fields"]).queue
-        if all(key in (node.unsynced or {}) for node in nodes if node.serves(queue)):
+        if all(key in reports[node] for node in nodes if node.serves(queue)):
             yield key, entry, datetime.fromisoformat(entry["since"]) + allowance
+
+
+def _report(node: Node) -> dict[str, Entry]:
+    """Return the node's entries, without those that the newer code on its host may explain."""
+    entries: dict[str, Entry] = node.unsynced or {}
+    if node.code_changed_at is None:
+        return entries
+    return {key: entry for key, entry in entries.items() if entry["state"] == MISSING}
 
 
 def _stand_in(key: str, entry: Entry) -> Schedule:
     number = zlib.crc32(f"{current_environment().stamp} {key}".encode())
-    return Schedule(
-        pk=-1 - number, key=key, name=default_name(key), created_at=EPOCH, **entry["fields"]
-    )
+    fields = {"name": default_name(key)} | entry["fields"]
+    return Schedule(pk=-1 - number, key=key, created_at=EPOCH, **fields)

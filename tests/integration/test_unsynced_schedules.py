@@ -1,17 +1,22 @@
 """A schedule that the running code defines, but that is not synced, is a stall."""
 
+from datetime import UTC, datetime, timedelta
+
 import pytest
 from django.core import mail
 
-from distcron_app import cron
+from distcron_app import after, cron, every, once
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.models import Incident, Node, Notification, Schedule
 from distcron_app.notifications import deliver, scanner, wake_times
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.stalls import classify_schedules
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from tests.clock import OffsetClock
 from tests.code import Code
 from tests.factories import make_node
 from tests.integration.notifications.incidents import check
@@ -60,9 +65,15 @@ def roll_back_a_removal(code, *, is_paused=False):
     code.define(BACKUP)
 
 
+def change_the_timing(code):
+    code.define(cron("0 2 1 2 *", key="backup"))
+    ctl("sync")
+    code.define(BACKUP)
+
+
 @pytest.mark.tier("ci")
 @pytest.mark.every_database
-@pytest.mark.parametrize("mistake", [skip_the_sync, roll_back_a_removal])
+@pytest.mark.parametrize("mistake", [skip_the_sync, roll_back_a_removal, change_the_timing])
 def test_every_interface_names_it_until_it_is_synced(code, frozen_clock, admin_client, mistake):
     mistake(code)
     assert REMEDY in ctl("restart").error
@@ -91,6 +102,47 @@ def test_every_interface_names_it_until_it_is_synced(code, frozen_clock, admin_c
     assert not Incident.objects.exists()
 
 
+@pytest.mark.parametrize(("has_new_code", "expected"), [(False, ["backup"]), (True, [])])
+def test_a_running_node_notices_the_sync_of_an_abandoned_deploy(
+    code, frozen_clock, has_new_code, expected
+):
+    code.define(BACKUP)
+    ctl("sync")
+    node_id, clock = start_node(), OffsetClock()
+    sweeper = Sweeper(config=get_config(), clock=clock)
+    roll_back_a_removal(code)
+    Node.objects.update(code_changed_at=frozen_clock.now() if has_new_code else None)
+
+    for _sweep in range(2):
+        assert stalled() == []
+        clock.ahead += 30
+        sweeper.sweep(node_id, (), database_up_seconds=0)
+        frozen_clock.advance(ALLOWANCE_SECONDS / 2)
+
+    assert stalled() == expected
+
+
+def test_no_kind_of_definition_differs_from_its_own_sync(code):
+    start = datetime.fromisoformat("2090-01-01 09:00")
+    code.define(
+        cron("0 2 * * MON-fri", key="names"),
+        cron(" 0  2 * * 7 ", key="spaces"),
+        cron("@daily", key="macro"),
+        cron("*/15 9-17 1,15 JAN-mar *", key="ranges"),
+        cron("0 2 * * *\n\n30 4 L * *", key="lines"),
+        cron("0 12 ? * mon#1", key="nth"),
+        every(1.5, "minutes", key="fraction"),
+        every(timedelta(hours=1), key="delta"),
+        every(2, "weeks", start=start, key="weeks"),
+        once(start.replace(tzinfo=UTC), key="once"),
+        after("macro", key="follower"),
+    )
+    assert len(find_unsynced()) == 11
+    synced = ctl("sync")
+    assert synced.code == 0, synced.error
+    assert find_unsynced() == {}
+
+
 def test_an_ordinary_deploy_raises_nothing(code, frozen_clock):
     code.define(BACKUP)
     start_node()  # A container may start before migrate has finished.
@@ -107,6 +159,7 @@ def test_an_ordinary_deploy_raises_nothing(code, frozen_clock):
     [
         ({"unsynced": {}}, []),
         ({"unsynced": None}, []),
+        ({"unsynced": None, "queues": ["reports"]}, []),
         ({"unsynced": {}, "queues": ["reports"]}, ["backup"]),
         ({"unsynced": {}, "state": "draining"}, ["backup"]),
         ({"unsynced": {}, "environment": "staging"}, ["backup"]),
@@ -143,7 +196,15 @@ def test_its_own_recipient_and_environment_are_enough(code, settings, frozen_clo
         "ENVIRONMENT": "staging",
         "DEFAULT_ENVIRONMENTS": ["production"],
     }
-    code.define(cron("0 2 1 1 *", key="reset", environments=["staging"], notify="qa@example.com"))
+    code.define(
+        cron(
+            "0 2 1 1 *",
+            key="reset",
+            name="Reset QA",
+            environments=["staging"],
+            notify="qa@example.com",
+        )
+    )
     start_node()
     frozen_clock.advance(ALLOWANCE_SECONDS)
 
@@ -154,7 +215,9 @@ def test_its_own_recipient_and_environment_are_enough(code, settings, frozen_clo
         frozen_clock.advance(11)
     deliver(get_config())
     assert [each.to for each in mail.outbox] == [["qa@example.com"]]
+    assert "Reset QA is blocked" in mail.outbox[0].subject
     assert "https://cron.example.com/cron/\n" in mail.outbox[0].body
+    assert mail.outbox[0].body.count(REMEDY) == 1
     assert Notification.objects.get().facts["reason"] == "unsynced"
 
 

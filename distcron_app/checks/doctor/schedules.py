@@ -70,7 +70,10 @@ def check_schedules(config: Config) -> list[Finding]:
         *_piled_up_one_offs(config),
         *check_calendars(),
     ]
-    others = [*check_deployed_code(), *check_environment()]
+    # A schedule that is blocked because it is not synced has been reported above.
+    reported = {("schedules.sync", key) for key in verdicts.unsynced_keys}
+    others = [each for each in check_deployed_code() if (each.code, each.subject) not in reported]
+    others += check_environment()
     if findings or any(finding.level == PROBLEM for finding in others):
         return findings + others
     return [_all_passed(sum(map(len, by_level.values()))), *others]

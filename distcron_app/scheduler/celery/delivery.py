@@ -5,11 +5,13 @@ from __future__ import annotations
 from uuid import UUID
 
 from distcron_app import lifecycle
+from distcron_app.clock import utc_now
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import read_started, require_primary, start_if_ready
+from distcron_app.lifecycle.new_code import awaits_new_code
 from distcron_app.locks import get_level, level_names, new_owner_token
 from distcron_app.locks.base import run_lock_name
 from distcron_app.models import Run, Schedule, is_exclusive
@@ -85,6 +87,10 @@ class Delivery:
             return f"job {run.job!r} is not registered in this worker"
         if run.schedule is None:
             return "its schedule was deleted"
+        # Other arguments are from before the sync, so a newer worker may not accept them.
+        is_new = awaits_new_code(run.schedule, utc_now(), self._config)
+        if is_new and run.job == run.schedule.job and run.arguments == run.schedule.arguments:
+            return f"job {run.job!r} refuses the arguments that a deploy has just synced"
         try:
             request = self._lock_request(run)
         except ConfigurationError as error:

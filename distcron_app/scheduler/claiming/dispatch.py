@@ -203,7 +203,7 @@ class Dispatcher:
             self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
         )
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
-        if refused := new_code.refused_runs(due, self._config):
+        if refused := new_code.refused_runs(due, node_id, self._config):
             self.defer_runs(refused, new_code.RECHECK_SECONDS)
             due = [row for row in due if row.pk not in refused]
         overlapping = dict.fromkeys(self._select_overlapping(due), "")
@@ -362,7 +362,7 @@ class Dispatcher:
         unknown = self._planner.for_other_nodes(selected)
         if unknown and self._reader.skip_unknown_jobs():
             wait = 0.0
-        if refused := new_code.refused_schedules(selected, self._config):
+        if refused := new_code.refused_schedules(selected, node_id, self._config):
             self._locked_schedules.writes.defer(refused, new_code.RECHECK_SECONDS)
             unknown, wait = unknown | refused, 0.0
         rows = {row.pk: row for row in selected if row.pk not in unknown}

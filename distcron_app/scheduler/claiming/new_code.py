@@ -1,68 +1,69 @@
-"""Leave the work that a sync has just written for newer code to the nodes that will load it.
-
-``migrate`` changes the schedules before the nodes are restarted. For the deploy allowance after
-that, a node does not fail a run whose arguments its own version of the job refuses.
-"""
+"""Find the due work that a node leaves to the new code of a deploy; see ``lifecycle.new_code``."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
-from typing import Any
+from datetime import timedelta
+from uuid import UUID
 
+from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
-from distcron_app.errors import InvalidArguments
-from distcron_app.jobs import registry
 from distcron_app.lifecycle import pk_in
-from distcron_app.models import Run
+from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
+from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 
 # The time for which waiting work stays out of this node's polls.
 RECHECK_SECONDS = 2.0
 
 
-def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -> bool:
-    """Return whether the deploy allowance of a schedule in code is still running."""
-    if synced_at is None:
-        return False
-    return (now - synced_at).total_seconds() < config.deploy_allowance_seconds
-
-
-def refused_schedules(rows: Sequence[DueSchedule], config: Config) -> set[int]:
-    """Return the due schedules that wait for new code."""
-    return {
+def refused_schedules(rows: Sequence[DueSchedule], node_id: UUID, config: Config) -> set[int]:
+    """Return the due schedules whose arguments this node's job refuses, and that can wait."""
+    refused = {
         row.pk
         for row in rows
         if is_newly_synced(row.cached.synced_at, row.now, config)
-        and _refuses(row.cached.snapshot.job, row.cached.snapshot.arguments, config)
+        and refuses_arguments(row.cached.snapshot.job, row.cached.snapshot.arguments)
+        and not _would_be_dropped(row, config)
     }
+    return set() if refused and _has_newer_workers(node_id) else refused
 
 
-def refused_runs(rows: Sequence[QueuedRun], config: Config) -> set[int]:
-    """Return the queued runs that wait for new code, such as chained ones."""
+def refused_runs(rows: Sequence[QueuedRun], node_id: UUID, config: Config) -> set[int]:
+    """Return the same for queued runs, such as chained ones."""
     ids = [row.pk for row in rows if is_newly_synced(row.synced_at, row.now, config)]
     if not ids:
         return set()
-    runs = Run.objects.filter(pk_in(ids)).order_by()
+    # A run that waited past its start deadline would be skipped without an alert.
+    runs = Run.objects.filter(pk_in(ids), schedule__start_deadline_seconds=None).order_by()
     refused = set()
     for pk, job, arguments, current in runs.values_list(
         "pk", "job", "arguments", "schedule__arguments"
     ):
         # Other arguments are from before the sync, so newer code would not accept them either.
-        if same_value(arguments, current) and _refuses(job, arguments, config):
+        if same_value(arguments, current) and refuses_arguments(job, arguments):
             refused.add(pk)
-    return refused
+    return set() if refused and _has_newer_workers(node_id) else refused
 
 
-def _refuses(job: str, arguments: Any, config: Config) -> bool:
-    # The workers of a fresh node load the host's current code, which the node itself lacks.
-    if config.worker_start_method == "fresh":
+def _would_be_dropped(row: DueSchedule, config: Config) -> bool:
+    """Return whether the schedule's options will soon skip a run that no later one makes up for.
+
+    Such a skip sends no alert, so it is better to start the run and let it fail.
+    """
+    rules = row.rules
+    limits: list[float] = [rules.start_deadline_seconds] if rules.start_deadline_seconds else []
+    if rules.misfire == Schedule.Misfire.SKIP:
+        limits.append(config.allowed_delay_seconds(rules.misfire_grace_seconds))
+    if not limits or row.late_seconds < min(limits) / 2 - RECHECK_SECONDS:
         return False
-    try:
-        registry.get(job).check(arguments)
-    except InvalidArguments:
-        return True
-    except Exception:  # noqa: BLE001 - the worker reports the error of a job's validator
-        return False
-    return False
+    following = timetable.first_after(row.timetable, row.now, ends_at=rules.ends_at)
+    allowance = timedelta(seconds=config.deploy_allowance_seconds)
+    return following is None or following > row.next_run_at + allowance + allowance
+
+
+def _has_newer_workers(node_id: UUID) -> bool:
+    """Return whether the node's runs load other code than it has itself, as under ``--fresh``."""
+    own = Node.objects.filter(pk=node_id, follows_code=True)
+    return own.exclude(code_changed_at=None).exists()

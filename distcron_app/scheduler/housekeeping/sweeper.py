@@ -29,6 +29,7 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
+from distcron_app.lifecycle.unsynced import UnsyncedWatch
 from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
@@ -111,6 +112,7 @@ class Sweeper:
         self._reactivator = replanning.Reactivator(config, clock)
         self._clock_repair = ClockRepair(clock)
         self._unknown_jobs = UnknownJobRuns(config, clock)
+        self._unsynced = UnsyncedWatch(config, clock)
         self._zones_at = clock.monotonic()
         self._partitions_at = clock.monotonic() + _jittered(_PARTITIONS_SECONDS)
         self._partitions_thread: threading.Thread | None = None
@@ -177,6 +179,7 @@ class Sweeper:
         cancelled = step("deleted", lifecycle.cancel_without_schedule, 0)
         expired = step("expire", lifecycle.expire, 0)
         step("unknown jobs", self._unknown_jobs.end, 0)
+        step("unsynced", lambda: self._unsynced.update(node_id), None)
         step("backfills", lifecycle.finish_backfills, 0)
         is_draining = nodes.is_draining(node_id)
         if self._count % _CLEANUP_EVERY == 0:

@@ -229,6 +229,21 @@ def test_a_job_that_this_worker_lacks_does_not_start(consumer: Consumer) -> None
     assert Run.objects.get().state == "claimed"
 
 
+@pytest.mark.every_database
+def test_a_run_whose_new_arguments_this_worker_refuses_waits_for_a_while(
+    consumer: Consumer,
+) -> None:
+    run, new = dispatched(), {"limit": 50}
+    Run.objects.update(arguments=new)
+    Schedule.objects.all()._write(arguments=new, defined_in="shop.jobs:1")
+    with pytest.raises(NotYet, match="refuses the arguments"):
+        execute(consumer, run)
+
+    Schedule.objects.all()._write(updated_at=database_now() - timedelta(minutes=6))
+    execute(consumer, run)
+    assert Run.objects.get().reason == "invalid_arguments"
+
+
 @pytest.mark.databases("postgresql")
 @pytest.mark.parametrize("lost_reply", [1, 2])
 def test_a_run_is_executed_once_if_a_reply_is_lost(consumer: Consumer, lost_reply: int) -> None:

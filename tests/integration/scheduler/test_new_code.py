@@ -7,11 +7,11 @@ from django.db import models
 
 from distcron_app import lifecycle
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.models import Node, Run, Schedule
+from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.stalls import classify_schedules
 from distcron_app.scheduler.due import MIN_READ_ROWS
-from tests.integration.lifecycle.fixtures import due_schedule
+from tests.integration.lifecycle.fixtures import due_schedule, report, start_next
 from tests.integration.scheduler.members import Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -102,3 +102,46 @@ def test_a_node_that_has_started_since_the_sync_has_no_allowance(member, frozen_
     frozen_clock.advance(60)
     Node.objects.update(started_at=frozen_clock.now())
     assert list(verdicts().stalls) == [schedule.pk]
+
+
+@pytest.mark.parametrize(("has_changed", "claims"), [(False, 0), (True, 1)])
+def test_a_fresh_node_waits_only_until_its_workers_load_other_code(
+    member, frozen_clock, has_changed, claims
+):
+    Node.objects.update(
+        follows_code=True, code_changed_at=frozen_clock.now() if has_changed else None
+    )
+    synced(frozen_clock, NEW_ARGUMENT)
+    assert len(member.tick().claimed.runs) == claims
+
+
+@pytest.mark.parametrize("option", [{"misfire": "skip"}, {"start_deadline_seconds": 30}])
+@pytest.mark.parametrize(("interval", "claims"), [(60, 0), (86_400, 1)])
+def test_a_rare_run_fails_instead_of_being_skipped_silently(
+    member, frozen_clock, option, interval, claims
+):
+    schedule = synced(frozen_clock, NEW_ARGUMENT | option | {"interval_seconds": interval})
+    assert member.tick().claimed.runs == ()
+    frozen_clock.advance(15)
+    member.clock.ahead += 15
+    assert [run.schedule_id for run in member.tick().claimed.runs] == [schedule.pk] * claims
+
+
+@pytest.mark.parametrize(
+    ("change", "second"), [(NEW_ARGUMENT, "queued"), (NEW_JOB, "queued"), ({}, "skipped")]
+)
+def test_a_follower_that_waits_keeps_its_later_runs(member, frozen_clock, change, second):
+    follower = synced(frozen_clock, change | {"kind": "manual", "next_run_at": None})
+    for _ in range(2):
+        parent = due_schedule()
+        ChainLink.objects.create(schedule=parent, follower=follower)
+        lifecycle.finish([report(start_next(parent, member.row))])
+
+    assert [run.state for run in follower.runs.order_by("pk")] == ["queued", second]
+
+    models.QuerySet(Schedule).filter(pk=follower.pk).update(defined_in="")
+    Run.objects.filter(schedule=follower).update(job=parent.job)
+    for _queued in follower.runs.filter(state="queued"):
+        (run,) = member.dispatcher.claim_queued(member.row.pk, 4).runs
+        member.finish(run)
+    assert not follower.runs.filter(state="queued")

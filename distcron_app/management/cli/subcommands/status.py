@@ -333,7 +333,7 @@ def _serialize(status: _Status) -> dict[str, Any]:
         "warnings": [
             *([status.warning] if status.warning else []),
             *status.unserved,
-            *_unsynced_lines(status.health),
+            *(f"{_('not synced')}: {text}" for text in _unsynced_lines(status.health)),
         ],
         "database": {"name": status.database, "ping_ms": status.database_ms},
         "locks": {

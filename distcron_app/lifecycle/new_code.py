@@ -1,0 +1,44 @@
+"""Decide whether a run has to wait for the code of a deploy.
+
+``migrate`` changes the schedules before the nodes and Celery workers are restarted. For the deploy
+allowance after that, they do not fail a run that their own version of the job cannot take.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from distcron_app.conf import Config
+from distcron_app.errors import InvalidArguments
+from distcron_app.jobs import registry
+from distcron_app.models import Schedule
+
+# The fields of a schedule that ``awaits_new_code()`` reads, besides its job and arguments.
+SYNC_FIELDS = ("defined_in", "updated_at")
+
+
+def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -> bool:
+    """Return whether the deploy allowance of a schedule in code is still running."""
+    if synced_at is None:
+        return False
+    return (now - synced_at).total_seconds() < config.deploy_allowance_seconds
+
+
+def refuses_arguments(job: str, arguments: Any) -> bool:
+    """Return whether this process has the job, and the job rejects these arguments."""
+    try:
+        registry.get(job).check(arguments)
+    except InvalidArguments:
+        return True
+    except Exception:  # noqa: BLE001 - the worker reports the error of a job's validator
+        return False
+    return False
+
+
+def awaits_new_code(schedule: Schedule, now: datetime, config: Config) -> bool:
+    """Return whether a sync has just given the schedule a job or arguments that are new here."""
+    if not (schedule.defined_in and is_newly_synced(schedule.updated_at, now, config)):
+        return False
+    is_unknown = schedule.job not in registry.names()
+    return is_unknown or refuses_arguments(schedule.job, schedule.arguments)

@@ -279,6 +279,13 @@ class EventFormatter:
     def _on_database_away(self, fields: Fields) -> str:
         return _("database unreachable, scheduling suspended: %(cause)s") % fields
 
+    def _on_alive_file_unwritable(self, fields: Fields) -> str:
+        text = _(
+            "cannot write %(path)s, so the liveness probe will fail: %(cause)s; "
+            "set DISTCRON_ALIVE_FILE to a file in a writable directory"
+        )
+        return text % fields
+
     def _on_database_back(self, fields: Fields) -> str:
         return _("database connection restored")
 

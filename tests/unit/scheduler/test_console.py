@@ -26,7 +26,7 @@ FIELDS = {
     **dict.fromkeys(("run", "attempt", "count", "running", "pid", "seconds"), 2),
     **dict.fromkeys(("schedule", "node", "level", "reason", "by", "cause", "error"), "a\nb"),
     **dict.fromkeys(("runs", "requeued", "lost"), (7,)),
-    **dict.fromkeys(("severity", "logger", "message"), "a\nb"),
+    **dict.fromkeys(("severity", "logger", "message", "path"), "a\nb"),
     "state": "failed",
     "due_at": NOON,
     "until": NOON,

@@ -99,7 +99,7 @@ class Scheduler:
         )
         self._tasks = TaskTracker(session)
         self._pruner = Pruner(clock=clock, log=log, shard=lambda: session.heartbeat.shard)
-        self._liveness = LivenessNotifier(clock)
+        self._liveness = LivenessNotifier(clock, log)
         self._blocked_steps = BlockedRows(clock)
         self._sweep_queries = ExistsBatch()
         self._woken = threading.Event()

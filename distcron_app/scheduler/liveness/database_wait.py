@@ -31,7 +31,7 @@ def wait_for_database(
     if not cause:
         return
     log("database_away", cause=cause)
-    liveness = LivenessNotifier(clock)
+    liveness = LivenessNotifier(clock, log)
     while clock.monotonic() < ends_at:
         on_poll()
         liveness.alive(cause)

@@ -11,8 +11,12 @@ import math
 import os
 import socket
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from distcron_app.clock import Clock
+
+if TYPE_CHECKING:
+    from distcron_app.scheduler.logging.console import EventLog
 
 NOTIFY_VARIABLE = "NOTIFY_SOCKET"
 ALIVE_FILE_VARIABLE = "DISTCRON_ALIVE_FILE"
@@ -33,11 +37,13 @@ def notify(address: str, *lines: str) -> None:
 class LivenessNotifier:
     """Uses the socket and the file if the environment names them. Never raises."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, log: EventLog) -> None:
         self._address = os.environ.get(NOTIFY_VARIABLE, "")
         self._file = os.environ.get(ALIVE_FILE_VARIABLE, "")
         self._clock = clock
+        self._log = log
         self._alive_at = -math.inf
+        self._is_unwritable = False
 
     def ready(self) -> None:
         notify(self._address, "READY=1")
@@ -54,6 +60,13 @@ class LivenessNotifier:
         notify(self._address, "STOPPING=1")
 
     def _touch(self) -> None:
-        if self._file:
-            with contextlib.suppress(OSError):
-                Path(self._file).touch()
+        if not self._file:
+            return
+        try:
+            Path(self._file).touch()
+        except OSError as error:
+            if not self._is_unwritable:
+                self._log("alive_file_unwritable", path=self._file, cause=error.strerror)
+            self._is_unwritable = True
+        else:
+            self._is_unwritable = False

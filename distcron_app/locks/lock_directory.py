@@ -126,6 +126,12 @@ def prepare_directory(path: str) -> int | None:
     return stats.st_gid if _is_shared(stats) else None
 
 
+def is_on_local_disk(path: str) -> bool:
+    """Return whether the file system of ``path`` is known, and is not a network one."""
+    kind = _filesystem_type(path)
+    return bool(kind) and not kind.startswith(_NETWORK_FILESYSTEMS)
+
+
 def _filesystem_type(path: str) -> str:
     """Return the file system type of ``path``, or "" if it is unknown."""
     real = os.path.realpath(path)

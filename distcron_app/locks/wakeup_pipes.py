@@ -55,6 +55,11 @@ def can_wake_host() -> bool:
     return any(map(_reach, _list_pipes()))
 
 
+def count_listeners() -> int:
+    """Return how many of this database's nodes share this kernel and this lock directory."""
+    return sum(_reach(path) is True for path in _list_pipes())
+
+
 def read_pipes() -> Pipes:
     """Look at this database's pipes without waking a node. Never blocks or raises."""
     readers: dict[uuid.UUID | None, set[bool | None]] = {}

@@ -12,8 +12,10 @@ from django.utils.translation import ngettext
 from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config, current_environment
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
+from distcron_app.db import database_name
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
-from distcron_app.locks.wakeup_pipes import can_wake_host
+from distcron_app.locks.lock_directory import is_on_local_disk
+from distcron_app.locks.wakeup_pipes import can_wake_host, count_listeners
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.nodes import Membership, read_membership
@@ -45,9 +47,10 @@ def check_nodes(
         *map(_old_code, find_old_code(alive)),
         *([] if "sleeping" not in states.values() or can_wake_host() else [_out_of_reach(config)]),
         *evaluate_one_machine(
-            {node.host for node in (*alive, *celery_workers)},
+            _separate_hosts(alive, celery_workers),
             vendor=vendor,
             lock_backend=_host_local_backend(config),
+            is_file_local=vendor == "sqlite" and is_on_local_disk(database_name()),
         ),
     ]
 
@@ -81,6 +84,16 @@ def evaluate_trigger(members: Membership, config: Config) -> Finding:
         consequence=_("No jobs can run."),
         fix=_("Check the trigger that starts: python manage.py runscheduler --once"),
     )
+
+
+def _separate_hosts(alive: Sequence[Node], celery_workers: Sequence[Node]) -> set[str]:
+    """Return the host names, or none if they are known to belong to containers of one machine.
+
+    Each node holds a pipe in its lock directory, and a pipe works only within one kernel.
+    """
+    hosts = {node.host for node in alive}
+    other_hosts = {worker.host for worker in celery_workers} - hosts
+    return hosts | other_hosts if other_hosts or count_listeners() < len(alive) else set()
 
 
 def _host_local_backend(config: Config) -> str:
@@ -132,38 +145,48 @@ def evaluate_clocks(offsets: Sequence[tuple[str, int]]) -> list[Finding]:
     return [Finding(code="clocks.host", level=OK, text=text), *skewed]
 
 
-def evaluate_one_machine(hosts: set[str], *, vendor: str, lock_backend: str) -> list[Finding]:
-    """Report multiple hosts if the database or the lock backend supports only one."""
+def evaluate_one_machine(
+    hosts: set[str], *, vendor: str, lock_backend: str, is_file_local: bool = False
+) -> list[Finding]:
+    """Report multiple hosts if the database or the lock backend supports only one.
+
+    If SQLite's file is on a local disk, the hosts are more likely containers than machines.
+    """
     if len(hosts) < 2:
         return []
     findings = []
-    host_list = ", ".join(sorted(hosts))
+    text = _("nodes on several machines or in separate containers: %s") % ", ".join(sorted(hosts))
+    for_containers = _(
+        "For containers on one machine, put DISTCRON['LOCK_DIRECTORY'] on a volume that they share."
+    )
     if vendor == "sqlite":
+        fix = _("Use PostgreSQL or MariaDB, or run all nodes on one machine.")
         findings.append(
             Finding(
                 code="nodes.one_machine",
-                level=PROBLEM,
+                level=WARNING if is_file_local else PROBLEM,
                 subject="SQLite",
-                text=_("nodes on several machines: %s") % host_list,
+                text=text,
                 consequence=_(
                     "SQLite's file locking does not work across machines, so the database can "
                     "be corrupted."
                 ),
-                fix=_("Use PostgreSQL or MariaDB, or run all nodes on one machine."),
+                fix=f"{fix} {for_containers}",
             )
         )
     if lock_backend in ("file", "memory"):
+        fix = _("Use Redis locks: set DISTCRON['REDIS_URL'] on every host.")
         findings.append(
             Finding(
                 code="nodes.one_machine",
                 level=WARNING,
                 subject=lock_backend,
-                text=_("nodes on several machines: %s") % host_list,
+                text=text,
                 consequence=_(
                     "These locks only work within one machine. The database still prevents "
                     "duplicate runs, but lock() has no such fallback."
                 ),
-                fix=_("Use Redis locks: set DISTCRON['REDIS_URL'] on every host."),
+                fix=f"{fix} {for_containers}" if lock_backend == "file" else fix,
             )
         )
     return findings

@@ -23,7 +23,10 @@ from django.utils.log import AdminEmailHandler
 from django_redis import get_redis_connection
 
 from distcron_app.checks.doctor import database_rules, diagnose, schedules
+from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes
+from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
+from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Schedule
 from project.service_urls import cache_settings
 from tests.factories import make_invoice_schedule, make_node, make_past_run
@@ -583,13 +586,40 @@ def test_a_table_without_transactions(healthy: None) -> None:
     assert level(doctor(), "database.engine") is None
 
 
-def test_sqlite_alone_is_for_one_machine(healthy: None) -> None:
+@pytest.mark.parametrize(
+    ("kind", "expected"), [("ext4", "warning"), ("nfs4", "problem"), ("", "problem")]
+)
+def test_sqlite_on_several_hosts_is_a_problem_unless_its_disk_is_local(
+    healthy, monkeypatch, kind, expected
+):
+    monkeypatch.setattr("distcron_app.locks.lock_directory._filesystem_type", lambda path: kind)
     make_node("web-2", host="app-2")
 
     answer = doctor()
 
-    expected = [("problem", "SQLite")] if connection.vendor == "sqlite" else []
-    assert (answer.code, found(answer, "nodes.one_machine")) == (len(expected), expected)
+    findings = [(expected, "SQLite")] if connection.vendor == "sqlite" else []
+    assert found(answer, "nodes.one_machine") == findings
+    assert answer.code == findings.count(("problem", "SQLite"))
+
+
+def test_containers_that_share_the_lock_directory_are_one_machine(settings, tmp_path, request):
+    settings.DISTCRON = {"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}
+
+    def is_reported():
+        findings = check_nodes(get_config(), alive_nodes(now), now, vendor="sqlite")
+        return "nodes.one_machine" in {finding.code for finding in findings}
+
+    now = database_now()
+    reported = []
+    make_node("a", host="container-a")
+    make_node("b", host="container-b")
+    for _node in range(2):
+        pipe = PipeListener(lambda: None)
+        request.addfinalizer(pipe.close)
+        pipe.start()
+        reported.append(is_reported())
+    make_node("celery", host="elsewhere", is_celery=True)
+    assert [*reported, is_reported()] == [True, False, True]
 
 
 def test_pending_migrations(healthy: None) -> None:

@@ -15,6 +15,8 @@ WORKDIR /srv/distcron/app
 COPY requirements.txt ./
 RUN pip install --no-cache-dir -r requirements.txt
 COPY . ./
+# A container cannot write bytecode here, so each process would otherwise compile the code again.
+RUN python -m compileall -q .
 
 ENV PYTHONUNBUFFERED=1 \
     DISTCRON_DATA_DIR=/srv/distcron/data \

@@ -2,7 +2,11 @@
 #
 #   cp .env.example .env    # then edit it
 #   mkdir -p tls            # add fullchain.pem and privkey.pem
-#   docker compose up -d --build
+#
+# Start it, and deploy each release, with the next line. A plain `up` removes the old containers
+# before it migrates, so a failed migration would leave no node and no dashboard.
+#
+#   docker compose build && docker compose up --exit-code-from migrate migrate && docker compose up -d
 name: distcron
 
 x-app: &app
@@ -47,8 +51,9 @@ services:
     # Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 15 s to stop the remaining jobs.
     stop_grace_period: 45s
     healthcheck:
-      # The node's main loop touches this file every second.
-      test: [CMD, sh, -c, "find /tmp/alive -mmin -1 | grep -q ."]
+      # The node's main loop touches this file every second. Podman 4.3 would split the
+      # arguments of CMD at their spaces.
+      test: [CMD-SHELL, "find /tmp/alive -mmin -1 | grep -q ."]
       interval: 20s
       start_period: 30s
     deploy:
@@ -63,10 +68,8 @@ services:
     stop_grace_period: 40s
     healthcheck:
       test:
-        - CMD
-        - python
-        - -c
-        - "import urllib.request as r; r.urlopen('http://localhost:8000/ready', timeout=5)"
+        - CMD-SHELL
+        - python -c "import urllib.request as r; r.urlopen('http://localhost:8000/ready', timeout=5)"
       interval: 20s
       start_period: 30s
     depends_on:

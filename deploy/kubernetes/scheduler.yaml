@@ -51,6 +51,8 @@ spec:
             # A hung node cannot drain, so it does not get the pod's hour.
             terminationGracePeriodSeconds: 45
           # Enough for an idle node of a small project (docs/performance.md). Add what your jobs need.
+          # At the limit, Kubernetes 1.28 or later with cgroup v2 kills every job in the pod, so give
+          # large jobs their own queue and Deployment.
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}

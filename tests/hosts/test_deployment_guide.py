@@ -53,6 +53,24 @@ WAITING_JOB = """
         while not pathlib.Path("finish").exists():
             time.sleep(0.05)
 """
+CONFLICTING_JOB = """
+    from distcron_app import every
+
+    @job(schedule=every(60, key="taken"))
+    def conflicting():
+        pass
+"""
+INVOICE = (
+    "from django.db import models\n\nclass Invoice(models.Model):\n    text = models.TextField()\n"
+)
+INSERTING_JOB = """
+    from billing.models import Invoice
+
+    @job
+    def insert():
+        wait_for_file()
+        Invoice.objects.create()
+"""
 SEND_STATEMENT = """
     def send_statement(number):
         with open("sent", "a") as file:
@@ -317,21 +335,53 @@ def test_an_old_pod_stays_alive_and_finishes_its_job_beside_the_new_one(host):
     assert old.popen.wait(TIMEOUT) == 0
 
 
-def test_the_script_for_one_container_replaces_it_only_after_its_job(host):
+def test_the_pod_has_a_volume_for_the_file_of_its_probes():
+    pod = yaml.safe_load(snippet("yaml", "# scheduler.yaml"))["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    ((variable,), (mount,)) = container["env"], container["volumeMounts"]
+    assert os.path.dirname(variable["value"]) == mount["mountPath"]
+    assert pod["volumes"] == [{"name": mount["name"], "emptyDir": {}}]
+
+
+def test_the_rollback_script_continues_after_a_skipped_schedule_but_not_for_broken_code(host):
     host.manage("migrate")
-    old = host.start_node()
-    host.create_schedules(waiting="billing.wait_for_file")
-    host.wait_for((host.path / "started").exists, "the job to start")
-    docker = f'docker() {{ case $2 in exec) shift 4; "$@";; up) kill -9 {old.pid};; esac; }}\n'
-    script = host.spawn("sh", "-c", docker + snippet("sh", "#!/bin/sh\n# deploy-container.sh"))
-    host.wait_for(lambda: "billing.wait_for_file" in script.output, "the wait")
-    host.create_schedules(invoices="billing.send_invoices")
-    (host.path / "finish").touch()
-    assert script.popen.wait(TIMEOUT) == 0
-    assert [run["state"] for run in host.runs("waiting")] == ["succeeded"]
-    assert [run["state"] for run in host.runs("invoices")] == ["queued"]
+    host.create_schedules(taken="billing.send_invoices")
+    host.append("billing/jobs.py", CONFLICTING_JOB)
+    assert host.manage("schedulerctl", "sync", check=False).returncode == 5
+    host.write("releases/README", "")
+    (host.path / "releases/old").symlink_to(host.path)
+    script = snippet("sh", "#!/bin/sh\n# rollback.sh").replace("/srv/mysite", str(host.path))
+    # The rest needs running services.
+    script = "".join(line for line in script.splitlines(True) if "restart" not in line)
+    link = host.path / "current"
+
+    assert "taken" in host.run("sh", "-c", script, "sh", "old").stderr
+    assert link.is_symlink()
+
+    link.unlink()
+    host.append("billing/jobs.py", "import not_installed")
+    assert "not_installed" in host.run("sh", "-c", script, "sh", "old", check=False).stderr
+    assert not link.is_symlink()
+
+
+@pytest.mark.parametrize(
+    ("option", "state"),
+    [("default=0", "failed"), ("db_default=0", "succeeded"), ("null=True", "succeeded")],
+)
+def test_a_job_on_old_code_can_insert_only_if_a_new_field_follows_the_guide(host, option, state):
+    def migrate(model):
+        host.write("billing/models.py", model)
+        host.manage("makemigrations", "billing")
+        host.manage("migrate")
+
+    migrate(INVOICE)
+    host.append("billing/jobs.py", INSERTING_JOB)
     host.start_node()
-    assert host.wait_for_runs("invoices")[0]["state"] == "succeeded"
+    host.create_schedules(inserting="billing.insert")
+    host.wait_for((host.path / "started").exists, "the job to start")
+    migrate(f"{INVOICE}    total = models.IntegerField({option})\n")
+    (host.path / "finish").touch()
+    assert [run["state"] for run in host.wait_for_runs("inserting")] == [state]
 
 
 def test_the_next_node_resumes_a_job_from_its_checkpoint(host):

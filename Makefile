@@ -66,7 +66,7 @@ demo-clean: ## stop the demo and remove .demo
 	$(DEMO) --clean
 
 ##@ Tests, one target for each tier in tests/tiers.py
-TIERS := ci matrix system hosts browser windows storm scale
+TIERS := ci matrix system hosts containers browser windows storm scale
 .PHONY: test test-all $(TIERS:%=test-%)
 test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the order
 	$(PYTEST) $(QUICK)
@@ -87,6 +87,9 @@ test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and
 
 test-hosts: $(VENV)/.deployment mysql ## the wheel in other projects, and the files in deploy/
 	$(PYTEST) -n 3 --dist loadfile --tier hosts
+
+test-containers: $(VENV)/.installed ## the container recipes, in real containers; installs Podman; needs root
+	$(PYTEST) --tier containers
 
 test-browser: $(VENV)/.browser ## the dashboard and the admin in Chromium
 	$(PYTEST) -n auto --tier browser

@@ -49,6 +49,7 @@ TIERS = {
     ),
     "system": Tier("real nodes that are killed, stopped and cut off", ("system",)),
     "hosts": Tier("the wheel in other projects, and the files in deploy/", ("hosts", "deployment")),
+    "containers": Tier("the container recipes, in real containers", ("containers",)),
     "browser": Tier("the dashboard and the admin in Chromium", ("browser",)),
     "windows": Tier("the wheel on Windows CPython under Wine", ("windows",)),
     "storm": Tier("500 random faults under load", ("storm",)),

@@ -23,7 +23,8 @@ jobs:
     container:
       image: python:3.11-bookworm
       # The tests need an init process that reaps orphans, and Chromium needs shared memory.
-      options: --init --shm-size=2g
+      # Podman needs privileges, and a /tmp that is not on an overlay file system.
+      options: --init --shm-size=2g ${{ inputs.arguments == 'test-containers' && '--privileged --volume /tmp' || '' }}
     env:
       LANG: C.UTF-8
       REQUIRE_SERVICES: "1"

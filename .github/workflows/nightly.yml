@@ -23,6 +23,7 @@ jobs:
           - matrix-separate
           - test-system
           - test-hosts
+          - test-containers
           - test-browser
           - test-windows
           - test-storm

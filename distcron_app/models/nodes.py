@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from django.db import models
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import gettext_noop
 
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
     from distcron_app.locks import wakeup_pipes
 else:
     wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
+
+# The error of the runs of ``killed_while_draining()``. It is stored in English and must not change.
+KILLED_IN_DRAIN = gettext_noop(
+    "The node was killed while it was draining, probably at the stop timeout of its container or "
+    "service. Increase that timeout, or lower --drain-seconds."
+)
 
 
 class NodeQuerySet(PrimaryQuerySet["Node"]):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from distcron_app.lifecycle.repairs.recovery import KILLED_IN_DRAIN
 from distcron_app.models import Run
+from distcron_app.models.nodes import KILLED_IN_DRAIN
 
 # The stored errors. They are always English and must not change.
 _AFTER_DRAIN = gettext_noop("killed at the end of the drain period")

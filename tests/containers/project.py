@@ -63,7 +63,9 @@ class Project:
         shutil.copy(wheel, path / "wheel")
         self.write("billing/__init__.py", "")
         self.end_dockerfile_with("")
-        self.add_settings(SETTINGS + example("docs/quickstart.md", "settings.py, for SQLite"))
+        self.add_settings(
+            SETTINGS + example("docs/reference/databases.md", "settings.py, for SQLite")
+        )
 
     def write(self, name, text):
         (self.path / name).write_text(text)

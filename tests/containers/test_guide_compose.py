@@ -141,6 +141,19 @@ def test_a_broken_release_leaves_the_old_one_running_and_its_correction_deploys(
     assert set(counts.labels("tick")) == {"1", "2"}
 
 
+def test_the_script_fails_if_the_new_node_cannot_start(project, counts):
+    settings = (project.path / "mysite/settings.py").read_text()
+    project.add_settings('import sys\nassert "runscheduler" not in sys.argv\n')
+
+    assert deploy(project, check=False).returncode != 0
+    assert not is_in_maintenance(project)
+
+    project.write("mysite/settings.py", settings)
+    project.write_release("2", "tick")
+    deploy(project)
+    counts.wait_for_tick("tick", "2")
+
+
 def test_the_containers_share_their_locks_and_count_as_one_machine(project, counts):
     hold = ("exec", "--detach", "web", "python", "manage.py", "shell", "-c", HOLD_LOCK)
     project.docker("compose", *hold)

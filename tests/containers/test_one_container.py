@@ -91,6 +91,21 @@ def test_the_short_drain_ends_a_stubborn_job_within_a_stop_timeout_of_10_seconds
     assert project.query("SELECT state FROM distcron_node") == [("left",)]
 
 
+def test_a_container_that_is_killed_during_its_drain_names_the_stop_timeout(project, counts):
+    project.write_release("1")
+    container = start(project, "--stop-timeout=10")
+    wait_for(lambda: "is active" in project.docker("logs", container), TIMEOUT, "the node")
+    project.docker("exec", container, "python", "manage.py", "schedulerctl", "run", "long")
+    counts.wait_for("long-started")
+
+    assert stop(project, container) == 137
+    start(project)
+
+    lost = "SELECT error FROM distcron_run WHERE state = 'lost'"
+    ((error,),) = wait_for(lambda: project.query(lost), TIMEOUT, "the recovery")
+    assert "stop timeout" in error
+
+
 def test_a_node_on_a_read_only_root_says_once_that_its_probe_will_fail(project, counts):
     project.write_release("1", "tick")
     # Unlike Docker, Podman gives a read-only container a writable /tmp.

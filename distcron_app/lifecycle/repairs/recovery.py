@@ -9,7 +9,6 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.db.models import QuerySet
-from django.utils.translation import gettext_noop
 
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
@@ -27,15 +26,10 @@ from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.repairs.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt
+from distcron_app.models.nodes import KILLED_IN_DRAIN
 
 # Runs per transaction. The next sweep handles the rest.
 _BATCH = 500
-
-# The error of such a run. It is stored in English, and must not change.
-KILLED_IN_DRAIN = gettext_noop(
-    "The node was killed while it was draining, probably at the stop timeout of its container or "
-    "service. Increase that timeout, or lower --drain-seconds."
-)
 
 _orphaned = compiled(Run.objects.orphaned)
 

@@ -18,8 +18,8 @@ from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
-from distcron_app.lifecycle.repairs.recovery import KILLED_IN_DRAIN
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
+from distcron_app.models.nodes import KILLED_IN_DRAIN
 from distcron_app.queries.dropped_children import DROPPED_ADVICE
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters

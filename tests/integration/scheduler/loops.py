@@ -27,6 +27,7 @@ class Pool:
     stuck = 0
     is_spawning = False
     faults = ()
+    growing = None
     keeps_idle_workers = True
 
     def __init__(self, slots: int) -> None:

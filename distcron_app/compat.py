@@ -44,6 +44,7 @@ _NOT_ALIASED = {
     "nodes": {
         "current_environment",
         "find_unsynced",
+        "report_unsynced",
         "presume_dead",
         "project_directory",
         "retire",

@@ -235,6 +235,11 @@ def report_problem(node_id: UUID, problem: str) -> None:
     Node.objects.filter(pk=node_id).update(alert=problem[:_ALERT_LENGTH])
 
 
+def report_unsynced(node_id: UUID, entries: object) -> None:
+    """Store a new result of ``find_unsynced()``."""
+    Node.objects.filter(pk=node_id).update(unsynced=entries)
+
+
 def _clamped(milliseconds: int) -> int:
     """Limit a value to its 32-bit column, which holds about 24.8 days."""
     return max(-_MAX_INTEGER, min(milliseconds, _MAX_INTEGER))

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from typing import Any, TypedDict
-from uuid import UUID
 
-from distcron_app.clock import Clock
-from distcron_app.conf import Config, current_environment
+from distcron_app.conf import current_environment
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped
 from distcron_app.jobs.defined import all_definitions
@@ -86,21 +84,3 @@ def _timing(values: Mapping[str, Any]) -> str:
     timing = {name: values.get(name) or "" for name in _TIMING_FIELDS}
     words = " ".join(map(str, (timing | normalized(timing)).values())).split()
     return escaped(" ".join(words))
-
-
-class UnsyncedWatch:
-    """A sweep step that updates ``Node.unsynced``, because another release may sync at any time."""
-
-    def __init__(self, config: Config, clock: Clock) -> None:
-        self._seconds = config.misfire_grace_seconds
-        self._clock = clock
-        self._next_at = clock.monotonic() + self._seconds
-        self._stored: dict[str, Entry] | None = None
-
-    def update(self, node_id: UUID) -> None:
-        if self._clock.monotonic() < self._next_at:
-            return
-        self._next_at = self._clock.monotonic() + self._seconds
-        if all_definitions() and (found := find_unsynced()) != self._stored:
-            Node.objects.filter(pk=node_id).update(unsynced=found)
-            self._stored = found

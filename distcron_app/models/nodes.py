@@ -153,7 +153,7 @@ class Node(PrimaryModel):
     code_changed_at = InstantField(null=True, editable=False)
     # Whether its runs load the host's current code without a restart, as under --fresh.
     follows_code = models.BooleanField(default=False, db_default=False, editable=False)
-    # The schedules in its code that were not synced when it started; see lifecycle/unsynced.py.
+    # The schedules in its code that are not synced; see lifecycle/unsynced.py.
     unsynced = models.JSONField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]

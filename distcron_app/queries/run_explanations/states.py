@@ -332,8 +332,8 @@ def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
     elif run.trigger == Run.Trigger.CHAIN:
         advice = str(DROPPED_ADVICE)
     if run.trigger == Run.Trigger.CHAIN and run.schedule:
-        words = ["run", run.schedule.key, "--at", run.scheduled_time.isoformat(), "--behind"]
-        message = _("To make up for this run: python manage.py schedulerctl %s")
+        words = [run.schedule.key, "--at", run.scheduled_time.isoformat(), "--behind"]
+        message = _("To make up for this run: python manage.py schedulerctl run %s")
         advice = f"{advice} {message % shlex.join(words)}"
     blocked_by = _as_int(details.get("blocked_by"))
     waiting = _as_int(details.get("waiting"))

@@ -29,7 +29,6 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
-from distcron_app.lifecycle.unsynced import UnsyncedWatch
 from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
@@ -39,6 +38,7 @@ from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
 from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
+from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
 from distcron_app.scheduler.liveness.partition_guard import RecoveryGate
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.timetable import tzdata_version

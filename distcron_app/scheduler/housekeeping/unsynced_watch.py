@@ -1,0 +1,29 @@
+"""Keep ``Node.unsynced`` current, because another release may sync at any time."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from distcron_app.clock import Clock
+from distcron_app.conf import Config
+from distcron_app.jobs.defined import all_definitions
+from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.unsynced import Entry, find_unsynced
+
+
+class UnsyncedWatch:
+    """A sweep step that reads the schedules in code once in each misfire grace period."""
+
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._seconds = config.misfire_grace_seconds
+        self._clock = clock
+        self._next_at = clock.monotonic() + self._seconds
+        self._stored: dict[str, Entry] | None = None
+
+    def update(self, node_id: UUID) -> None:
+        if self._clock.monotonic() < self._next_at:
+            return
+        self._next_at = self._clock.monotonic() + self._seconds
+        if all_definitions() and (found := find_unsynced()) != self._stored:
+            nodes.report_unsynced(node_id, found)
+            self._stored = found

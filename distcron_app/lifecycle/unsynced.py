@@ -6,6 +6,7 @@ Only a node knows the code that it runs, so it stores them in ``Node.unsynced``.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Mapping
 from typing import Any, TypedDict
 
@@ -22,7 +23,12 @@ MISSING = ""
 _MAX_ENTRIES = 100
 _ALERT_FIELDS = ("name", "queue", "notify", "notify_on", "owner", "runbook_url")
 # Without dates, which a definition may compute when it is imported.
-_TIMING_FIELDS = ("kind", "cron", "interval_seconds", "calendar_every", "calendar_unit")
+_FIELDS_BY_KIND = {
+    "cron": ("cron",),
+    "interval": ("interval_seconds",),
+    "calendar": ("calendar_every", "calendar_unit"),
+}
+_TIMING_FIELDS = ("kind", *itertools.chain(*_FIELDS_BY_KIND.values()))
 
 
 class Entry(TypedDict):
@@ -81,6 +87,6 @@ def stored_states(keys: Collection[str]) -> dict[str, str]:
 
 def _timing(values: Mapping[str, Any]) -> str:
     """Return a text that is equal for a definition and the row that a sync makes of it."""
-    timing = {name: values.get(name) or "" for name in _TIMING_FIELDS}
+    timing = {name: values[name] for name in ("kind", *_FIELDS_BY_KIND.get(values["kind"], ()))}
     words = " ".join(map(str, (timing | normalized(timing)).values())).split()
     return escaped(" ".join(words))

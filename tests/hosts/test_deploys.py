@@ -104,7 +104,7 @@ def test_three_nodes_lose_nothing_in_twenty_deploys(host, releases):
     releases.assert_each_occurrence_ran_once("plain", seconds=5)
     assert supervisor.output.count("spawned:") == supervisor.output.count("(exit status 0)") == 3
     # Only a broken release alerts, once for each node, and the next good one closes that alert.
-    assert not host.query("SELECT * FROM distcron_notification")
+    assert [row["facts"] for row in host.query("SELECT facts FROM distcron_notification")] == []
     alerts = [each for each in subjects(host) if not each.endswith("recovered")]
     assert all(each.endswith("was not restarted") for each in alerts)
     assert 0 < len(alerts) <= 3 * len(faults)

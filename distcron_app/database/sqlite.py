@@ -8,6 +8,7 @@ own transactions, and this module for those of the admin and of jobs.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -26,10 +27,29 @@ _WAL = "journal_mode=WAL"
 _FULL = "synchronous=FULL"
 
 # Each takes the default timeout of 5 s, so a job waits for a minute in all.
-_FURTHER_WAITS = 11
+_JOB_WAITS = 12
 
 # Whether each alias uses WAL. Cached, because a connection is not reused after a PRAGMA.
 _uses_wal: dict[str, bool] = {}
+
+# Returns the id of the run that the calling thread works for.
+CurrentRun = Callable[[], int | None]
+
+
+@dataclasses.dataclass(slots=True)
+class _Holder:
+    """The job's transaction that has last taken the write lock in this process."""
+
+    run_id: int | None
+    connection: Any
+    has_outlasted_a_wait: bool = False
+
+    def is_other_thread_of(self, run_id: int | None, connection: Any) -> bool:
+        is_open = self.connection is not connection and self.connection.in_atomic_block
+        return bool(is_open and self.run_id == run_id)
+
+
+_holders: dict[str, _Holder] = {}
 
 
 def missing_options(database: Mapping[str, Any]) -> list[str]:
@@ -90,13 +110,22 @@ class _JobReserver(WriteReserver):
     With WAL, a transaction that only reads blocks nobody, and the write lock would change that.
     """
 
+    def __init__(self, current_run: CurrentRun) -> None:
+        super().__init__()
+        self._current_run = current_run
+
     def _reserve(self, connection: Any) -> None:
-        """Wait longer than by default, since reading would keep the holder from committing."""
-        has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
-        for _wait in range(0 if has_timeout else _FURTHER_WAITS):
-            with contextlib.suppress(Error):
-                return reserve_write(connection.alias)
-        return reserve_write(connection.alias)
+        run_id, holder = self._current_run(), _holders.get(connection.alias)
+        if holder and holder.is_other_thread_of(run_id, connection):
+            # That thread may be waiting for this one, so the job's threads wait for it only once.
+            has_lock = not holder.has_outlasted_a_wait and _wait_for_lock(connection, 1)
+            holder.has_outlasted_a_wait = not has_lock
+        else:
+            # Longer than by default, because reading would keep the holder from committing.
+            has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
+            has_lock = _wait_for_lock(connection, 1 if has_timeout else _JOB_WAITS)
+        if has_lock:
+            _holders[connection.alias] = _Holder(run_id, connection)
 
     def _begins(self, sql: str, connection: Any) -> bool:
         if sql != "BEGIN":  # Django adds the transaction mode if there is one.
@@ -108,26 +137,34 @@ class _JobReserver(WriteReserver):
         return not _uses_wal[connection.alias]
 
 
-def reserve_writes_in_worker() -> None:
+def _wait_for_lock(connection: Any, times: int) -> bool:
+    for _wait in range(times):
+        with contextlib.suppress(Error):
+            reserve_write(connection.alias)
+            return True
+    return False
+
+
+def reserve_writes_in_worker(current_run: CurrentRun) -> None:
     """Cover the transactions of all threads in this process, which must run only jobs."""
+
+    def add_reserver(*, connection: Any, **_kwargs: Any) -> None:
+        has_one = any(isinstance(each, _JobReserver) for each in connection.execute_wrappers)
+        if connection.vendor == "sqlite" and connection.alias in _aliases() and not has_one:
+            # First, because an enclosing execute_wrapper() block removes the last one.
+            connection.execute_wrappers.insert(0, _JobReserver(current_run))
+
     for connection in connections.all(initialized_only=True):
-        _add_job_reserver(connection=connection)
-    connection_created.connect(_add_job_reserver)
-
-
-def _add_job_reserver(*, connection: Any, **_kwargs: Any) -> None:
-    has_one = any(isinstance(each, WriteReserver) for each in connection.execute_wrappers)
-    if connection.vendor == "sqlite" and connection.alias in _aliases() and not has_one:
-        # First, because an enclosing execute_wrapper() block removes the last one.
-        connection.execute_wrappers.insert(0, _JobReserver())
+        add_reserver(connection=connection)
+    connection_created.connect(add_reserver, weak=False, dispatch_uid="distcron_sqlite")
 
 
 @contextlib.contextmanager
-def reserving_in_job() -> Iterator[None]:
+def reserving_in_job(run_id: int) -> Iterator[None]:
     """Cover this thread's transactions, in a process that also runs the project's other code."""
     with contextlib.ExitStack() as stack:
         for alias in _aliases():
-            _wrap(stack, connections[alias], _JobReserver())
+            _wrap(stack, connections[alias], _JobReserver(lambda: run_id))
         yield
 
 

@@ -95,7 +95,11 @@ class CeleryJobs:
             attempt.kill_at = attempt.timeout_at + assignment.kill_grace_seconds
         self._attempts[assignment.run_id] = attempt
         try:
-            with self._hard_deadline(attempt), attempt.job.running(), reserving_in_job():
+            with (
+                self._hard_deadline(attempt),
+                attempt.job.running(),
+                reserving_in_job(assignment.run_id),
+            ):
                 return execute(
                     # The process is Celery's, so its memory is not limited.
                     assignment._replace(own_process=False),

@@ -9,6 +9,7 @@ from uuid import UUID
 from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
+from distcron_app.errors import TimetableError
 from distcron_app.lifecycle import pk_in
 from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
@@ -18,31 +19,38 @@ from distcron_app.scheduler.due import DueSchedule, QueuedRun
 RECHECK_SECONDS = 2.0
 
 
+def may_wait(row: DueSchedule, config: Config) -> bool:
+    """Return whether a due schedule can be left to the new code of a deploy."""
+    is_new = is_newly_synced(row.cached.synced_at, row.now, config)
+    return is_new and not _would_be_dropped(row, config)
+
+
 def refused_schedules(rows: Sequence[DueSchedule], node_id: UUID, config: Config) -> set[int]:
     """Return the due schedules whose arguments this node's job refuses, and that can wait."""
     refused = {
         row.pk
         for row in rows
-        if is_newly_synced(row.cached.synced_at, row.now, config)
+        if may_wait(row, config)
         and refuses_arguments(row.cached.snapshot.job, row.cached.snapshot.arguments)
-        and not _would_be_dropped(row, config)
     }
     return set() if refused and _has_newer_workers(node_id) else refused
 
 
 def refused_runs(rows: Sequence[QueuedRun], node_id: UUID, config: Config) -> set[int]:
     """Return the same for queued runs, such as chained ones."""
-    ids = [row.pk for row in rows if is_newly_synced(row.synced_at, row.now, config)]
-    if not ids:
+    new = {row.pk: row for row in rows if is_newly_synced(row.synced_at, row.now, config)}
+    if not new:
         return set()
-    # A run that waited past its start deadline would be skipped without an alert.
-    runs = Run.objects.filter(pk_in(ids), schedule__start_deadline_seconds=None).order_by()
+    runs = Run.objects.filter(pk_in(new)).order_by()
     refused = set()
-    for pk, job, arguments, current in runs.values_list(
-        "pk", "job", "arguments", "schedule__arguments"
+    for pk, arguments, current, deadline in runs.values_list(
+        "pk", "arguments", "schedule__arguments", "schedule__start_deadline_seconds"
     ):
+        row = new[pk]
+        # A run that waited past its start deadline would be skipped without an alert.
+        has_time = not deadline or (row.now - row.due_at).total_seconds() < deadline / 2
         # Other arguments are from before the sync, so newer code would not accept them either.
-        if same_value(arguments, current) and refuses_arguments(job, arguments):
+        if has_time and same_value(arguments, current) and refuses_arguments(row.job, arguments):
             refused.add(pk)
     return set() if refused and _has_newer_workers(node_id) else refused
 
@@ -50,7 +58,7 @@ def refused_runs(rows: Sequence[QueuedRun], node_id: UUID, config: Config) -> se
 def _would_be_dropped(row: DueSchedule, config: Config) -> bool:
     """Return whether the schedule's options will soon skip a run that no later one makes up for.
 
-    Such a skip sends no alert, so it is better to start the run and let it fail.
+    Such a skip sends no alert, so it is better to let the run or the schedule fail.
     """
     rules = row.rules
     limits: list[float] = [rules.start_deadline_seconds] if rules.start_deadline_seconds else []
@@ -58,7 +66,10 @@ def _would_be_dropped(row: DueSchedule, config: Config) -> bool:
         limits.append(config.allowed_delay_seconds(rules.misfire_grace_seconds))
     if not limits or row.late_seconds < min(limits) / 2 - RECHECK_SECONDS:
         return False
-    following = timetable.first_after(row.timetable, row.now, ends_at=rules.ends_at)
+    try:
+        following = timetable.first_after(row.timetable, row.now, ends_at=rules.ends_at)
+    except TimetableError:
+        return True  # The planner then marks the schedule as invalid.
     allowance = timedelta(seconds=config.deploy_allowance_seconds)
     return following is None or following > row.next_run_at + allowance + allowance
 

@@ -12,10 +12,10 @@ from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, TimetableError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import Decision, Skip, nodes
-from distcron_app.lifecycle.new_code import is_newly_synced
 from distcron_app.lifecycle.types import new_decision
 from distcron_app.locks import new_owner_tokens
 from distcron_app.models import Run
+from distcron_app.scheduler.claiming.new_code import may_wait
 from distcron_app.scheduler.due import DueSchedule
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
@@ -49,7 +49,7 @@ class Planner:
             if (snapshot := row.cached.snapshot).job in unknown
             and (
                 row.late_seconds <= self._grace_seconds(row)
-                or is_newly_synced(row.cached.synced_at, row.now, self._config)
+                or may_wait(row, self._config)
                 or snapshot.job in jobs_in(snapshot.queue)
             )
         }

@@ -21,7 +21,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.database.failover import retire_connections
 from distcron_app.database.sqlite import reserve_writes_in_worker
-from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.context import JobContext, current_context
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.connections import reuse_connections
 from distcron_app.jobs.execution.environment import save_startup_context
@@ -109,7 +109,7 @@ class Worker(abc.ABC):
         """Serve until the node asks the worker to stop."""
         follow_rotations()
         _size_connection_pools(self._options.threads)
-        reserve_writes_in_worker()
+        reserve_writes_in_worker(_current_run_id)
         save_startup_context()
         capture.install()
         if self._options.relays_log:
@@ -282,3 +282,8 @@ def _size_connection_pools(threads: int) -> None:
             if options.get("max_size") is None:
                 size = threads + options.get("min_size", _DEFAULT_POOL_SIZE)
                 database["OPTIONS"]["pool"] = {"min_size": 1, **options, "max_size": size}
+
+
+def _current_run_id() -> int | None:
+    context = current_context()
+    return context.run_id if context else None

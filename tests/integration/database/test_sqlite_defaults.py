@@ -124,7 +124,7 @@ def test_only_a_block_that_writes_takes_the_lock():
 
 
 def test_a_jobs_first_query_takes_the_lock():
-    with sqlite.reserving_in_job(), transaction.atomic():
+    with sqlite.reserving_in_job(1), transaction.atomic():
         assert not holds_write_lock()
         Group.objects.count()
         assert holds_write_lock()
@@ -139,13 +139,13 @@ def test_a_worker_covers_the_threads_of_its_jobs():
         connections.close_all()
 
     try:
-        sqlite.reserve_writes_in_worker()
+        sqlite.reserve_writes_in_worker(lambda: 1)
         thread = threading.Thread(target=query)
         thread.start()
         thread.join()
         query()
     finally:
-        connection_created.disconnect(sqlite._add_job_reserver)
+        connection_created.disconnect(dispatch_uid="distcron_sqlite")
         connection.execute_wrappers.clear()
     assert found == [(0, True), (0, True)]
 
@@ -155,14 +155,14 @@ def test_jobs_follow_what_the_project_has_chosen(configure, choice):
     if choice == "WAL":
         connection.cursor().execute("PRAGMA journal_mode=WAL")  # The file remembers it.
     configure(**{"transaction_mode": "DEFERRED"} if choice == "mode" else {})
-    with sqlite.reserving_in_job(), transaction.atomic():
+    with sqlite.reserving_in_job(1), transaction.atomic():
         Group.objects.count()
         assert not holds_write_lock()
 
 
 def test_a_job_that_only_reads_outlasts_another_writer(configure):
     configure(timeout=0)
-    with other_writer(), sqlite.reserving_in_job(), transaction.atomic():
+    with other_writer(), sqlite.reserving_in_job(1), transaction.atomic():
         assert not Schedule.objects.exists()
 
 
@@ -170,10 +170,30 @@ def test_a_job_that_only_reads_outlasts_another_writer(configure):
 def test_a_job_waits_longer_unless_the_project_has_set_a_timeout(configure, options, waits):
     configure(**options, init_command="PRAGMA busy_timeout=0")
     statements = []
-    with other_writer(), sqlite.reserving_in_job(), transaction.atomic():
+    with other_writer(), sqlite.reserving_in_job(1), transaction.atomic():
         connection.connection.set_trace_callback(statements.append)
         Group.objects.count()
     assert sum("sqlite_sequence" in each for each in statements) == waits
+
+
+def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
+    configure(init_command="PRAGMA busy_timeout=0")
+    statements = []
+
+    def read():
+        with contextlib.closing(connections["default"]), sqlite.reserving_in_job(1):
+            for _ in range(3):
+                with transaction.atomic():
+                    connection.connection.set_trace_callback(statements.append)
+                    Group.objects.count()
+
+    with sqlite.reserving_in_job(1), transaction.atomic():
+        Group.objects.count()
+        thread = threading.Thread(target=read)
+        thread.start()
+        thread.join()
+    assert sum("COUNT" in each for each in statements) == 3
+    assert sum("sqlite_sequence" in each for each in statements) == 1
 
 
 def test_a_transactional_job_takes_the_lock_even_with_wal(configure):

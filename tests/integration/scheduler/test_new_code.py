@@ -145,3 +145,19 @@ def test_a_follower_that_waits_keeps_its_later_runs(member, frozen_clock, change
         (run,) = member.dispatcher.claim_queued(member.row.pk, 4).runs
         member.finish(run)
     assert not follower.runs.filter(state="queued")
+
+
+def test_a_new_rare_job_alerts_instead_of_being_skipped_silently(member, frozen_clock):
+    schedule = synced(frozen_clock, NEW_JOB | {"misfire": "skip", "interval_seconds": 86_400})
+    frozen_clock.advance(35)
+    assert member.tick().invalid == (schedule.key,)
+
+
+def test_a_queued_run_waits_for_half_of_its_start_deadline(member, frozen_clock):
+    schedule = synced(frozen_clock, NEW_ARGUMENT | {"start_deadline_seconds": 100}, ago=-3600)
+    lifecycle.queue_manual(schedule, by="test")
+    claimed = []
+    for seconds in (45, 10):
+        frozen_clock.advance(seconds)
+        claimed.append(len(member.dispatcher.claim_queued(member.row.pk, 4).runs))
+    assert claimed == [0, 1]

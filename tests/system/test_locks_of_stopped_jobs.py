@@ -122,7 +122,7 @@ def test_a_program_that_another_runs_success_has_spared_keeps_the_lock(make_clus
     node = cluster.start_node()
     cluster.add("export", "lock_around_program", first=next_second(), **ONCE)
     program = int(cluster.wait_for_run("export", progress_percent=1)["progress_message"])
-    cluster.add("other", "run_program", first=next_second(), **ONCE)
+    cluster.add("other", "run_short_program", first=next_second(), **ONCE)
     cluster.wait_for_run("other", state="succeeded")
 
     node.terminate()

@@ -111,8 +111,8 @@ def lock_around_program(context: JobContext) -> None:
         program.wait()
 
 
-@job(name="tests.system.app.run_program")
-def run_program() -> None:
+@job(name="tests.system.app.run_short_program")
+def run_short_program() -> None:
     import_string("subprocess.run")(["true"], check=True)
 
 

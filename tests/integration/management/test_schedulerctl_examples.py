@@ -130,7 +130,7 @@ def test_each_call_that_a_document_shows_is_understood() -> None:
     root = Path(settings.BASE_DIR)
     texts = (page.read_text() for page in (root / "README.md", *root.glob("docs/**/*.md")))
     blocks = re.findall(r"```sh\n(.*?)```", "".join(texts), re.DOTALL)
-    calls = re.findall(r"schedulerctl ([^|)>\n]+)", "".join(blocks).replace("\\\n", ""))
+    calls = re.findall(r"schedulerctl ([^|);>\n]+)", "".join(blocks).replace("\\\n", ""))
     assert len(calls) > 8
     for call in calls:
         # An invalid flag or argument exits the process, which fails the test.

@@ -129,4 +129,5 @@ def test_a_date_alone_ends_a_pause(page: Page, site: str) -> None:
     with page.expect_navigation():
         page.keyboard.press("Enter")
     schedule.refresh_from_db()
-    assert schedule.paused_until == datetime(2090, 3, 1, tzinfo=ZoneInfo("America/New_York"))
+    zone = ZoneInfo("America/New_York")
+    assert schedule.paused_until == datetime(2090, 2, 28, 23, 59, 59, 999_999, tzinfo=zone)

@@ -1,77 +1,101 @@
-"""Compare the working tree's throughput with that of a commit, in alternating rounds.
+"""Compare the working tree's costs with those of commits, in short alternating bursts.
 
-    python -m benchmarks.compare COMMIT [--rounds 4] [--seconds 4] [--job noop query]
+    python -m benchmarks.compare COMMIT [COMMIT …] [--seconds 170] [--job noop query celery …]
 
-The nodes of both versions work through the same backlog on the current schema, as they do during a
-deploy. Exits with status 1 if the working tree is more than 10% slower at a job. Stores nothing.
+A machine's speed drifts within seconds, so each version keeps a node and servers of its own
+running, and they take turns. All use the working tree's schema and jobs. Each figure is divided by
+that of the first commit, with a margin of two standard errors.
+
+Exits with status 1 if the working tree is over 10% worse at a job's first figure, beyond the
+margin. Stores nothing.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import shutil
+import signal
+import statistics
 import subprocess
 import sys
-from collections.abc import Mapping
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from benchmarks.backlog import Backlogs
-from benchmarks.figures import ratios
+from benchmarks.figures import paired_ratio
 from benchmarks.nodes import ROOT, Nodes
 from benchmarks.peers.queues import Figures
-from benchmarks.reporting import show
-from benchmarks.workloads import JOBS, combine, measure_job
+from benchmarks.reporting import progress
+from benchmarks.turns import WORKLOADS
 
-MINIMUM_RATIO = 0.9
+MAXIMUM_RATIO = 1.1
 _CURRENT = "working tree"
-_CPU_COLUMNS = ("nodes_us", "workers_us", "database_us", "redis_us")
+_WARM_UP_ROUNDS = 2
+# A margin needs two rounds, and each schedule's executions are counted in one byte.
+_MIN_ROUNDS, _MAX_ROUNDS = 2, 250
 
 
 def main() -> int:
+    # Stop the servers on SIGTERM too.
+    signal.signal(signal.SIGTERM, lambda signum, frame: sys.exit(128 + signum))
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("commit")
-    parser.add_argument("--job", choices=JOBS, nargs="+", default=["noop", "query"])
-    parser.add_argument("--rounds", type=int, default=4)
-    parser.add_argument("--seconds", type=int, default=4)
+    parser.add_argument("commits", nargs="+", metavar="COMMIT")
+    parser.add_argument("--job", choices=WORKLOADS, nargs="+", default=["noop", "query", "celery"])
+    parser.add_argument("--seconds", type=int, default=170, help="for each job")
     options = parser.parse_args()
-    with Nodes(2) as nodes:
-        roots = {_CURRENT: ROOT, options.commit: _export(options.commit, nodes.folder / "commit")}
-        backlogs = Backlogs(nodes)
-        rates = [_compare(job, backlogs, roots, options) for job in options.job]
-    return int(min(rates) < MINIMUM_RATIO)
+    with tempfile.TemporaryDirectory(prefix="distcron-bench-commits-") as folder:
+        roots = {each: _export(each, Path(tempfile.mkdtemp(dir=folder))) for each in options.commits}
+        roots[_CURRENT] = ROOT
+        are_worse = [_report(job, _measure(job, roots, options.seconds)) for job in options.job]
+    return int(any(are_worse))
 
 
-def _compare(
-    job: str, backlogs: Backlogs, roots: Mapping[str, Path], options: argparse.Namespace
-) -> float:
-    """Print a job's figures, and return the working tree's rate relative to the commit's."""
-    rounds: dict[str, list[Figures]] = {name: [] for name in roots}
-    for number in range(1, options.rounds + 1):
-        for name in list(roots)[:: 1 if number % 2 else -1]:
-            backlogs.nodes.root = roots[name]
-            figures = measure_job(job, backlogs, options.seconds)
-            columns = ("per_second", *_CPU_COLUMNS, "lost", "doubled")
-            rounds[name].append({column: figures[column] for column in columns})
-            show(f"{job}, round {number}", {name: rounds[name][-1]})
-    show(f"{job}, median", {name: combine(each) for name, each in rounds.items()})
-    rate = ratios(*([row["per_second"] for row in each] for each in rounds.values()))
-    cpu = ratios(*([_cpu_us(row) for row in each] for each in rounds.values()))
-    for what, ratio in (("runs per second", rate), ("CPU time per run", cpu)):
-        spread = f"spread {ratio.spread_percent:.0f}%"
-        print(f"{job}, {what}: {ratio.median:.2f}× {options.commit} ({spread})")
-    return rate.median
+def _measure(job: str, roots: Mapping[str, Path], seconds: int) -> dict[str, list[Figures]]:
+    """Return the figures of each burst after the warm-up, by version."""
+    with contextlib.ExitStack() as stack:
+        workloads = {}
+        for name, root in roots.items():
+            nodes = stack.enter_context(Nodes(1))
+            nodes.root = root
+            workloads[name] = WORKLOADS[job](nodes)
+            stack.enter_context(workloads[name].running())
+        bursts: dict[str, list[Figures]] = {name: [] for name in roots}
+        deadline = time.monotonic() + seconds
+        for number in range(1, _MAX_ROUNDS + 1):
+            progress(f"{job}, round {number}")
+            for name in list(roots)[:: 1 if number % 2 else -1]:
+                bursts[name].append(workloads[name].burst())
+            if number >= _WARM_UP_ROUNDS + _MIN_ROUNDS and time.monotonic() > deadline:
+                break
+    progress("")
+    return {name: each[_WARM_UP_ROUNDS:] for name, each in bursts.items()}
+
+
+def _report(job: str, bursts: Mapping[str, Sequence[Figures]]) -> bool:
+    """Print a job's means and ratios, and return whether the working tree is clearly worse."""
+    (first, baseline), *others = bursts.items()
+    print(f"{job}, {len(baseline)} rounds, beside {first}")
+    for name, own in others:
+        print(f"  {name}")
+        results = []
+        for column in baseline[0]:
+            ours, theirs = [each[column] for each in own], [each[column] for each in baseline]
+            ratio, margin = paired_ratio(ours, theirs)
+            results.append(ratio - margin)
+            means = f"{statistics.mean(theirs):9.1f} → {statistics.mean(ours):9.1f}"
+            print(f"    {column:<20}{means}   {ratio:.2f} ± {margin:.2f}", flush=True)
+    return results[0] > MAXIMUM_RATIO
 
 
 def _export(commit: str, folder: Path) -> Path:
-    folder.mkdir()
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE)
     if archive.returncode:
         raise SystemExit(f"Cannot export {commit!r}. Name a commit of this repository.")
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
+    shutil.copytree(ROOT / "benchmarks", folder / "benchmarks", dirs_exist_ok=True)
     return folder
-
-
-def _cpu_us(figures: Figures) -> float:
-    return sum(figures[column] for column in _CPU_COLUMNS)
 
 
 if __name__ == "__main__":

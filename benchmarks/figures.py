@@ -74,6 +74,21 @@ def ratios(ours: Sequence[float], theirs: Sequence[float]) -> Summary:
     return summary([one / other for one, other in zip(ours, theirs, strict=True)])
 
 
+def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> tuple[float, float]:
+    """Return the ratio of the totals, and two standard errors of it.
+
+    A change of speed that affects both sides of a round does not widen the margin.
+
+    >>> paired_ratio([1.0, 3.0, 2.0], [2.0, 6.0, 4.0])
+    (0.5, 0.0)
+    >>> paired_ratio([1.0, 3.0], [2.0, 2.0])
+    (1.0, 1.0)
+    """
+    ratio = sum(ours) / sum(theirs)
+    residuals = [one - ratio * other for one, other in zip(ours, theirs, strict=True)]
+    return ratio, 2 * statistics.stdev(residuals) / math.sqrt(len(ours)) / statistics.mean(theirs)
+
+
 def target(
     what: str,
     rounds: Sequence[float],

@@ -49,6 +49,30 @@ def query(context: JobContext) -> None:
 
 
 @job
+def query_and_wait(context: JobContext) -> None:
+    """Like ``query``, but wait for 2 ms, as for a database on another host."""
+    time.sleep(0.002)
+    query(context)
+
+
+@job
+def timed_query(context: JobContext) -> float:
+    """Like ``query``, but return the seconds from the scheduled time to the job's first line."""
+    delay = time.time() - context.scheduled_at.timestamp()
+    query(context)
+    return delay
+
+
+@job
+def timed_sleep(context: JobContext) -> float:
+    """Like ``timed_query``, but sleep for 0.2 s instead of the query."""
+    delay = time.time() - context.scheduled_at.timestamp()
+    time.sleep(0.2)
+    count_schedule(context.schedule_id)
+    return delay
+
+
+@job
 def counted_query() -> None:
     """Like ``query``, for many runs of one schedule."""
     run_counted_query()

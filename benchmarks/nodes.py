@@ -276,10 +276,10 @@ def cpu_seconds(pid: int) -> float:
     return sum(map(_cpu_seconds, process_tree(pid)))
 
 
-def exact_cpu_seconds(pid: int) -> float:
+def exact_cpu_seconds(pid: int, *, with_descendants: bool = True) -> float:
     """Like ``cpu_seconds()``, but without rounding the time of live processes to clock ticks."""
     total = 0.0
-    for process in process_tree(pid):
+    for process in process_tree(pid) if with_descendants else [pid]:
         with contextlib.suppress(OSError):
             # The clock that clock_getcpuclockid(3) returns on Linux.
             own = time.clock_gettime(~process << 3 | 2)

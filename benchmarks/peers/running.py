@@ -24,7 +24,8 @@ END_SECONDS = 600.0
 class Peer:
     """Runs Python subprocesses with the server URLs in their environment."""
 
-    def __init__(self, **environment: str) -> None:
+    def __init__(self, root: Path = ROOT, /, **environment: str) -> None:
+        self._root = root
         settings = {"DJANGO_SETTINGS_MODULE": "benchmarks.peers.settings"}
         self._environment = {**os.environ, **settings, **environment}
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -34,7 +35,7 @@ class Peer:
         """Run a subprocess and return its output."""
         command = [sys.executable, *arguments]
         result = subprocess.run(
-            command, cwd=ROOT, env=self._environment, capture_output=True, text=True
+            command, cwd=self._root, env=self._environment, capture_output=True, text=True
         )
         if result.returncode:
             raise SystemExit(result.stderr)
@@ -76,7 +77,7 @@ class Peer:
     def _spawn(self, arguments: list[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             [sys.executable, *arguments],
-            cwd=ROOT,
+            cwd=self._root,
             env=self._environment,
             stdin=subprocess.DEVNULL,
             stdout=self._log,

@@ -46,7 +46,9 @@ def main() -> int:
     parser.add_argument("--seconds", type=int, default=170, help="for each job")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="distcron-bench-commits-") as folder:
-        roots = {each: _export(each, Path(tempfile.mkdtemp(dir=folder))) for each in options.commits}
+        roots = {
+            each: _export(each, Path(tempfile.mkdtemp(dir=folder))) for each in options.commits
+        }
         roots[_CURRENT] = ROOT
         are_worse = [_report(job, _measure(job, roots, options.seconds)) for job in options.job]
     return int(any(are_worse))

@@ -14,6 +14,7 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 
+from distcron_app.database.pooler import is_direct
 from distcron_app.db import atomic, db_alias
 
 CONNECT_TIMEOUT_SECONDS = 3
@@ -76,7 +77,9 @@ def prepare_session(*, connection: Any, **_: Any) -> None:
         return
     if _limit_transaction in connection.execute_wrappers:
         connection.execute_wrappers.remove(_limit_transaction)
-    if _is_direct(connection):
+    with connection.wrap_database_errors:
+        has_own_session = is_direct(connection.connection)
+    if has_own_session:
         _apply(connection, "SESSION")
     else:
         # First, because an enclosing execute_wrapper() block removes the last one.
@@ -102,13 +105,6 @@ def short_sqlite_waits() -> Iterator[None]:
         yield
     finally:
         connection_created.disconnect(shorten)
-
-
-def _is_direct(connection: Any) -> bool:
-    """Return False behind a pooler, which gives its clients an invented process id at login."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        return bool(cursor.fetchone()[0] == connection.connection.info.backend_pid)
 
 
 def _limit_transaction(

@@ -18,6 +18,7 @@ from distcron_app.conf import Environment, current_environment, get_config
 from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.prepared import execute_prepared
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.ownership import lock_owned
@@ -41,12 +42,14 @@ _SCHEDULE_COLUMNS = [
     if field.attname in {*SCHEDULE_FIELDS, *SYNC_FIELDS, "lock_level", "overlap", "max_active"}
 ]
 _COLUMNS = [*_RUN_COLUMNS, *(f"schedule__{name}" for name in _SCHEDULE_COLUMNS)]
-# CASE leaves the planner only the primary keys. Otherwise planning takes longer than the update.
+# CASE and the subquery leave the planner only the primary keys. Given a join condition, it may read
+# all schedules while the tables are empty, and a prepared statement would keep that plan.
 _START_ONE_SQL = f"""
 UPDATE distcron_run r SET {START_ASSIGNMENTS}
 FROM distcron_schedule s
-WHERE r.id = %(id)s AND s.id = r.schedule_id AND CASE WHEN
-  r.state = 'claimed' AND r.owner_token = %(token)s AND r.attempt = 0
+WHERE r.id = %(id)s AND s.id = (SELECT schedule_id FROM distcron_run WHERE id = %(id)s)
+AND CASE WHEN
+  s.id = r.schedule_id AND r.state = 'claimed' AND r.owner_token = %(token)s AND r.attempt = 0
   AND r.job = ANY (string_to_array(%(jobs)s, ' ')) AND s.lock_level = ANY (%(levels)s)
   AND coalesce(r.requested_in = %(environment)s, s.environments = ANY (%(here)s))
   AND (s.defined_in = '' OR s.updated_at < %(synced_by)s)
@@ -109,7 +112,8 @@ def start_if_ready(
         return None
     environment = current_environment()
     with connection.cursor() as cursor:
-        cursor.execute(
+        execute_prepared(
+            cursor,
             _START_ONE_SQL,
             {
                 "id": run_id,

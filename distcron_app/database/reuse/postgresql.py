@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import select
-import weakref
 from typing import Any
 
+from distcron_app.database.pooler import is_direct
 from distcron_app.database.reuse.custom_settings import CustomSettings
 from distcron_app.database.reuse.session import Session
 from distcron_app.private_apis import has_private
@@ -28,9 +28,6 @@ END $$
 _TRUSTED_SECONDS = 0.5
 _NO_TRANSACTION = 0  # PQTRANS_IDLE
 _COMMAND_OK = 1  # PGRES_COMMAND_OK
-
-# By driver connection, because each checkout from Django's pool creates a new Session.
-_is_direct: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
 
 
 class Psycopg2Session(Session):
@@ -58,7 +55,7 @@ class Psycopg2Session(Session):
         if not self.raw.autocommit:
             self.raw.autocommit = True
         is_pooled = bool(connection.pool)
-        if not self._is_direct():
+        if not is_direct(self.raw):
             # The reset could reach another client's session. Django's pool would warn about each
             # closed connection, so it gets this one back as it is.
             return is_pooled
@@ -72,7 +69,7 @@ class Psycopg2Session(Session):
 
     def has_leftovers(self, now: float) -> bool:
         return super().has_leftovers(now) or (
-            self._is_direct() and self._custom_settings.may_exist(self.raw, now)
+            is_direct(self.raw) and self._custom_settings.may_exist(self.raw, now)
         )
 
     def is_alive(self, idle_seconds: float) -> bool:
@@ -88,15 +85,6 @@ class Psycopg2Session(Session):
         poll = select.poll()
         poll.register(self.raw.fileno(), select.POLLIN)
         return bool(poll.poll(0))
-
-    def _is_direct(self) -> bool:
-        """Return False behind a pooler, which invents the process id that it reports at login."""
-        if self.raw not in _is_direct:
-            with self.raw.cursor() as cursor:
-                pid = self.raw.info.backend_pid
-                cursor.execute("SELECT WHERE pg_catalog.pg_backend_pid() = %s", [pid])
-                _is_direct[self.raw] = cursor.rowcount == 1
-        return _is_direct[self.raw]
 
     def _build_reset_sql(self, connection: Any) -> str:
         prepares = getattr(self.raw, "prepare_threshold", None) is not None

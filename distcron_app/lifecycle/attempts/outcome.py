@@ -27,6 +27,7 @@ from distcron_app.database.bulk import (
 )
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.prepared import execute_prepared
 from distcron_app.db import atomic, connection, db_alias
 from distcron_app.jobs.execution.results import RESULT_REPR_LENGTH
 from distcron_app.lifecycle.arrays import (
@@ -68,9 +69,11 @@ SET finished_at = {greatest}({now}, started_at), state = %s, reason = %s, result
 WHERE id = %s AND fencing_token = %s AND owner_token = %s
   AND CASE WHEN state = 'running' THEN true END
 """
-_IS_FOLLOWED = (
-    "EXISTS (SELECT 1 FROM distcron_chainlink l WHERE l.schedule_id = distcron_run.schedule_id)"
-)
+# Not EXISTS, which PostgreSQL may turn into a join that reads all links while there are few.
+_IS_FOLLOWED = """(
+(SELECT 1 FROM distcron_chainlink l
+ WHERE l.schedule_id = distcron_run.schedule_id LIMIT 1) IS NOT NULL
+)"""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,7 +196,7 @@ def _finish_alone(report: Finished) -> bool:
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
     sql, params = _finish_statement(report, connection, "%s", [finished_at])
     with connection.cursor() as cursor:
-        cursor.execute(f"{sql} AND NOT {_IS_FOLLOWED}", params)
+        execute_prepared(cursor, f"{sql} AND NOT {_IS_FOLLOWED}", params)
         return bool(cursor.rowcount)
 
 

@@ -176,16 +176,17 @@ def test_a_run_takes_two_statements_and_no_transaction(
 ) -> None:
     settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "production"}
     job(name="test.quiet")(lambda: {"rows": 3})
+    execute(consumer, dispatched(job="test.quiet"))  # prepares them
     run, statements = dispatched(job="test.quiet", environments=environments), []
 
     def record(execute, sql, *arguments):
-        statements.append((sql.split()[0], connection.in_atomic_block))
+        statements.append((sql.split("; ")[-1].split()[0], connection.in_atomic_block))
         return execute(sql, *arguments)
 
     on_database_thread(consumer, record)
     assert execute(consumer, run) == "succeeded"
-    assert statements == [("UPDATE", False)] * 2
-    assert Run.objects.get().result == {"rows": 3}
+    assert statements == [("EXECUTE", False)] * 2
+    assert Run.objects.get(pk=run.pk).result == {"rows": 3}
 
 
 @pytest.mark.databases("postgresql")
@@ -245,7 +246,7 @@ def test_a_run_whose_new_arguments_this_worker_refuses_waits_for_a_while(
 
 
 @pytest.mark.databases("postgresql")
-@pytest.mark.parametrize("lost_reply", [1, 2])
+@pytest.mark.parametrize("lost_reply", [1, 2, 3, 4])
 def test_a_run_is_executed_once_if_a_reply_is_lost(consumer: Consumer, lost_reply: int) -> None:
     calls, replies = [], itertools.count(1)
     job(name="test.count")(lambda: calls.append(1))
@@ -266,13 +267,16 @@ def test_a_run_is_executed_once_if_a_reply_is_lost(consumer: Consumer, lost_repl
 
 @pytest.mark.databases("postgresql")
 def test_a_start_that_commits_after_its_connection_broke_is_noticed(consumer: Consumer) -> None:
-    run, unanswered = dispatched(), []
+    run, prepared, unanswered = dispatched(), [], []
     blocked = "SELECT 1 FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))"
 
     def break_first(execute, sql, params, *arguments):
         if unanswered:
             return execute(sql, params, *arguments)
+        if sql.startswith("PREPARE"):
+            return prepared.append(sql)
         other = connection.get_new_connection(connection.get_connection_params())
+        other.cursor().execute(prepared.pop())
         other.cursor().execute(sql, params)
         unanswered.append(other)
         raise OperationalError("server closed the connection unexpectedly")

@@ -1,0 +1,21 @@
+"""Tell a direct PostgreSQL connection from one through a pooler, such as PgBouncer."""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any
+
+_is_direct: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
+
+
+def is_direct(driver: Any) -> bool:
+    """Return whether the driver's connection has a server session to itself.
+
+    A pooler invents the process id that it reports at login. The first call makes a query.
+    """
+    if driver not in _is_direct:
+        with driver.cursor() as cursor:
+            pid = driver.info.backend_pid
+            cursor.execute("SELECT WHERE pg_catalog.pg_backend_pid() = %s", [pid])
+            _is_direct[driver] = cursor.rowcount == 1
+    return _is_direct[driver]

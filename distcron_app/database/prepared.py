@@ -1,0 +1,69 @@
+"""Plan a frequent PostgreSQL statement once for each connection.
+
+Planning an update of one row by its key takes longer than executing it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.db import DatabaseError
+
+from distcron_app.database.pooler import is_direct
+
+Params = Sequence[Any] | Mapping[str, Any]
+
+_PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
+# The plan outlives the table's growth, so it must use the indexes even if the table is empty now.
+# The statements of one message share a transaction, and these settings end with it.
+_SETTINGS = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan"
+# The session was reset, or a migration has changed the type of a column in the statement.
+_OUTDATED_STATES = ("26000", "0A000", "42804", "42883")
+
+_numbers = itertools.count(1)
+# By driver connection, the SQL that executes each prepared statement.
+_calls: weakref.WeakKeyDictionary[Any, dict[str, str]] = weakref.WeakKeyDictionary()
+
+
+def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
+    """Like ``cursor.execute()``, for a statement that finds each of its rows by an index."""
+    if not _may_prepare(cursor.db):
+        cursor.execute(sql, params)
+        return
+    calls = _calls.setdefault(cursor.db.connection, {})
+    if sql not in calls:
+        calls[sql] = _prepare(cursor, sql)
+    try:
+        cursor.execute(calls[sql], params)
+    except DatabaseError as error:
+        cause = error.__cause__
+        if getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) not in _OUTDATED_STATES:
+            raise
+        del calls[sql]
+        cursor.execute(sql, params)
+        return
+    # psycopg2 is already at the last result, and psycopg at the first.
+    while hasattr(cursor, "pgresult") and cursor.nextset():
+        pass
+
+
+def _may_prepare(connection: Any) -> bool:
+    """Return whether a statement that fails can be repeated, and is sent to the same session."""
+    if connection.vendor != "postgresql" or not connection.get_autocommit():
+        return False
+    if connection.features.uses_server_side_binding:
+        return False  # EXECUTE takes no bound parameters
+    with connection.wrap_database_errors:
+        return is_direct(connection.connection)
+
+
+def _prepare(cursor: Any, sql: str) -> str:
+    """Prepare the statement, and return SQL that executes it with the same parameters."""
+    name, positions = f"distcron_{next(_numbers)}", itertools.count(1)
+    body = _PLACEHOLDER.sub(lambda _match: f"${next(positions)}", sql)
+    cursor.execute(f"PREPARE {name} AS {body}")
+    return f"{_SETTINGS}; EXECUTE {name}({', '.join(_PLACEHOLDER.findall(sql))})"

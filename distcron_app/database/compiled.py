@@ -90,7 +90,16 @@ class Compiled(Generic[Q]):
     def convert(self, rows: list[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
         """Convert the driver's values in rows that have this query's columns."""
         assert self._statement is not None  # noqa: S101
-        return list(self._statement[0].results_iter([rows], tuple_expected=True))
+        if rows and self._converters:
+            rows = self._statement[0].apply_converters(rows, self._converters)
+        return list(map(tuple, rows))
+
+    @functools.cached_property
+    def _converters(self) -> Any:
+        """Django would look these up for each result, which takes longer than a one-row query."""
+        assert self._statement is not None  # noqa: S101
+        compiler = self._statement[0]
+        return compiler.get_converters([each[0] for each in compiler.select[: compiler.col_count]])
 
     @property
     def _is_combinable(self) -> bool:

@@ -30,8 +30,8 @@ else:
 
 logger = logging.getLogger("distcron.wakeup")
 
-# Shorter than any sensible socket timeout, which would end the wait with an error.
-_WAIT_SECONDS = 0.2
+# A message ends the wait at once. This bounds how late the thread notices a failover or a stop.
+_WAIT_SECONDS = 3.0
 _FIRST_BACKOFF_SECONDS = 0.1
 _MAX_BACKOFF_SECONDS = 5.0
 
@@ -74,6 +74,7 @@ class WakeupListener:
         self.ready = threading.Event()
         self._on_wakeup = on_wakeup
         self._stopping = threading.Event()
+        self._calling = threading.Lock()
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
@@ -86,9 +87,10 @@ class WakeupListener:
         )
         self._thread.start()
 
-    def stop(self, timeout: float = 2.0) -> None:
-        """Stop the thread and wait up to ``timeout`` seconds for it."""
-        self._stopping.set()
+    def stop(self, timeout: float = 0.0) -> None:
+        """End the calls of ``on_wakeup``, and wait up to ``timeout`` seconds for the thread."""
+        with self._calling:
+            self._stopping.set()
         if self._thread is not None:
             self._thread.join(timeout)
 
@@ -103,6 +105,10 @@ class WakeupListener:
                 was_ready = self.ready.is_set()
                 backoff_seconds = _next_backoff(0.0 if was_ready else backoff_seconds)
                 logger.info("wakeup_disconnected cause=%r", str(error))
+            except Exception:
+                # After a stop, the process may close the connection in the middle of the wait.
+                if not self._stopping.is_set():
+                    raise
             finally:
                 self.ready.clear()
 
@@ -124,7 +130,9 @@ class WakeupListener:
         elif message["type"] != "message":
             return
         try:
-            self._on_wakeup()
+            with self._calling:
+                if not self._stopping.is_set():
+                    self._on_wakeup()
         except Exception:
             # A failing callback must not prevent later wake-ups.
             logger.exception("wakeup_failed")

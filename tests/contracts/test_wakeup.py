@@ -11,8 +11,9 @@ from tests.services import HOST, free_port, wait_for
 
 
 @pytest.fixture
-def listen():
+def listen(monkeypatch):
     """Start listeners that are stopped after the test; each counts its calls."""
+    monkeypatch.setattr(wakeup, "_WAIT_SECONDS", 0.1)
     started = []
 
     def start(on_wakeup=None):
@@ -97,6 +98,26 @@ def test_stop_ends_the_thread(redis_of_one, listen):
     assert listener.ready.wait(60)
     listener.stop(timeout=60)
     assert not [t for t in threading.enumerate() if t.name == "distcron-wakeup"]
+
+
+def test_a_stopped_listener_makes_no_call(redis_of_one, listen, monkeypatch):
+    monkeypatch.setattr(wakeup, "_WAIT_SECONDS", 600)
+    listener, calls = listen()
+    assert listener.ready.wait(60)
+    listener.stop()
+    wakeup.wake_nodes()
+    listener.stop(timeout=60)
+    assert (calls, listener.ready.is_set()) == ([], False)
+
+
+def test_a_wait_may_be_longer_than_the_socket_timeout(own_redis, settings, listen, caplog):
+    caplog.set_level("INFO", wakeup.logger.name)
+    url = f"{own_redis.url_of(LOCK_DATABASE)}?socket_timeout=0.5"
+    settings.DISTCRON = {"LOCK_BACKEND": "redis", "REDIS_URL": url}
+    with wakeup.get_client(wakeup.get_config().redis_source).pubsub() as subscription:
+        subscription.subscribe("quiet")
+        assert subscription.get_message(timeout=60)
+        assert subscription.get_message(timeout=0.6) is None
 
 
 def test_announcement_without_redis_is_silent(redis_of_one):

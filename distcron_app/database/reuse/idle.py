@@ -16,7 +16,8 @@ from distcron_app.database.reuse.session import Session
 
 # For a reset or a health check. TCP takes many minutes to give up on a silent server.
 _RESPONSE_SECONDS = 3.0
-_WATCH_SECONDS = 1.0
+# The time between rounds while sessions are in use or idle, and while there are none.
+_WATCH_SECONDS, _REST_SECONDS = 1.0, 5.0
 
 
 class IdleSessions:
@@ -31,6 +32,7 @@ class IdleSessions:
         self._pid = os.getpid()
         self._mutex = threading.Lock()
         self._closed = threading.Event()
+        self._is_needed = threading.Event()
         self._deadlines: dict[Session, float] = {}
         self._overdue: set[Session] = set()
         self._by_alias: dict[str, deque[tuple[float, Session]]] = defaultdict(deque)
@@ -43,6 +45,8 @@ class IdleSessions:
     def put(self, alias: str, session: Session) -> None:
         with self._mutex:
             self._by_alias[alias].append((self.clock.monotonic(), session))
+            if not self._is_needed.is_set():
+                self._is_needed.set()
 
     def take(self, connection: Any, params: dict[str, Any]) -> Session | None:
         """Return a working session that was opened with ``params``, if there is one."""
@@ -64,6 +68,8 @@ class IdleSessions:
         """Break the session's connection if the block takes more than a few seconds."""
         with self._mutex:
             self._deadlines[session] = self.clock.monotonic() + _RESPONSE_SECONDS
+            if not self._is_needed.is_set():
+                self._is_needed.set()
         try:
             yield
         finally:
@@ -73,12 +79,16 @@ class IdleSessions:
     def watch(self, on_round: Callable[[], None]) -> None:
         """Close expired sessions and enforce deadlines. Blocks until ``close`` is called.
 
-        ``on_round`` is called about once a second, and must not block.
+        ``on_round`` is called at least every few seconds, and must not block.
         """
         while not self._closed.is_set():
-            self.clock.wait(self._closed, _WATCH_SECONDS)
+            if self.clock.wait(self._is_needed, _REST_SECONDS):
+                self.clock.wait(self._closed, _WATCH_SECONDS)
             self._interrupt_overdue()
             self._close_idle_for(self._idle_seconds)
+            with self._mutex:
+                if not (self._deadlines or any(self._by_alias.values())):
+                    self._is_needed.clear()
             on_round()
 
     def clear(self) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from django.apps import apps
 from django.conf import settings
 
+from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
 from distcron_app.management.parent.sources import may_hold_code, source_roots
 
@@ -22,6 +23,8 @@ _NEVER_RUN = ("tests", "tests.py", "conftest.py", "migrations")
 _ASSETS = ("locale", "static", "templates")
 # A larger directory holds data, unless it is a package or has manage.py.
 _MAX_ENTRIES = 500
+# Times of files can be this coarse, so a directory that changed more recently may do so unnoticed.
+_SETTLED_SECONDS = 3.0
 _ABSENT = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
@@ -35,12 +38,14 @@ def code_directories() -> set[str]:
 
 
 class ProjectFiles:
-    """Reads a file again only if its size or times have changed."""
+    """Reads a file or a directory again only if its size or times have changed."""
 
     def __init__(self, directories: Iterable[str]) -> None:
         self._roots = frozenset(directories)
         # By path, the hashes of the file's status and of its content.
         self._known: dict[str, tuple[int, int]] = {}
+        # By path, the hash of the directory's status, its Python files and its subdirectories.
+        self._listed: dict[str, tuple[int, list[str], list[str]]] = {}
         self._first: int | None = None
 
     def have_changed(self) -> bool:
@@ -57,21 +62,38 @@ class ProjectFiles:
         return fingerprint != self._first
 
     def _read(self, path: str) -> tuple[int, int]:
-        stat = os.stat(path)
-        status = hash((stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns))
+        status = _status_hash(os.stat(path))
         if (known := self._known.get(path)) and known[0] == status:
             return known
         with open(path, "rb") as file:
             return status, hash((path, file.read()))
 
     def _walk(self, directory: str, *, parent_has_code: bool = True) -> Iterator[str]:
-        files, children = _list(directory)
+        files, children = self._entries(directory)
         yield from files
         # One level may lack files, as "management" does without an __init__.py.
         if files or (parent_has_code and os.path.basename(directory) not in _ASSETS):
             for child in children:
-                if child not in self._roots and may_hold_code(Path(child)):
-                    yield from self._walk(child, parent_has_code=bool(files))
+                yield from self._walk(child, parent_has_code=bool(files))
+
+    def _entries(self, directory: str) -> tuple[list[str], list[str]]:
+        """Return the Python files, and the subdirectories that may have more."""
+        try:
+            stat = os.stat(directory)
+        except _ABSENT:
+            return [], []
+        if (listed := self._listed.get(directory)) and listed[0] == _status_hash(stat):
+            return listed[1:]
+        files, children = _list(directory)
+        children = [each for each in children if each not in self._roots]
+        children = [each for each in children if may_hold_code(Path(each))]
+        if utc_now().timestamp() - stat.st_mtime > _SETTLED_SECONDS:
+            self._listed[directory] = _status_hash(stat), files, children
+        return files, children
+
+
+def _status_hash(stat: os.stat_result) -> int:
+    return hash((stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns))
 
 
 def _list(directory: str) -> tuple[list[str], list[str]]:

@@ -114,7 +114,7 @@ class PartitionGuard:
     def stop_unprotected(self) -> None:
         """Cancel, and then kill, the jobs whose runs other nodes may soon recover."""
         now = self._clock.monotonic()
-        if now - self._checked_at > self._lease_seconds * _SUSPENSION:
+        if now - max(self._checked_at, self._late_at()) > self._lease_seconds * _SUSPENSION:
             # This process was suspended, and has had no chance to renew anything yet.
             self._grace_until = now + self._lease_seconds * _SUSPENSION
         self._checked_at = now
@@ -131,17 +131,24 @@ class PartitionGuard:
                 done.update(due)
 
     def _at_risk(self) -> dict[str, ClaimedRun]:
-        age = self._clock.monotonic() - self._acknowledged_at()
-        if age < self._config.heartbeat_seconds * _LATE_HEARTBEATS:
+        if self._clock.monotonic() < self._late_at():
             return {}
         return {liveness_lock_name(run.run_id, run.fencing_token): run for run in self._executing()}
+
+    def _late_at(self) -> float:
+        """Return when the heartbeat counts as late. Until then, no job is at risk."""
+        return self._acknowledged_at() + self._config.heartbeat_seconds * _LATE_HEARTBEATS
+
+    def _seconds_until_check(self) -> float:
+        until_late = 0.0 if self._leases else self._late_at() - self._clock.monotonic()
+        return max(until_late, self._lease_seconds * _CHECK_INTERVAL)
 
     def _protected_until(self, name: str) -> float:
         lease = self._leases.get(name)
         return max(self._acknowledged_at() + self._lease_seconds, lease.expires_at if lease else 0)
 
     def _repeat(self, task: Callable[[], None]) -> None:
-        while not self._clock.wait(self._finished, self._lease_seconds * _CHECK_INTERVAL):
+        while not self._clock.wait(self._finished, self._seconds_until_check()):
             try:
                 task()
             except Exception:

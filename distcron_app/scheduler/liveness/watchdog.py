@@ -35,7 +35,10 @@ EXIT_DEPENDENCY_DOWN = 6
 HANG_SECONDS = 50.0
 # After a second signal, the main thread has this long to record the runs that it cuts off.
 STOP_SECONDS = 5.0
-_TICK_SECONDS = 0.25
+# The time between checks, after a stop signal and before one. Any signal ends a wait early.
+_STOPPING_TICK_SECONDS, _TICK_SECONDS = 0.25, 5.0
+# Time beyond the end of a wait counts only up to this, because the process may have been suspended.
+_OVERSLEEP_SECONDS = 0.75
 
 
 class Watchdog:
@@ -57,6 +60,8 @@ class Watchdog:
         self._until_exit = until_exit
         self._log = log
         self._wake = wake
+        self._clock = Clock()
+        self._reset_at = self._clock.monotonic()
         self._stalled_seconds = 0.0
         self._stopping_seconds = 0.0
         # Until the node registers. The main thread may be in a driver that is connecting.
@@ -71,7 +76,6 @@ class Watchdog:
 
     def __enter__(self) -> Self:
         self._reader, self._writer = socket.socketpair()
-        self._reader.settimeout(_TICK_SECONDS)
         self._writer.setblocking(False)
         self._previous_fd = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
         threading.Thread(target=self._watch, name="watchdog", daemon=True).start()
@@ -96,16 +100,25 @@ class Watchdog:
 
     def reset(self) -> None:
         """Record that the main thread is making progress."""
-        self._stalled_seconds = 0.0
+        self._reset_at = self._clock.monotonic()
 
     def _watch(self) -> None:
-        clock = Clock()
-        checked_at = clock.monotonic()
+        checked_at = self._clock.monotonic()
         with self._reader:
-            while self._read_signals():
-                before, checked_at = checked_at, clock.monotonic()
-                # Capped, so that time spent suspended does not count.
-                self._check(min(checked_at - before, 4 * _TICK_SECONDS))
+            while True:
+                signal_count, seconds = self.stop_signals, self._seconds_until_check()
+                self._reader.settimeout(seconds)
+                if not self._read_signals():
+                    return
+                before, checked_at = checked_at, self._clock.monotonic()
+                elapsed = min(checked_at - before, seconds + _OVERSLEEP_SECONDS)
+                since_reset = checked_at - self._reset_at
+                self._stalled_seconds = min(self._stalled_seconds + elapsed, since_reset)
+                self._check(elapsed, signal_count)
+
+    def _seconds_until_check(self) -> float:
+        longest = _STOPPING_TICK_SECONDS if self.stop_signals else _TICK_SECONDS
+        return max(min(longest, HANG_SECONDS - self._stalled_seconds), _STOPPING_TICK_SECONDS)
 
     def _read_signals(self) -> bool:
         """Wait for signals for one tick; return False once the block has been left."""
@@ -120,13 +133,13 @@ class Watchdog:
             self._wake()
         return True
 
-    def _check(self, elapsed: float) -> None:
-        self._stalled_seconds += elapsed
-        if self.stop_signals:
+    def _check(self, elapsed: float, signal_count: int) -> None:
+        """Count a wait that began after ``signal_count`` stop signals. Exit at a deadline."""
+        if signal_count:
             self._seconds_to_exit -= elapsed
         if self._seconds_to_exit <= 0:
             self._exit(EXIT_DRAIN_TIMEOUT, seconds=round(self._stalled_seconds, 1))
-        if self.stop_signals >= 2:
+        if signal_count >= 2:
             self._stopping_seconds += elapsed
         if self._stopping_seconds >= STOP_SECONDS:
             self._exit(EXIT_INTERRUPTED, seconds=STOP_SECONDS)

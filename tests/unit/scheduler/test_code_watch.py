@@ -22,10 +22,12 @@ def write(path, text=""):
     path.write_text(text)
 
 
-@pytest.fixture
-def files(tmp_path):
+@pytest.fixture(params=["new", "settled"])
+def files(tmp_path, request):
     for name in ("manage.py", "shop/models.py", "env/pyvenv.cfg"):
         write(tmp_path / name, "A = 1")
+    for directory in (tmp_path, tmp_path / "shop") if request.param == "settled" else ():
+        os.utime(directory, (1, 1))
     files = ProjectFiles([str(tmp_path)])
     assert not files.have_changed()
     return files
@@ -62,6 +64,14 @@ def test_a_replacement_with_the_same_size_and_time_counts(files, tmp_path):
     shutil.copystat(tmp_path / "manage.py", tmp_path / "draft")
     (tmp_path / "draft").replace(tmp_path / "manage.py")
     assert files.have_changed()
+
+
+@pytest.mark.parametrize("files", ["settled"], indirect=True)
+def test_unchanged_directories_are_not_listed_again(files, monkeypatch):
+    listed = []
+    monkeypatch.setattr(project_files, "_list", lambda path: listed.append(path) or ([], []))
+    assert not files.have_changed()
+    assert [os.path.basename(path) for path in listed] == ["env"]  # which has only just changed
 
 
 def test_a_deleted_release_counts(files, tmp_path):

@@ -90,3 +90,18 @@ def test_resumed_node_has_time_to_acquire_its_lock(scenario):
     scenario.second = 100
     scenario.run_until(130)
     assert scenario.stops == []
+
+
+def test_guard_sleeps_until_the_heartbeat_is_late_and_keeps_its_times(scenario):
+    scenario.lose_backend()
+    checks = []
+
+    def wait(_event, seconds):
+        scenario.second += seconds
+        checks.append(scenario.second)
+        return scenario.second > 30
+
+    scenario.wait = wait
+    scenario.guard._repeat(scenario.guard.stop_unprotected)
+    assert checks[:3] == [6, 6.25, 6.5]
+    assert scenario.stops == [(12.75, False), (14, True)]

@@ -1,0 +1,69 @@
+"""When the watchdog ends a node, in simulated time."""
+
+import signal
+
+import pytest
+
+from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, Watchdog
+from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
+from tests.clock import ManualClock
+
+
+class Exited(Exception):
+    pass
+
+
+class Node(Watchdog):
+    """Stands in for the watchdog's socket too. ``events`` maps seconds to what happens then."""
+
+    def __init__(self, events):
+        super().__init__(log=None, wake=lambda: None)
+        self._clock, self._reader, self.events, self.waits = ManualClock(), self, events, 0
+        self._clock.seconds = 0
+        self._seconds_to_exit = 30
+        self.reset()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        pass
+
+    def settimeout(self, seconds):
+        self.until = self._clock.seconds + seconds
+
+    def recv(self, _size):
+        self.waits += 1
+        while self.events and min(self.events) <= self.until:
+            self._clock.seconds = min(self.events)
+            match self.events.pop(self._clock.seconds):
+                case "progress":
+                    self.reset()
+                case "signal":
+                    self._stops.count += 1
+                    return bytes([signal.SIGALRM])
+                case suspended_seconds:
+                    self.until = max(self.until, self._clock.seconds + suspended_seconds)
+        self._clock.seconds = self.until
+        raise TimeoutError
+
+    def _exit(self, code, **_fields):
+        raise Exited(self._clock.seconds, code)
+
+
+@pytest.mark.parametrize(
+    ("events", "second", "code"),
+    [
+        ({}, 50, EXIT_BROKEN),
+        ({4: "progress", 33.5: "progress"}, 83.5, EXIT_BROKEN),
+        ({4: "signal"}, 34, EXIT_DRAIN_TIMEOUT),
+        ({4: "signal", 6: "signal"}, 11, EXIT_INTERRUPTED),
+        ({5: 3600}, 3605 + 44.25, EXIT_BROKEN),
+    ],
+)
+def test_it_exits_on_time_with_few_wakeups(events, second, code):
+    node = Node(dict(events))
+    with pytest.raises(Exited) as exited:
+        node._watch()
+    assert exited.value.args == (second, code)
+    assert "signal" in events.values() or node.waits < 20

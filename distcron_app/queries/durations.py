@@ -32,7 +32,7 @@ class PeriodMedian(NamedTuple):
 def timed_runs(schedule_id: int) -> list[Run]:
     """Return a schedule's latest succeeded and failed runs, newest first."""
     runs = _first_of_each((_ended(schedule_id, state) for state in TIMED_STATES), RECENT_RUNS)
-    runs = runs.only("schedule_id", "state", "due_at", "started_at", "finished_at")
+    runs = runs.only("schedule_id", "state", "scheduled_at", "due_at", "started_at", "finished_at")
     return sorted(runs, key=lambda run: -run.pk)[:RECENT_RUNS]
 
 

@@ -376,11 +376,11 @@ def _differences(entry: AuditEntry, changes: Changes, schedule: Schedule) -> lis
 
 
 def _chart_days(runs: Sequence[Run]) -> int:
-    """Return how many days to chart, based on the frequency of recent runs."""
-    ended = [run.finished_at for run in runs if run.finished_at is not None]
-    if len(ended) < 2:
+    """Return how many days to chart. Scheduled times give the frequency even after a backfill."""
+    if len(runs) < RECENT_RUNS:
         return _DAYS
-    interval: timedelta = (max(ended) - min(ended)) / (len(ended) - 1)
+    times = [run.scheduled_at or run.due_at for run in runs]
+    interval: timedelta = (max(times) - min(times)) / (len(times) - 1)
     return max(1, min(_DAYS, interval * _MAX_RUNS_COUNTED // timedelta(days=1)))
 
 

@@ -29,7 +29,7 @@ _WIDTH, _HEIGHT, _PADDING = 600, 220, 9
 # Cap the y axis, so that outliers do not flatten the other points.
 _MAX_P95_FACTOR = 3
 _ROUND_COUNTS = (1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 100, 200, 300, 500, 1000)
-_DAY_WIDTH, _DAY_HEIGHT = 7, 34
+_DAY_HEIGHT = 44
 _MARK_HEIGHT = 9  # the release marker below a chart
 # Point markers, centred on the origin: a dot, a ringed dot and a cross.
 _DOT = "M-3 0a3 3 0 1 0 6 0a3 3 0 1 0 -6 0z"
@@ -250,12 +250,16 @@ def releases_by_day(
 def daily_strip(
     days: Sequence[DayCounts], schedule_id: int, releases: Mapping[date, str] | None = None
 ) -> SafeString:
-    """Return a stacked column per day, linked to its runs. Triangles mark releases."""
+    """Return a stacked column per day, linked to its runs. Triangles mark releases.
+
+    The days share a fixed width, so that the chart's height does not depend on their number.
+    """
+    pitch = _WIDTH / len(days)
     marked, runs = releases or {}, daily_runs_urls((day.day for day in days), schedule_id)
     columns = format_html_join(
         "",
         '<a href="{}" tabindex="-1"><title>{}</title>{}</a>',
-        ((runs[day.day], *_column(number * _DAY_WIDTH, day)) for number, day in enumerate(days)),
+        ((runs[day.day], *_column(number, pitch, day)) for number, day in enumerate(days)),
     )
     marks = format_html_join(
         "",
@@ -263,31 +267,28 @@ def daily_strip(
         (
             (
                 f"{format_day(day.day, 'j M')}: {_('New release: %s') % marked[day.day]}",
-                _triangle((number + 0.5) * _DAY_WIDTH - 0.5, _DAY_HEIGHT + 1),
+                _triangle(round((number + 0.5) * pitch - 0.5, 1), _DAY_HEIGHT + 1),
             )
             for number, day in enumerate(days)
             if day.day in marked
         ),
     )
-    svg_height = _DAY_HEIGHT + (_MARK_HEIGHT + 1) * bool(marks)
-    label = _("Outcomes per day")
-    return _svg(
-        "dc-strip", len(days) * _DAY_WIDTH, svg_height, label, columns + marks, role="group"
-    )
+    height = _DAY_HEIGHT + _MARK_HEIGHT + 1
+    return _svg("dc-strip", _WIDTH, height, _("Outcomes per day"), columns + marks, role="group")
 
 
-def _column(left: int, day: DayCounts) -> tuple[str, SafeString]:
+def _column(number: int, pitch: float, day: DayCounts) -> tuple[str, SafeString]:
     """Return a day's tooltip and bars."""
-    top = 0.0
+    left, width, top = round(number * pitch, 1), round(pitch - 1, 1), 0.0
     parts: list[tuple[Any, ...]] = []
     # Failures go on top, with a minimum height so that they stay visible.
     for state in (*Run.BROKEN_STATES, "cancelled", "skipped", "succeeded"):
         if count := day.states.get(state, 0):
             height = min(max(_DAY_HEIGHT * count / day.count, 3), _DAY_HEIGHT - top)
-            parts.append((state, left, round(top, 1), _DAY_WIDTH - 1, round(height, 1)))
+            parts.append((state, left, round(top, 1), width, round(height, 1)))
             top += height
     if not parts:
-        parts = [("none", left, _DAY_HEIGHT - 2, _DAY_WIDTH - 1, 2)]
+        parts = [("none", left, _DAY_HEIGHT - 2, width, 2)]
     bars = format_html_join(
         "", '<rect class="dc-part dc-part--{}" x="{}" y="{}" width="{}" height="{}"/>', parts
     )

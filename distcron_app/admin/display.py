@@ -37,23 +37,18 @@ def display_zone(schedule: Schedule | None) -> tzinfo:
 
 
 def instant(value: datetime | None, tz: tzinfo | None = None, *, has_zone: bool = True) -> str:
-    """Render a time with its zone and its distance from now, or a dash for None."""
+    """Render a time with its zone and its distance from now, and UTC as its tooltip."""
     if value is None:
         return "–"
     clock, zone = local_time(value, tz or timezone.get_current_timezone()).rsplit(" ", 1)
     return format_html(
-        '<time datetime="{}">{}</time> <span class="distcron-relative">{}</span>',
+        '<time datetime="{}" title="{}" tabindex="0">{}</time> '
+        '<span class="distcron-relative">{}</span>',
         value.astimezone(UTC).isoformat(),
+        local_time(value, UTC),
         # Keeps the zone on the same line as the time.
         f"{clock}\N{NO-BREAK SPACE}{zone}" if has_zone else clock,
         relative_text(value),
-    )
-
-
-def instant_with_utc(value: datetime, tz: tzinfo) -> SafeString:
-    """Render a time like ``instant()``, followed by the UTC time."""
-    return format_html(
-        '{} <span class="distcron-relative">({})</span>', instant(value, tz), local_time(value, UTC)
     )
 
 
@@ -69,9 +64,9 @@ def skipped(reason: str) -> SafeString | str:
 def relative(value: datetime, tz: tzinfo) -> SafeString:
     """Render a relative time, with the absolute time as its tooltip."""
     return format_html(
-        '<time class="distcron-relative" datetime="{}" title="{}">{}</time>',
+        '<time class="distcron-relative" datetime="{}" title="{}" tabindex="0">{}</time>',
         value.astimezone(UTC).isoformat(),
-        local_time(value, tz),
+        " · ".join(dict.fromkeys(local_time(value, zone) for zone in (tz, UTC))),
         relative_text(value),
     )
 

@@ -293,7 +293,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         location = display.display_zone(stored)
         rows = (
             (
-                display.instant_with_utc(each.scheduled_at, location),
+                display.instant(each.scheduled_at, location),
                 display.skipped(each.excluded),
             )
             for each in run_explanations.upcoming_runs(stored, times)

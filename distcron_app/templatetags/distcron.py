@@ -94,12 +94,12 @@ def instant(
     zone: str = "",
     full: bool = False,
     brief: bool = False,
+    age: bool = True,
 ) -> str:
-    """Render a time in ``zone`` (default: the project's), followed by the relative time.
+    """Render a time in ``zone`` (default: the project's), and its ``age``. None is a dash.
 
-    If the user has selected a display zone, it comes first and ``zone`` second. ``full`` adds UTC
-    if there is no second zone. ``brief`` renders only the relative time and moves the rest to the
-    tooltip. None renders as a dash.
+    A display zone that the user has selected moves ``zone`` to the tooltip, which also has UTC.
+    ``full`` writes out that second zone, or else UTC. ``brief`` renders only the relative time.
     """
     if at is None:
         return format_html('<span class="dc-none">{}</span>', "–")
@@ -117,10 +117,12 @@ def instant(
         secondary = "" if local.endswith(shown) else shown
     if brief:
         return _time_element(at, distance, title=" · ".join(filter(None, (local, secondary, utc))))
-    parts = [_time_element(at, local, title=utc)]
-    if secondary:
+    title = f"{secondary} · {utc}" if secondary and not full else utc
+    parts = [_time_element(at, local, title=title)]
+    if secondary and full:
         parts.append(format_html('<span class="dc-utc">{}</span>', secondary))
-    parts.append(format_html('<span class="dc-relative">{}</span>', distance))
+    if age:
+        parts.append(format_html('<span class="dc-relative">{}</span>', distance))
     return SafeString(" ".join(parts))
 
 
@@ -474,7 +476,9 @@ def _display_zone(context: template.Context) -> str:
 
 def _time_element(at: datetime, text: str, *, title: str) -> SafeString:
     iso = at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    return format_html('<time class="dc-time" datetime="{}" title="{}">{}</time>', iso, title, text)
+    # tabindex lets a tap focus the time, which shows the title, without adding a tab stop.
+    markup = '<time class="dc-time" tabindex="-1" datetime="{}" title="{}">{}</time>'
+    return format_html(markup, iso, title, text)
 
 
 def _absolute_time(at: datetime, tz: tzinfo, now: datetime) -> SafeString:

@@ -66,6 +66,8 @@ class CappedChangeList(OfferedChangeList):
         super().get_results(request)
         if not self.multi_page:
             self.result_list = self.paginator.get_page(1).object_list
+        for row in self.result_list:
+            row.listed_with = self.result_list  # for columns that depend on the other rows
 
 
 class ReadOnlyMixin(_Options):

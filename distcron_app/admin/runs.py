@@ -93,15 +93,27 @@ class AttemptReasonFilter(ReasonFilter):
     excluded = ("", *Run.UNSTARTED_REASONS)
 
 
-class AttemptInline(ReadOnlyMixin, _AttemptInline):
+class NodeNameMixin:
+    """Links a run or an attempt to its node by name."""
+
+    admin_site: admin.AdminSite
+
+    @admin.display(description=gettext_lazy("node"))
+    def node_shown(self, run: Run | Attempt) -> str:
+        name = run_explanations.node_name_among(run, getattr(run, "listed_with", ()))
+        return display.link(run.node, name, site=self.admin_site.name) if run.node else name or "–"
+
+
+class AttemptInline(NodeNameMixin, ReadOnlyMixin, _AttemptInline):
     model = Attempt
     extra = 0
     can_delete = False
     show_change_link = True
     verbose_name_plural = gettext_lazy("earlier attempts")
+    readonly_fields = ("node_shown",)
     fields = (
         "number",
-        "node",
+        "node_shown",
         "fencing_token",
         "started_at",
         "ended_at",
@@ -114,7 +126,7 @@ class AttemptInline(ReadOnlyMixin, _AttemptInline):
         return super().get_queryset(request).select_related("node").defer(*_TEXTS)
 
 
-class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
+class RunAdmin(NodeNameMixin, DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
     warns_of_standstill = True
@@ -204,7 +216,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
             "started_shown",
             "finished_shown",
         ]
-        node = ["node", "attempt", "recoveries", "fencing_token", "late_shown"]
+        node = ["node_shown", "attempt", "recoveries", "fencing_token", "late_shown"]
         groups = {
             gettext_lazy("Outcome"): outcome,
             gettext_lazy("Job"): [*job, "triggered_by", "backfill"],
@@ -222,10 +234,6 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     @admin.display(description=gettext_lazy("run"))
     def number_shown(self, run: Run) -> str:
         return f"#{run.pk}"
-
-    @admin.display(description=gettext_lazy("node"))
-    def node_shown(self, run: Run) -> str:
-        return run_explanations.node_label(run) or "–"
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, run: Run) -> SafeString:
@@ -314,10 +322,10 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         return _output_block(run, "traceback")
 
 
-class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
+class AttemptAdmin(NodeNameMixin, LargeTableMixin, _AttemptAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 
-    list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error")
+    list_display = ("run_shown", "number", "node_shown", "reason_shown", "ended_shown", "error")
     list_display_links = ("number",)
     list_filter = (("reason", AttemptReasonFilter),)
     when_empty = gettext_lazy("No runs have been retried yet.")
@@ -328,7 +336,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
     fields = (
         "run_shown",
         "number",
-        "node",
+        "node_shown",
         "fencing_token",
         "reason_shown",
         "error",

@@ -48,7 +48,7 @@ _COLUMNS = (
     *("progress_percent", "progress_message", "concurrency_key", "owner_token"),
     *("cancel_requested_at", "details"),
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
-    *("node__name", "node__state", "node__heartbeat_at", "node__expires_at"),
+    *("node__name", "node__state", "node__started_at", "node__heartbeat_at", "node__expires_at"),
 )
 _MISSED_COLUMNS = ("schedule_name", "scheduled_at", "details", "schedule__timezone")
 # A run is slow if it takes this many times its schedule's median.

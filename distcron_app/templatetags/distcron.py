@@ -445,14 +445,11 @@ def with_label(error: object, label: object) -> str:
     return labelled_error(label, error)
 
 
-@register.filter
-def node_label(row: Any) -> str:
-    return run_explanations.node_label(row)
-
-
 register.simple_tag(page_url, name="address")
 register.simple_tag(period_query)
 register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
+register.filter("node_label", lambda row: run_explanations.node_label(row))
+register.filter("node_among", lambda row, rows: run_explanations.node_name_among(row, rows))
 register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
 register.filter("error_text", translate_error)

@@ -160,6 +160,7 @@ class RunPage(Page):
             "held": self._lock_report(run),
             "recurrence": failures.failure_recurrence(run),
             "attempts": attempts,
+            "all_attempts": [*attempts, run],
             "text": text,
             "frames": text and without_last_error(run_explanations.app_frames(text.traceback)),
             "has_raised": text and text.traceback not in ("", text.first_logged_error),

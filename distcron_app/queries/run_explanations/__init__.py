@@ -15,6 +15,7 @@ from distcron_app.queries.run_explanations.states import (
     explain_run,
     node_label,
     node_name,
+    node_name_among,
 )
 from distcron_app.queries.run_explanations.upcoming import (
     UpcomingRun,
@@ -43,6 +44,7 @@ __all__ = [
     "explain_run",
     "node_label",
     "node_name",
+    "node_name_among",
     "upcoming_runs",
     "zone_data_warning",
 ]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import re
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -215,6 +215,22 @@ def node_name(run: Any) -> str:
     return str(run.node.name) if run.node is not None else node_label(run)
 
 
+def node_name_among(run: Any, rows: Iterable[Any]) -> str:
+    """Return the node's name, with its id if ``rows`` have a namesake that ran at the same time.
+
+    A restart gives a node a new id, but does not make its name ambiguous.
+    """
+    node = run.node
+    is_ambiguous = node is not None and any(
+        other.name == node.name
+        and other.pk != node.pk
+        and max(other.started_at, node.started_at) <= min(other.heartbeat_at, node.heartbeat_at)
+        for other in (row.node for row in rows)
+        if other is not None
+    )
+    return node_label(run) if is_ambiguous else node_name(run)
+
+
 def node_label(run: Any) -> str:
     """Return the name and short id of the node, for people. Nodes on one host share a name."""
     if run.node_id is None:
@@ -367,7 +383,7 @@ def _explain_holiday(details: dict[str, Any], stretch: CoalescedRange | None) ->
 
 
 def _explain_lost(run: Run) -> Explanation:
-    params = {"node": node_label(run) or _("unknown")}
+    params = {"node": node_name(run) or _("unknown")}
     if run.reason == Run.Reason.RELEASED:
         why = (
             _("The lock was released manually while the job was running on node %(node)s.") % params
@@ -426,7 +442,7 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
             advice=_("If this persists, start a worker: celery -A PROJECT worker -Q %s")
             % run.queue,
         )
-    params = {"node": node_label(run) or _("unknown")}
+    params = {"node": node_name(run) or _("unknown")}
     if run.node is None or run.node.state not in Node.MEMBER_STATES or run.node.expires_at <= now:
         return Explanation(
             why=_("Node %(node)s is not responding. Another node will recover this run shortly.")

@@ -75,6 +75,14 @@ _RUN_TABS: dict[str, list[str]] = {
     "skipped": [Run.State.SKIPPED],
 }
 
+# The fields of the settings that are folded while they have their defaults.
+_SETTINGS = {
+    "timeout": ("run_timeout_seconds", "total_timeout_seconds"),
+    "queue": ("queue", "priority"),
+    "notify": ("notify", "notify_on", "alert_after"),
+    **{name: (name,) for name in ("max_attempts", "overlap", "misfire", "delivery", "lock_level")},
+}
+
 # Counting matches stops here.
 _MAX_COUNT = 500
 
@@ -250,6 +258,7 @@ class SchedulePage(Page):
         return {
             "starts": chains.starts.get(schedule.pk, ()),
             "started_by": chains.started_by.get(schedule.pk, ()),
+            "is_set": {row: _is_set(schedule, names) for row, names in _SETTINGS.items()},
             "retries": describe_waits(schedule),
             "recipients": resolve_recipients(schedule.notify, config),
             "alert_events": [
@@ -332,6 +341,12 @@ def _health(schedule: Schedule, last: LastOutcomes) -> str:
         return "dropped"
     # A failure is over only if a run has succeeded, even one that is no longer retained.
     return "healthy" if last.success or last.failure else "waiting"
+
+
+def _is_set(schedule: Schedule, names: Sequence[str]) -> bool:
+    """Return whether any of the fields differs from its default."""
+    fields = (field for field in Schedule._meta.fields if field.name in names)
+    return any(field.value_from_object(schedule) != field.get_default() for field in fields)
 
 
 def _overridden(schedule: Schedule) -> list[audit.Difference]:

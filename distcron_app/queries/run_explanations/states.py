@@ -224,7 +224,7 @@ def node_name_among(run: Any, rows: Iterable[Any]) -> str:
     is_ambiguous = node is not None and any(
         other.name == node.name
         and other.pk != node.pk
-        and max(other.started_at, node.started_at) <= min(other.heartbeat_at, node.heartbeat_at)
+        and max(other.started_at, node.started_at) < min(other.expires_at, node.expires_at)
         for other in (row.node for row in rows)
         if other is not None
     )

@@ -192,7 +192,7 @@ def _history(schedules: dict[str, Schedule], nodes: list[Node], now: datetime) -
         at = (now - timedelta(minutes=10 * step)).replace(second=0, microsecond=500_000)
         key = names[step % 3]
         failed = key == "mail-digest" and step % 4 == 0
-        unsaved = _unsaved_run(
+        unsaved = unsaved_run(
             schedules[key],
             at,
             "failed" if failed else "succeeded",
@@ -251,12 +251,12 @@ def pages_written(count: int) -> str:
 
 def run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
     """Insert one run as the scheduler would have left it."""
-    row = _unsaved_run(schedule, at, state, **given)
+    row = unsaved_run(schedule, at, state, **given)
     row.save()
     return row
 
 
-def _unsaved_run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
+def unsaved_run(schedule: Schedule, at: datetime, state: str, **given: Any) -> Run:
     seconds = given.pop("seconds", None)
     started = (
         None if state in ("queued", "claimed", "skipped") else at + timedelta(milliseconds=104)

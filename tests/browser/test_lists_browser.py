@@ -307,7 +307,7 @@ def test_lists_are_short_on_a_phone(sign_in, rows):
     page = sign_in(viewport={"width": 360, "height": 740}).new_page()
     page.goto("/cron/schedules/")
     table = page.locator(".dc-schedules")
-    assert table.bounding_box()["height"] / table.locator("tbody tr").count() < 190
+    assert table.bounding_box()["height"] / table.locator("tbody tr").count() < 90
 
     page.goto("/cron/runs/?state=failed")
     assert page.locator("tbody tr").first.bounding_box()["y"] < 560

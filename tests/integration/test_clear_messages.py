@@ -94,6 +94,16 @@ def test_pages_tell_nodes_of_one_name_apart(root: Client, twins: list[Run], page
     assert all(f"web-1 {str(run.node_id)[:8]}" in text for run in twins)
 
 
+@pytest.mark.parametrize("page", ["distcron:runs", "admin:distcron_run_changelist"])
+def test_a_restarted_node_is_listed_by_name_alone(root: Client, page: str) -> None:
+    stopped = make_node("web-1", state="stopped", heartbeat_age_seconds=600, lease_seconds=1)
+    nodes, schedule = [stopped, make_node("web-1"), make_node("web-2")], make_schedule("close")
+    for node in nodes:
+        make_past_run(schedule, node=node)
+    text = root.get(reverse(page)).text
+    assert (text.count(">web-1<"), text.count(">web-2<")) == (2, 1)
+
+
 def test_runs_are_filtered_by_the_label_or_the_name(root: Client, twins: list[Run]) -> None:
     for value, expected in ((str(twins[0].node), [True, False]), ("web-1", [True, True])):
         text = root.get(reverse("distcron:runs"), {"node": value}).text

@@ -107,9 +107,9 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
 def test_list_page_and_form_show_the_scheduled_time_of_the_runner(editor: Client) -> None:
     with frozen_clock(datetime(2096, 12, 2, 7, 0, tzinfo=UTC)):
         schedule = make_schedule(cron="0 9 * * *", timezone="America/New_York")
-        shown = '<time datetime="2096-12-02T14:00:00+00:00">Sun 2 Dec 09:00'
-        assert shown in editor.get(reverse("admin:distcron_schedule_changelist")).text
-        assert shown in editor.get(url(schedule)).text
+        shown = re.compile(r'<time datetime="2096-12-02T14:00:00\+00:00"[^>]*>Sun 2 Dec 09:00')
+        assert shown.search(editor.get(reverse("admin:distcron_schedule_changelist")).text)
+        assert shown.search(editor.get(url(schedule)).text)
         assert schedule.upcoming(1) == [datetime(2096, 12, 2, 14, 0, tzinfo=UTC)]
 
 

@@ -148,7 +148,7 @@ def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
     html = shown(
         admin_client, make_past_run(own, "lost", reason="node_died", node=make_node("web-4"))
     )
-    assert re.search(r"web-4 \w{8} stopped", html)
+    assert "web-4 stopped" in html
     assert "unknown whether" in html
     assert "not restarted" in html
     assert "Check whether" in html
@@ -204,7 +204,7 @@ def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) 
     own = make_past_run(
         make_schedule("close"), "running", node=make_node("web-9", lease_seconds=-1)
     )
-    assert f"{own.node} is not responding" in shown(admin_client, own)
+    assert "web-9 is not responding" in shown(admin_client, own)
 
 
 def test_late_report_is_marked(admin_client: Client) -> None:
@@ -250,7 +250,8 @@ def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
     assert '<b class="dc-offset">+104 ms</b>' in html
     assert "<dd>1 min 16 s</dd>" in html
     assert "01:00 EST" in html
-    assert '<span class="dc-utc">06:00 UTC</span>' in html
+    assert ' 06:00:00 UTC">' in html
+    assert "dc-utc" not in html
 
 
 def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> None:

@@ -218,14 +218,14 @@ def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> No
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize(
-    ("apart", "days"), [(timedelta(hours=1), "90 days"), (timedelta(seconds=1), "1 day")]
+    ("count", "seconds", "days"), [(200, 3600, "90 days"), (200, 1, "1 day"), (3, 1, "90 days")]
 )
 def test_a_schedule_that_runs_very_often_is_counted_over_fewer_days(
-    admin_client: Client, apart: timedelta, days: str
+    admin_client: Client, count: int, seconds: int, days: str
 ) -> None:
-    own = make_schedule("close")
-    for number in range(3):
-        make_past_run(own, finished_at=database_now() - apart * number)
+    own, now = make_schedule("close"), database_now()
+    for number in range(count):
+        make_past_run(own, scheduled_at=now - timedelta(seconds=seconds * number), finished_at=now)
     assert f"{days} (UTC)" in admin_client.get(own.get_absolute_url()).text
 
 

@@ -89,7 +89,7 @@ def test_a_calendar_interval_is_described(admin_client: Client) -> None:
         calendar_time=time(9),
     )
     words = "Every 2 weeks on Sunday at 09:00 from 31 January 2027"
-    assert f"<dt>Schedule</dt><dd>{words}</dd>" in shown(admin_client, own)
+    assert f'<span class="dc-words">{words}</span>' in shown(admin_client, own)
 
 
 def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> None:

@@ -72,7 +72,7 @@ def test_offset_has_a_sign() -> None:
 def test_timestamp_shows_local_time_then_utc_then_relative_time() -> None:
     html = printed('{% instant at "Asia/Jakarta" full=True %}', at=NOW - timedelta(minutes=5))
     assert html == (
-        '<time class="dc-time" datetime="2026-11-29T11:55:00.000Z" '
+        '<time class="dc-time" tabindex="-1" datetime="2026-11-29T11:55:00.000Z" '
         'title="2026-11-29 11:55:00 UTC">29 Nov 18:55 WIB</time> '
         '<span class="dc-utc">11:55 UTC</span> '
         '<span class="dc-relative">5 min ago</span>'
@@ -113,7 +113,10 @@ def test_selected_zone_precedes_the_schedules_zone(chosen: str, own: str, text: 
 def test_the_zone_of_the_schedule_is_never_lost(chosen: str, own: str, text: str) -> None:
     given = {"at": NOW, "own": own, "display": Display(zone=chosen)}
     html = printed("{% instant at own %}", **given)
-    assert " · ".join(re.findall(">([^<>]+)</", html)) == f"{text} · just now"
+    first, *others = text.split(" · ")
+    assert re.findall(">([^<>]+)</", html) == [first, "just now"]
+    title = " · ".join([*others, "2026-11-29 12:00:00 UTC"])
+    assert f'title="{title}"' in html
     brief = printed("{% instant at own brief=True %}", **given)
     assert f'title="{text} · 2026-11-29 12:00:00 UTC"' in brief
 

@@ -1,0 +1,87 @@
+"""What the everyday pages show at first, and how to reach the rest."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from playwright.sync_api import Locator, Page, expect
+
+from distcron_app.models import RunOutput, Schedule
+from tests.browser.conftest import SignIn, inspect
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+PHONE = {"viewport": {"width": 360, "height": 800}, "has_touch": True}
+
+
+def generated(time: Locator, part: str) -> str:
+    """Return the text that the style sheet puts before or after an element."""
+    return time.evaluate("(time, part) => getComputedStyle(time, part).content", part)
+
+
+@pytest.mark.parametrize("path", ["/cron/runs/", "/admin/distcron/run/"])
+def test_a_tap_shows_utc(sign_in: SignIn, rows: dict[str, Any], path: str) -> None:
+    page = sign_in(**PHONE).new_page()
+    page.goto(path)
+    time = page.locator("main tbody time").first
+    assert "UTC" not in page.locator("main tbody").inner_text() + generated(time, "::before")
+    place = time.bounding_box()
+    time.tap()
+    assert f"{rows['now']:%H:%M}" in generated(time, "::before")
+    assert "UTC" in generated(time, "::before")
+    assert time.bounding_box()["height"] == place["height"]
+    assert inspect(page) == []
+
+
+def test_a_key_shows_utc_and_hides_it_again(page: Page, rows: dict[str, Any]) -> None:
+    page.goto(rows["schedule"].get_absolute_url())
+    time = page.locator("#next-run time")
+    assert "UTC" not in page.locator(".dc-region").inner_text()
+    page.keyboard.press("u")
+    assert "UTC" in generated(time, "::after")
+    page.keyboard.press("u")
+    assert "UTC" not in generated(time, "::after")
+
+
+def test_only_chosen_settings_are_unfolded(page: Page, rows: dict[str, Any]) -> None:
+    labels = page.locator(".dc-sidebar dt:visible")
+    page.goto(rows["schedule"].get_absolute_url())
+    expect(labels).to_have_text(["Key", "Schedule"])
+    Schedule.objects.update(max_attempts=3, priority=5, total_timeout_seconds=60)
+    page.reload()
+    expect(labels).to_have_text(["Key", "Schedule", "Retries", "Timeout", "Queue"])
+    page.get_by_text("More settings").click()
+    shown = labels.all_inner_texts()
+    assert len(shown) == len(set(shown))
+    assert {"Overlap", "Delivery", "Lock level", "Status badge", "iCalendar feed"} < set(shown)
+
+
+def test_a_short_output_has_its_toolbar_folded(page: Page, rows: dict[str, Any]) -> None:
+    url, button = rows["failed"].get_absolute_url(), page.locator(".dc-log__tools button")
+    page.goto(url)
+    expect(button).to_be_visible()
+    RunOutput.objects.update(output="done\n")
+    page.reload()
+    expect(button).to_be_hidden()
+    page.get_by_text("Filter output").click()
+    page.locator("[name=find]").fill("done")
+    button.click()
+    page.wait_for_url("**find=done*")
+    expect(button).to_be_visible()
+
+
+def test_a_schedule_has_two_lines_and_a_warning_on_a_phone(
+    sign_in: SignIn, rows: dict[str, Any]
+) -> None:
+    page = sign_in(**PHONE).new_page()
+    page.goto("/cron/schedules/")
+    running, failing, paused = (
+        page.locator("tbody tr", has_text=name)
+        for name in ("Mail digest", "Close invoices", "Legacy sync")
+    )
+    assert running.bounding_box()["height"] < 70
+    expect(running.get_by_text("running", exact=True)).to_be_visible()
+    expect(running.locator("time:visible")).to_have_count(1)
+    expect(failing.get_by_text("MailError")).to_be_visible()
+    expect(paused.get_by_text("Vendor outage")).to_be_visible()

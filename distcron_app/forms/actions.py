@@ -28,6 +28,8 @@ from distcron_app.parsing.instants import end_before_day
 from distcron_app.queries.run_explanations import escape_control_characters
 from distcron_app.timetable.spread import MAX_OFFSET_SECONDS
 
+_PAUSE_HELP = _("Enter a time in {zone}, or leave blank to resume manually.")
+
 
 class ActionForm(forms.Form):
     """A reason for the audit log, and a key that makes a repeated submission harmless.
@@ -48,6 +50,9 @@ class ActionForm(forms.Form):
         max_length=64, min_length=8, initial=lambda: uuid.uuid4().hex, widget=forms.HiddenInput
     )
 
+    # The pages fold these fields.
+    rare: tuple[str, ...] = ()
+
     def __init__(
         self, *args: Any, schedules: Sequence[Schedule] = (), user: Any = None, **kwargs: Any
     ) -> None:
@@ -59,6 +64,13 @@ class ActionForm(forms.Form):
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
         """Hook for adapting the fields to the schedules and the user."""
+
+    def rare_fields(self) -> list[forms.BoundField]:
+        return [field for field in self if field.name in self.rare]
+
+    def is_unfolded(self) -> bool:
+        """Return whether a rare field has a value or an error."""
+        return any(field.value() or field.errors for field in self.rare_fields())
 
     def options(self, via: audit.Via) -> dict[str, Any]:
         """Return the valid form as keyword arguments for the action's ``perform()``."""
@@ -80,11 +92,9 @@ class RunNowForm(ActionForm):
 
     arguments = ArgumentsField()
     nominal_at = ZonedDateTimeField(label=_("Scheduled time"), required=False, has_picker=True)
-    behind = forms.BooleanField(
-        label=_("Queue behind the active run, if any"),
-        required=False,
-        help_text=_("The new run starts when the active run ends."),
-    )
+    behind = forms.BooleanField(label=_("Queue behind the active run, if any"), required=False)
+
+    rare = ("nominal_at", "behind")
 
     def __init__(
         self,
@@ -102,10 +112,7 @@ class RunNowForm(ActionForm):
             del fields["arguments"], fields["nominal_at"]
             return
         fields["arguments"].set_schedule(self.schedules[0], self._arguments)
-        note = _(
-            "Passed to the job as its scheduled time. It does not delay the run. "
-            "Runs with the same scheduled time have the same idempotency key."
-        )
+        note = _("A time in {zone} that is passed to the job, and does not delay the run.")
         fields["nominal_at"].set_zone(self.zone, note)
         if self._scheduled_time:
             local = self._scheduled_time.astimezone(self.zone)
@@ -142,7 +149,7 @@ class RunNowForm(ActionForm):
         widget = field.widget = ArgumentsInput()
         widget.has_job_choice = False
         widget.panel = lambda: build_panel(shown, is_checked=self.is_bound)
-        field.help_text = _("They apply to this run only. Masked values stay unchanged.")
+        field.help_text = _("They apply to this run only.")
 
 
 class RetryForm(ActionForm):
@@ -174,10 +181,7 @@ class ForcibleCancelForm(ActionForm):
     force = forms.BooleanField(
         label=_("Force stop"),
         required=False,
-        help_text=_(
-            "Kills the job's worker process as soon as its other runs have ended. The job cannot "
-            "clean up, so its work may be left half done."
-        ),
+        help_text=_("Kills the worker once its other runs end, which may leave work half done."),
     )
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
@@ -188,7 +192,7 @@ class PauseForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _("Leave blank to pause until resumed manually."))
+        fields["until"].set_zone(self.zone, _PAUSE_HELP)
 
     def clean_until(self) -> datetime | None:
         until: datetime | None = self.cleaned_data["until"]
@@ -260,7 +264,7 @@ class BackfillForm(ActionForm):
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
         fields["first_at"].set_zone(self.zone)
-        fields["last_at"].set_zone(self.zone, _("Both ends are included."))
+        fields["last_at"].set_zone(self.zone, _("The last day or time to include, in {zone}."))
         if len(self.schedules) == 1:
             fields["arguments"].set_schedule(self.schedules[0])
         else:
@@ -318,14 +322,15 @@ class MaintenanceForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _("Leave blank to end maintenance manually."))
+        note = _("Enter a time in {zone}, or leave blank to end maintenance manually.")
+        fields["until"].set_zone(self.zone, note)
 
 
 class PauseNodeForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _("Leave blank to pause until resumed manually."))
+        fields["until"].set_zone(self.zone, _PAUSE_HELP)
 
 
 class SilenceForm(ActionForm):

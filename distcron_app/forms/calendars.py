@@ -43,8 +43,7 @@ class CalendarForm(_CalendarForm):
         strip=False,
         label=gettext_lazy("List of dates"),
         help_text=gettext_lazy(
-            "One date or range per line, with an optional name: "
-            "2027-12-24 to 2027-12-26 Christmas. You can paste cells from a spreadsheet."
+            "One date or range per line, such as 2027-12-24 to 2027-12-26 Christmas."
         ),
         widget=forms.Textarea(attrs={"rows": 3, "cols": 60, "spellcheck": "false"}),
     )

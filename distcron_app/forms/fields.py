@@ -23,7 +23,7 @@ from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
 from distcron_app.timetable.text.phrases import DAY_START
 
-_ZONE_HELP = _("Time zone: {zone}. {note}")
+_ZONE_HELP = _("Time zone: {zone}.")
 
 
 def choice_errors(choices: list[str]) -> dict[str, Any]:
@@ -45,10 +45,10 @@ class ZonedDateTimeField(forms.CharField):
         self.is_end = is_end
         self.zone: tzinfo = UTC
 
-    def set_zone(self, zone: tzinfo, note: str | Promise = "") -> None:
-        """Interpret input in ``zone``, and say so in the help text, followed by ``note``."""
+    def set_zone(self, zone: tzinfo, help_text: str | Promise = _ZONE_HELP) -> None:
+        """Interpret input in ``zone``, whose name replaces ``{zone}`` in the help text."""
         self.zone = zone
-        self.help_text = format_lazy(_ZONE_HELP, zone=str(zone), note=note)
+        self.help_text = format_lazy(help_text, zone=str(zone))
 
     def clean(self, value: Any) -> datetime | None:
         require_date(value)
@@ -70,12 +70,10 @@ class UntilField(PickedDateTimeField):
         super().__init__(label=_("Until"), required=False, **options)
         self.set_zone(timezone.get_default_timezone())
 
-    def set_zone(self, zone: tzinfo, note: str | Promise = "") -> None:
-        """Interpret input in ``zone``, and say so in the help text, followed by ``note``."""
+    def set_zone(self, zone: tzinfo, help_text: str | Promise = _ZONE_HELP) -> None:
+        """Interpret input in ``zone``, whose name replaces ``{zone}`` in the help text."""
         self.zone = zone
-        alone = _("A date alone means the start of that day, and a time alone the next such time.")
-        note = format_lazy("{} {}", alone, note)
-        self.help_text = format_lazy(_ZONE_HELP, zone=str(zone), note=note)
+        self.help_text = format_lazy(help_text, zone=str(zone))
 
     def clean(self, value: Any) -> datetime | None:
         if of_day := time_alone(value):
@@ -112,9 +110,7 @@ class ArgumentsField(forms.CharField):
         self.stored = schedule.arguments if arguments is None else arguments
         masked = registry.masked_arguments(self.stored, schedule.job)
         self.initial = json.dumps(masked, ensure_ascii=False, indent=2)
-        self.help_text = _(
-            "A JSON object that replaces the schedule's arguments. Masked values stay unchanged."
-        )
+        self.help_text = _("A JSON object that replaces the schedule's arguments.")
 
     def clean(self, value: Any) -> dict[str, Any] | None:
         text: str = super().clean(value)

@@ -229,10 +229,7 @@ RUN_NOW = Action(
 )
 PAUSE = BulkAction(
     label=_("Pause"),
-    description=_(
-        "No scheduled runs start during the pause. Active runs continue, and their retries still "
-        "start. Scheduled runs that are waiting for their turn stay queued until the resume."
-    ),
+    description=_("No scheduled runs start, but active runs and their retries continue."),
     operation=pauses.pause,
     permission=permissions.PAUSE_SCHEDULE,
     requires_reason=True,

@@ -1,7 +1,7 @@
 """The layout of the schedule form.
 
-The job, timing, retries, timeout and alerts are always visible. The other fields are in collapsed
-sections, whose headings list the values that differ from the defaults.
+The job and the timing are always visible, and retries and alerts if they have values. The other
+fields are in collapsed sections, whose headings list the values that differ from the defaults.
 
 ``dependent_fields.js`` hides whole rows, so fields that share a row must apply together.
 """
@@ -31,6 +31,8 @@ from distcron_app.queries.run_explanations.retries import describe_retries
 # The template puts the preview after the first, and groups the second under "Advanced".
 _TIMING_CLASS = "distcron-when"
 _ADVANCED_CLASS = "distcron-advanced"
+# Collapsed only when the page is rendered, because a subclass may drop the "collapse" sections.
+_OPTIONAL_CLASS = "distcron-optional"
 
 _HIDDEN = ("seen_version", "idempotency_key")
 _JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
@@ -125,7 +127,7 @@ def editable(schedule: Schedule | None) -> list[Any]:
     return [
         (_("Job"), {"fields": [*_JOB]}),
         (_("Schedule"), {"fields": [*_TIMING], "classes": [_TIMING_CLASS]}),
-        *((title, {"fields": fields}) for title, fields in _POLICIES),
+        *((title, {"fields": rows, "classes": [_OPTIONAL_CLASS]}) for title, rows in _POLICIES),
         *(
             (
                 _heading(title, summary(schedule, _names(fields))),
@@ -143,7 +145,7 @@ def readable(schedule: Schedule) -> list[Any]:
     settings = {"fields": customized, "description": describe_retries(schedule)}
     return [
         (_("Job"), {"fields": ["name", "key", "job_shown", "arguments_shown"]}),
-        (_("Schedule"), {"fields": ["rule_shown"]}),
+        (_("Schedule"), {"fields": ["rule_shown"], "classes": [_TIMING_CLASS]}),
         *([(_("Settings"), settings)] if customized else []),
     ]
 
@@ -222,12 +224,17 @@ def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
     return inputs
 
 
-def expand_invalid(fieldsets: Sequence[Any], invalid: Collection[str]) -> list[Any]:
-    """Expand the fieldsets that have an error. Django misses fields that share a row."""
-    return [
-        (name, options | {"classes": _open_classes(options, invalid)})
-        for name, options in fieldsets
-    ]
+def fold(fieldsets: Sequence[Any], form: forms.BaseForm) -> list[Any]:
+    """Collapse the optional fieldsets without values, and expand all that have an error."""
+    return [(title, each | {"classes": _classes(each, form)}) for title, each in fieldsets]
+
+
+def timing_before_job(fieldsets: Sequence[Any]) -> list[Any]:
+    """Move the timing up to the status, unless a subclass has its own order."""
+    if [str(title) for title, _options in fieldsets[:2]] != [_("Status"), _("Job")]:
+        return list(fieldsets)
+    status, *rest = fieldsets
+    return [status, *sorted(rest, key=lambda each: _TIMING_CLASS not in each[1].get("classes", ()))]
 
 
 def has_advanced(fieldsets: Sequence[Any]) -> bool:
@@ -251,9 +258,20 @@ def _map_rows(fieldsets: Sequence[Any], change: Callable[[Any, list[str]], list[
     return [(title, each | {"fields": rows(title, each["fields"])}) for title, each in fieldsets]
 
 
-def _open_classes(options: dict[str, Any], invalid: Collection[str]) -> list[str]:
-    is_invalid = not set(_names(options["fields"])).isdisjoint(invalid)
-    return [each for each in options.get("classes", ()) if each != "collapse" or not is_invalid]
+def _classes(options: dict[str, Any], form: forms.BaseForm) -> list[str]:
+    names, classes = _names(options["fields"]), [*options.get("classes", ())]
+    if form.errors.keys() & names:  # Django misses fields that share a row.
+        return [each for each in classes if each != "collapse"]
+    if _OPTIONAL_CLASS in classes and all(_has_default(form, name) for name in names):
+        return [*classes, "collapse"]
+    return classes
+
+
+def _has_default(form: forms.BaseForm, name: str) -> bool:
+    """Return whether this is one of distcron's inputs, and is blank or has its default."""
+    if name not in form.fields or name not in DEFINED_FIELDS:
+        return False
+    return str(form[name].value() or "") in ("", str(_field(name).get_default()))
 
 
 def _heading(name: object, values: str) -> SafeString | str:

@@ -84,7 +84,7 @@ else:
     selection = deferred("distcron_app.views.actions.schedules")
 
 
-_PREVIEW_COUNT = 5
+_PREVIEW_COUNT = 3
 
 # Django appends a number to a default prefix that is already taken.
 _FORMSET_TOTAL = re.compile(r"(?P<prefix>.*?)(-\d+)?-TOTAL_FORMS")
@@ -141,7 +141,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             status.insert(1, "state_note")
         if obj.defined_in:
             status.insert(0, "defined_shown")
-        return [(gettext_lazy("Status"), {"fields": status}), *rest(obj)]
+        return [(_("Status"), {"fields": status, "classes": ["dc-status"]}), *rest(obj)]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
         shown = super().get_readonly_fields(request, obj)
@@ -274,7 +274,11 @@ class ScheduleAdmin(ScheduleListAdmin):
             )
             return format_html(text, location, left_at)
         text = _("{}. Only the arguments and notes can be changed here.")
-        return format_html(text, location)
+        advice = _(
+            "To change the time, edit the code and deploy it. "
+            "Or duplicate the schedule, edit and resume the copy, and pause the original."
+        )
+        return format_html("{}<br>{}", format_html(text, location), advice)
 
     @admin.display(description=gettext_lazy("next runs"))
     def upcoming_shown(self, schedule: Schedule) -> str:
@@ -538,6 +542,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     ) -> HttpResponse:
         schedule = context.get("original")
         context["distcron_tools"] = []
+        context.setdefault("show_save_and_add_another", False)
         if schedule is not None:
             context["distcron_tools"] = actions.object_tools(self, request, schedule)
             schedule.visible_schedules = self.get_queryset(request)  # for started_by_shown()
@@ -551,7 +556,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         shown = fieldsets.displayable(form.fieldsets, excluded, form.readonly_fields, self)
         once = {*form.form.fields, *DEFINED_FIELDS, picker.RUNS_AFTER}
         shown = fieldsets.without_repeats(shown, once)
-        form.fieldsets = fieldsets.expand_invalid(shown, form.form.errors)
+        form.fieldsets = fieldsets.fold(fieldsets.timing_before_job(shown), form.form)
         form.readonly_fields = [*form.readonly_fields, "arguments_shown"]
         context["distcron_has_advanced"] = fieldsets.has_advanced(form.fieldsets)
         context["distcron_is_open"] = fieldsets.is_advanced_open(form.fieldsets)

@@ -96,9 +96,7 @@ class RunsAfterField(forms.Field):
     widget = RunsAfterInput
 
     def __init__(self) -> None:
-        help_text = gettext_lazy(
-            "The schedule that starts this one. Type its name or key. Clear it to remove the link."
-        )
+        help_text = gettext_lazy("The name or key of the schedule that starts this one.")
         super().__init__(label=gettext_lazy("Runs after"), required=False, help_text=help_text)
 
     def has_changed(self, initial: Any, data: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Help texts of the schedule form that the model does not have."""
+"""Help texts of the schedule form that add to or replace the model's."""
 
 from __future__ import annotations
 
@@ -12,10 +12,14 @@ MISSING_JOB_HELP = _(
     "To list a function, decorate it with @job in an app’s jobs.py. "
     "Then restart the site and the scheduler."
 )
-TIMEOUT_HELP = _(
-    "The job is asked to stop after this time, and a node kills it after the stop grace period "
-    "(10 seconds by default). Leave blank for no timeout."
-)
+# Shorter than the model's texts, for the fields outside "Advanced".
+SHORT_HELP = {
+    "key": _("Identifier for the CLI and API."),
+    "max_attempts": _("Enter 2 or more to retry after an error."),
+    "run_timeout_seconds": _("The job is asked to stop after this time, and is then killed."),
+    "alert_after": _("Counts consecutive failed or lost runs, without retries and manual runs."),
+    "fail_on_logged_error": _("For jobs that catch and log their exceptions."),
+}
 
 # By field and value.
 CHOICE_HELP: dict[str, dict[str, str | Promise]] = {

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm, PartialModelForm
+from distcron_app.forms.help_texts import SHORT_HELP
 from distcron_app.forms.timing import first_valid_zone
 from distcron_app.lazy import deferred
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
@@ -35,6 +36,7 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
     class Meta:
         model = Schedule
         fields = [*OVERRIDABLE_FIELDS]
+        help_texts = SHORT_HELP
         widgets = {"notes": forms.Textarea(attrs={"rows": 3, "cols": 60})}
 
     class Media:

@@ -21,7 +21,7 @@ from distcron_app.errors import UnknownJob
 from distcron_app.forms import chains, commands
 from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
-from distcron_app.forms.help_texts import CHOICE_HELP, MISSING_JOB_HELP, TIMEOUT_HELP
+from distcron_app.forms.help_texts import CHOICE_HELP, MISSING_JOB_HELP, SHORT_HELP
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
@@ -114,7 +114,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             "give_up_on": forms.Textarea(attrs={"rows": 2, "cols": 60, "spellcheck": "false"}),
         }
         help_texts = TimingForm.Meta.help_texts | {
-            "run_timeout_seconds": TIMEOUT_HELP,
+            **SHORT_HELP,
             # These have a help text per choice.
             "overlap": "",
             "delivery": "",
@@ -316,15 +316,9 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
     def _set_alert_help(self) -> None:
         """List the configured channels and the project's defaults in the help texts."""
         config = get_config()
-        text = _(
-            "Email addresses, or {nobody} to turn alerts off. Leave blank to use the project "
-            "setting ({default})."
-        )
+        text = _("Email addresses, or {nobody} for no alerts (default: {default}).")
         if config.channels:
-            text = _(
-                "Email addresses and channels ({channels}), or {nobody} to turn alerts "
-                "off. Leave blank to use the project setting ({default})."
-            )
+            text = _("Email addresses, channels ({channels}) or {nobody} (default: {default}).")
         if "notify" in self.fields:
             self.fields["notify"].help_text = format_html(
                 text,
@@ -333,11 +327,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
                 default=", ".join(config.notify) or _("no recipients"),
             )
         labels = [str(Notification.Event(event).label) for event in config.notify_on]
-        text = _("Select none to use the project setting (%s).") % (
-            ", ".join(labels) or _("no events")
-        )
-        timing = _("A run counts as failed only after its last retry.")
-        self.fields["notify_on"].help_text = f"{timing} {text}"
+        text = _("Select none to use the project setting (%s).")
+        self.fields["notify_on"].help_text = text % (", ".join(labels) or _("no events"))
 
     def _may_use(self, job: registry.Job) -> bool:
         return not job.permission or self.user is None or self.user.has_perm(job.permission)

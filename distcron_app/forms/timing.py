@@ -117,16 +117,12 @@ class TimingForm(EndingRepeatForm):
         help_texts = {
             "interval_seconds": "",
             "calendar_date": "",
-            "starts_at": gettext_lazy(
-                "Leave blank to start now. A date alone means the start of that day."
-            ),
+            "starts_at": gettext_lazy("Leave blank to start now."),
+            "cron": gettext_lazy("Minute, hour, day, month and weekday, such as 30 2 * * mon-fri."),
+            "max_runs": gettext_lazy("Manual runs do not count."),
             "ends_at": gettext_lazy("A date alone includes that whole day."),
-            "calendar": gettext_lazy(
-                "Defines holidays and working days. Without one, working days are Monday to Friday."
-            ),
-            "interval_anchor": gettext_lazy(
-                "The start of the first interval. Defaults to the start date if that is set."
-            ),
+            "calendar": gettext_lazy("Without a calendar, working days are Monday to Friday."),
+            "interval_anchor": gettext_lazy("Defaults to the start date if that is set."),
         }
 
     def __init__(self, data: QueryDict | None = None, *args: Any, **options: Any) -> None:
@@ -218,7 +214,7 @@ class TimingForm(EndingRepeatForm):
         self._localize_initial()
         for name in self.fields.keys() & set(_DEFAULTED):
             self.fields[name].required = False
-        help_text = _("Applies to all times of this schedule. The project's time zone is %s.")
+        help_text = _("The project's time zone is %s.")
         if "timezone" in self.fields:
             self.fields["timezone"].help_text = help_text % settings.TIME_ZONE
 

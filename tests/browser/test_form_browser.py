@@ -81,11 +81,11 @@ def test_weekday_schedule_is_created_by_keyboard(page: Page) -> None:
     keys.type("one line")  # the job's description
     tab_to(page, page.get_by_role("radio", name="Daily"))
     keys.press("ArrowRight")
+    tab_to(page, page.locator("#id_plain_at"))
+    keys.type("0900A")
     for day in range(1, 6):
         tab_to(page, page.locator(f"[name=plain_weekdays][value='{day}']"))
         keys.press("Space")
-    tab_to(page, page.locator("#id_plain_at"))
-    keys.type("0900A")
     expect(preview(page)).to_contain_text("At 09:00, Monday to Friday")
     first = preview(page).locator("tbody time").first.get_attribute("datetime")
     tab_to(page, page.locator("#id_timezone"))
@@ -98,6 +98,53 @@ def test_weekday_schedule_is_created_by_keyboard(page: Page) -> None:
     assert schedule.next_run_at is not None and schedule.next_run_at.isoformat() == first
     listed = ctl("next", "morning-report", "--json").data["occurrences"]
     assert listed[0]["scheduled_at"] == first.replace("+00:00", "Z")
+
+
+@pytest.mark.parametrize("locale", ["en", "id"])
+def test_the_empty_form_is_short(sign_in: SignIn, locale: str) -> None:
+    make_schedule()  # Without a node, the page then has a banner.
+    page = sign_in(locale=locale, viewport={"width": 1280, "height": 800}).new_page()
+    page.goto(reverse(ADD))
+    expect(page.locator(".dc-banner")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollHeight") <= 1300
+
+
+@pytest.mark.parametrize("locale", ["en", "id"])
+def test_the_time_is_near_the_top_on_a_phone(sign_in: SignIn, locale: str) -> None:
+    page = sign_in(locale=locale, viewport={"width": 360, "height": 800}).new_page()
+    for index, rule in enumerate(("30 2 * * *", "0 9 * * mon-fri", "0 9 15 1 *")):
+        schedule = make_schedule(f"report-{index}", job="tests.ledger", cron=rule)
+        page.goto(reverse("admin:distcron_schedule_change", args=[schedule.pk]))
+        time, status = (page.locator(x).bounding_box() for x in ("#id_plain_at", ".dc-status"))
+        assert time and status
+        assert time["y"] + time["height"] <= 900 < status["y"], rule
+
+
+@pytest.mark.parametrize("has_scripts", [True, False])
+def test_preview_shows_three_runs_and_more_on_request(sign_in: SignIn, has_scripts: bool) -> None:
+    page = sign_in(java_script_enabled=has_scripts, timezone_id="UTC").new_page()
+    schedule = make_schedule(cron="0 9 * * *", timezone="Asia/Jakarta")
+    page.goto(reverse("admin:distcron_schedule_change", args=[schedule.pk]))
+    shown = preview(page).locator("tbody tr:visible")
+    expect(shown).to_have_count(3)
+    expect(shown.first).not_to_contain_text("UTC", use_inner_text=True)
+    page.get_by_label("More runs and time zones").press("Space")
+    expect(shown).to_have_count(10)
+    expect(shown.first).to_contain_text("02:00 UTC", use_inner_text=True)
+    if has_scripts:
+        page.fill("#id_plain_at", "10:00")
+        expect(shown.last).to_contain_text("10:00 WIB")
+        expect(shown).to_have_count(10)
+
+
+def test_preview_does_not_fold_a_warning(page: Page) -> None:
+    page.goto(reverse(ADD))
+    choose_cron(page, "30 2 * * *")
+    page.fill("#id_timezone", "America/New_York")
+    page.fill("#id_starts_at", "2055-03-10")
+    shown = preview(page).locator("tbody tr:visible")
+    expect(shown.last).to_contain_text(re.compile(r"not exist.* 14 March 2055"))
+    expect(shown).to_have_count(5)
 
 
 def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
@@ -334,7 +381,7 @@ def test_expanded_form_is_accessible_and_fits_the_viewport(
     choose_weekdays(page)
     expect(preview(page).locator("tbody tr")).to_have_count(10)
     page.locator(".dc-more > summary").click()
-    for group in page.locator(".dc-more details summary").all():
+    for group in page.locator(":is(.dc-more details, .distcron-optional) summary").all():
         group.click()
     problems += inspect(page)
 
@@ -350,7 +397,7 @@ def test_form_is_usable_with_forced_colours(
     choose_weekdays(page)
     expect(preview(page).locator("tbody tr")).to_have_count(10)
     page.locator(".dc-more > summary").click()
-    for group in page.locator(".dc-more details summary").all():
+    for group in page.locator(":is(.dc-more details, .distcron-optional) summary").all():
         group.click()
     found = inspect(page, "#content-main")
     # The tick is drawn in forced colours unless the page's CSS has replaced it.
@@ -385,12 +432,14 @@ def test_a_command_with_retries_and_an_alert_needs_no_advanced_section(page: Pag
     job.press("Enter")
     page.get_by_label("args", exact=True).fill("--verbosity 2")
     choose_weekdays(page)
+    for section in page.locator(".distcron-optional summary").all():
+        section.click()
     expect(page.get_by_label("Retry backoff")).to_be_hidden()
     page.get_by_label("Maximum attempts").fill("3")
     expect(page.get_by_label("Retry backoff")).to_be_visible()
     expect(page.get_by_label("Timeout per attempt")).to_be_visible()
     page.get_by_label("Recipients").fill("ops@example.org")
-    expect(page.locator("#schedule_form details[open]")).to_have_count(0)
+    expect(page.locator(".dc-more[open]")).to_have_count(0)
     with page.expect_navigation():
         save(page)
 

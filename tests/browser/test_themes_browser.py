@@ -152,6 +152,8 @@ def test_every_page_is_readable_and_usable(browser: Browser, site: str) -> None:
         if "content-security-policy" in answer.headers:
             assert refused == [], address
     page.goto(f"{LIST}add/")
+    if page.locator("#id_max_attempts").is_hidden():  # Not every theme folds sections.
+        page.get_by_text("Retries and timeout").click()
     expect(page.locator("#id_backoff_delays")).to_be_hidden()
     page.fill("#id_max_attempts", "3")
     expect(page.locator("#id_backoff_delays")).to_be_visible()

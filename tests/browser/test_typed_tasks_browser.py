@@ -169,6 +169,7 @@ def test_once_needs_no_seconds_and_names_its_zone_once(page: Page) -> None:
 
 def test_three_retries_five_minutes_apart(page: Page) -> None:
     choose(page, "Daily")
+    page.get_by_text("Retries and timeout").click()
     page.get_by_label("Maximum attempts").fill("4")
     page.get_by_label("Retry backoff").select_option(label="fixed delay")
     page.fill("#id_backoff_delays", "300")

@@ -69,6 +69,8 @@ _BY_DAY_OF_MONTH = {
 
 # In the order of the form; a tuple is one row.
 ROWS = (
+    "plain_at",
+    "plain_also_at",
     ("interval_seconds", "interval_frequency"),
     "interval_anchor",
     ("period_from", "period_until"),
@@ -84,8 +86,6 @@ ROWS = (
     ("plain_nth", "plain_nth_weekday"),
     "plain_before_end",
     "plain_weekdays",
-    "plain_at",
-    "plain_also_at",
     "run_at",
     "cron",
 )

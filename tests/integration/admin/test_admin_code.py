@@ -16,6 +16,7 @@ from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer import sync
 from tests.code import Code
 from tests.factories import make_schedule, make_user
+from tests.integration.admin.form_data import inputs
 from tests.integration.admin.schedule_pages import LIST, change, url
 
 pytestmark = pytest.mark.django_db
@@ -71,6 +72,26 @@ def test_its_page_says_where_it_is_defined_and_has_inputs_for_arguments_and_note
     assert 'name="_saveasnew"' not in page.text and 'name="_preview"' not in page.text
     assert "Ask &lt;b&gt;Ratna&lt;/b&gt;." in page.text
     assert f'href="{reverse(ACT, args=["pause"])}?ids={row().pk}"' in page.text
+
+
+def test_the_advice_for_changing_the_time_survives_a_sync(code: Code, admin: Client) -> None:
+    def act(verb: str, schedule: Schedule) -> None:
+        sent = {"confirm": "yes", "ids": schedule.pk, "reason": "Later"}
+        sent["idempotency_key"] = f"{verb}-12345678"
+        assert admin.post(reverse(ACT, args=[verb]), sent).status_code == 302
+
+    assert "edit and resume the copy, and pause the original" in admin.get(url(row())).text
+    act("duplicate", row())
+    copy = Schedule.objects.exclude(key=KEY).get()
+    sent = inputs(admin.get(url(copy)).text) | {"plain_at": ["03:30"]}
+    assert admin.post(url(copy), sent).status_code == 302
+    act("resume", copy)
+    act("pause", row())
+
+    synced()
+
+    active = Schedule.objects.get(state="active")
+    assert (active.pk, active.job, active.cron) == (copy.pk, row().job, "30 3 * * *")
 
 
 def test_arguments_label_is_translated(code: Code, admin: Client) -> None:

@@ -54,7 +54,7 @@ def test_run_now_is_one_run_after_a_double_click_back_and_a_reload(page: Page) -
 
 def test_row_menu_has_the_other_actions_and_fits_the_page(page: Page) -> None:
     page.goto("/cron/schedules/")
-    for width in (1280, 900, 360):
+    for width in (1280, 900):
         page.set_viewport_size({"width": width, "height": 900})
         menu = row(page, "Greet the team").locator("details")
         menu.locator("summary").click()

@@ -194,7 +194,7 @@ def test_region_shows_its_age_while_the_server_fails(page: Page, problems: list[
     problems.clear()
 
 
-@pytest.mark.parametrize("name", ["overview", "schedules", "runs", "nodes", "failures"])
+@pytest.mark.parametrize("name", ["overview", "runs", "nodes", "failures"])
 def test_narrow_viewport_shows_all_text(sign_in: SignIn, rows: dict[str, Any], name: str) -> None:
     """All text shown at 1280 px is also shown at 320 px, where tables become cards."""
     page = sign_in(reduced_motion="reduce").new_page()

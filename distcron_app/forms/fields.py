@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, tzinfo
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django import forms
 from django.core.exceptions import ValidationError
 from django.utils import timezone
-from django.utils.functional import Promise
 from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 
@@ -22,6 +21,9 @@ from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
 from distcron_app.timetable.text.phrases import DAY_START
+
+if TYPE_CHECKING:
+    from django_stubs_ext import StrOrPromise
 
 _ZONE_HELP = _("Time zone: {zone}.")
 
@@ -45,7 +47,7 @@ class ZonedDateTimeField(forms.CharField):
         self.is_end = is_end
         self.zone: tzinfo = UTC
 
-    def set_zone(self, zone: tzinfo, help_text: str | Promise = _ZONE_HELP) -> None:
+    def set_zone(self, zone: tzinfo, help_text: StrOrPromise = _ZONE_HELP) -> None:
         """Interpret input in ``zone``, whose name replaces ``{zone}`` in the help text."""
         self.zone = zone
         self.help_text = format_lazy(help_text, zone=str(zone))
@@ -70,7 +72,7 @@ class UntilField(PickedDateTimeField):
         super().__init__(label=_("Until"), required=False, **options)
         self.set_zone(timezone.get_default_timezone())
 
-    def set_zone(self, zone: tzinfo, help_text: str | Promise = _ZONE_HELP) -> None:
+    def set_zone(self, zone: tzinfo, help_text: StrOrPromise = _ZONE_HELP) -> None:
         """Interpret input in ``zone``, whose name replaces ``{zone}`` in the help text."""
         self.zone = zone
         self.help_text = format_lazy(help_text, zone=str(zone))

@@ -18,7 +18,7 @@ from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.lookups import run_not_found
 from distcron_app.views.page import FAST_POLL_SECONDS, SLOW_POLL_SECONDS, Page
 
-# An output that can be read at a glance has its filters folded.
+# A complete output that can be read at a glance has its filters folded.
 _SHORT_LINES = 20
 
 
@@ -71,7 +71,7 @@ def log_context(run: Run, output: str, query: QueryDict) -> dict[str, Any]:
         "log_summary": _summary(run, excerpt, is_narrowed=bool(filters)),
         "log_earlier": urlencode({**filters, "before": excerpt.earlier or ""}),
         "log_is_past": params.get("before") is not None,
-        "log_is_short": excerpt.total <= _SHORT_LINES and not filters,
+        "log_is_short": run.is_final and excerpt.total <= _SHORT_LINES and not filters,
         "log_is_narrowed": bool(filters),
     }
 

@@ -10,6 +10,8 @@ from django.utils import formats
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext_lazy
 
+from distcron_app.language import in_own_language
+
 _MINUTE, _HOUR, _DAY, _WEEK = 60, 3_600, 86_400, 604_800
 _MONTH, _YEAR = 30.44 * _DAY, 365.25 * _DAY
 _COMMAND = re.compile(r"(?<=: )(?:python manage\.py|celery) .+$")
@@ -114,6 +116,7 @@ def format_duration(seconds: float | None) -> str:
     return _two_units(round(seconds))
 
 
+@in_own_language()
 def format_approximate(seconds: float) -> str:
     """Format an age or a remaining time, rounded down.
 

@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 from django.utils.translation import trans_real
 
+from distcron_app import language
+
 __all__ = ["OTHER", "speak_pseudo"]
 
 _PLAIN = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -48,6 +50,7 @@ def speak_pseudo(monkeypatch: pytest.MonkeyPatch) -> None:
     def counted(self: Any, one: str, many: str, count: int) -> str:
         return message(self, one if count == 1 else many)
 
+    monkeypatch.setattr(language, "_has_catalogue", lambda *_args: True)
     # Clear the cached translations.
     monkeypatch.setattr(trans_real.DjangoTranslation, "to_language", lambda _self: "eo")
     monkeypatch.setattr(trans_real.DjangoTranslation, "gettext", message)

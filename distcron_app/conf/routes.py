@@ -15,6 +15,8 @@ from urllib.parse import quote
 
 from django.urls import NoReverseMatch, get_resolver, get_urlconf, reverse
 
+from distcron_app.language import in_site_language as _in_site_language
+
 _current_site: ContextVar[str] = ContextVar("distcron_admin_site", default="")
 
 
@@ -46,7 +48,8 @@ def admin_sites() -> list[str]:
 def page_url(name: str, *args: Any) -> str:
     """Return the path of a dashboard page. Raise NoReverseMatch if it is not mounted."""
     try:
-        return reverse(f"distcron:{name}", args=args)
+        with _in_site_language():
+            return reverse(f"distcron:{name}", args=args)
     except NoReverseMatch:
         if url := admin_url(f"distcron:{name}", *args):
             return url
@@ -62,7 +65,7 @@ def period_query(start: datetime, end: datetime) -> str:
 def admin_url(name: str, *args: Any, sites: Iterable[str] | None = None) -> str:
     """Return the path of an admin page in the first of the sites that has it, or ""."""
     for site in admin_sites() if sites is None else sites:
-        with contextlib.suppress(NoReverseMatch):
+        with contextlib.suppress(NoReverseMatch), _in_site_language():
             return reverse(f"admin:{name}", args=args, current_app=site)
     return ""
 

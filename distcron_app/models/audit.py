@@ -6,12 +6,12 @@ from typing import Any
 
 from django.conf import settings
 from django.db import models
-from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
 from distcron_app.database.tenants import refuse_tenant_user
+from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import Choices, PrimaryModel
 from distcron_app.models.users import UserKey
 

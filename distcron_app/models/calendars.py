@@ -12,11 +12,11 @@ from django.conf import settings
 from django.core.exceptions import ValidationError
 from django.db import models
 from django.db.models import Q
-from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.serialization import calling_serializer
 from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
+from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models.base import PrimaryModel
 from distcron_app.models.calendar_writes import CalendarEntryQuerySet, CalendarQuerySet

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from django.db import models
 from django.db.models import OuterRef, Q
-from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 
 

@@ -8,11 +8,11 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from django.db import models
-from django.utils.translation import gettext_lazy as _
 from django.utils.translation import gettext_noop
 
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet, annotatable
 from distcron_app.models.node_pauses import NodePause

@@ -12,7 +12,6 @@ from django.core.exceptions import ValidationError
 from django.core.validators import slug_re
 from django.db import models, router
 from django.db.models import Q
-from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext
 
 from distcron_app import compat
@@ -26,6 +25,7 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
+from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning, schedule_validation
 from distcron_app.models.base import Choices, annotatable

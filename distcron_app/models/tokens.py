@@ -6,10 +6,10 @@ from datetime import datetime
 
 from django.conf import settings
 from django.db import models
-from django.utils.translation import gettext_lazy as _
 
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
+from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import PrimaryModel
 from distcron_app.models.users import UserKey
 

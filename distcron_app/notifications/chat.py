@@ -8,8 +8,9 @@ import re
 from collections.abc import Callable, Sequence
 
 from django.conf import settings
-from django.utils import translation
 from django.utils.translation import ngettext
+
+from distcron_app.language import in_own_language
 
 _MAX_LINES = 50
 _MAX_CAUSE_LENGTH = 500
@@ -66,7 +67,7 @@ def digest(
 def _remainder(count: int, url: str) -> list[str]:
     if not count:
         return []
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         text = ngettext("And %d more.", "And %d more.", count) % count
     return [f"{text} {url}".rstrip()]
 

@@ -14,13 +14,13 @@ from typing import Any
 
 from django.conf import settings
 from django.db.models import OuterRef, Q, QuerySet
-from django.utils import translation
 
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.db import atomic
+from distcron_app.language import in_own_language
 from distcron_app.models import (
     Incident,
     Notification,
@@ -93,7 +93,7 @@ def check_incidents(config: Config) -> None:
         unchanged.update(checked_at=now)
         return
     members = read_membership()
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         changes = _compare(members, config)
     plan_delivery(changes.notifications, config, members.now)
     with atomic():
@@ -106,7 +106,7 @@ def next_change_at(config: Config) -> datetime | None:
     members = read_membership()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     # What has happened so far becomes a stall within the grace period, if at all.
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         changes = _compare(dataclasses.replace(members, now=now + grace), config)
     if changes.saved or changes.closed:
         return now

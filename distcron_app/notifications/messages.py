@@ -11,13 +11,14 @@ from typing import Any
 
 from django.conf import settings
 from django.urls import NoReverseMatch
-from django.utils import dateformat, translation
+from django.utils import dateformat
 from django.utils.crypto import salted_hmac
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
 from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
+from distcron_app.language import in_own_language
 from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
@@ -108,7 +109,7 @@ def compose(rows: Sequence[Notification], config: Config, *, summarize: bool = F
     With ``summarize``, an outage of many schedules has a count and examples in the texts, and only
     its first event in ``events``.
     """
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         events = [_EventFormatter(row, config) for row in rows]
         entries = _summarize(events, config) if summarize else events
         shown = entries[:_MAX_EVENTS]
@@ -133,7 +134,7 @@ def compose(rows: Sequence[Notification], config: Config, *, summarize: bool = F
 
 def compose_test_message(recipient: str, config: Config) -> Message:
     """Return a message for checking that a recipient is reachable."""
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         template = _("This is a test. Alerts for “%s” will be delivered here.")
         text, link = template % recipient, _link(config, "overview")
         line = ChatLine(template=template % "%(name)s", name=recipient, url=link)
@@ -150,7 +151,7 @@ def compose_test_message(recipient: str, config: Config) -> Message:
 
 def compose_node_message(message_id: str, event: dict[str, Any], config: Config) -> Message:
     """Return the message for the failure or recovery of a node, or of its hot restart."""
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         template, details = _("Node %(name)s recovered"), []
         if "error" in event:
             template = _("Node %(name)s cannot start")

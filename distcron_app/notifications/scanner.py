@@ -16,7 +16,6 @@ from typing import Any
 from django.conf import settings
 from django.db import Error
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
-from django.utils import translation
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, Environment, current_environment
@@ -24,6 +23,7 @@ from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.db import atomic, db_alias
+from distcron_app.language import in_own_language
 from distcron_app.models import (
     DeletedSchedule,
     Incident,
@@ -328,17 +328,17 @@ def _event_details(
             "node_id": str(node.pk) if node else "",
         }
     if detected.dropped is not None:
-        with translation.override(settings.LANGUAGE_CODE):
+        with in_own_language(settings.LANGUAGE_CODE):
             details |= describe_dropped(schedule, detected.dropped)
     if detected.cause == Run.CATCHING_UP:
         # As the error, which every format shows, also if an older node sends the message.
-        with translation.override(settings.LANGUAGE_CODE):
+        with in_own_language(settings.LANGUAGE_CODE):
             details["error"] = _(
                 "A catch-up or backfill started several runs in a row, so this one overlapped and "
                 'was skipped. To run them all, set overlap="queue_all" and a large enough '
                 "max_queued."
             )
     if detected.cause == DROPPED_CHILD:
-        with translation.override(settings.LANGUAGE_CODE):
+        with in_own_language(settings.LANGUAGE_CODE):
             details["error"] = str(DROPPED_ADVICE)
     return details

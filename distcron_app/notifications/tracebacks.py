@@ -15,10 +15,10 @@ from django.conf import settings
 from django.contrib.auth import get_user_model
 from django.core.exceptions import FieldError
 from django.db.models import F
-from django.utils import translation
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
+from distcron_app.language import in_own_language
 from distcron_app.models import Attempt, Notification, Run, RunOutput
 from distcron_app.queries.run_explanations import escape_control_characters
 
@@ -70,7 +70,7 @@ def _sections(event: Mapping[str, Any]) -> Iterator[str]:
     is_command = event.get("job") == MANAGEMENT_COMMAND or attempt["error"].startswith(
         "CommandError"
     )
-    with translation.override(settings.LANGUAGE_CODE):
+    with in_own_language(settings.LANGUAGE_CODE):
         output_heading = _("Output of run %(run)d (%(key)s):") % event
         traceback_heading = _("Traceback of run %(run)d (%(key)s):") % event
     if (has_exited or is_command) and (text := _end_of(attempt["output"], MAX_OUTPUT_LENGTH)):

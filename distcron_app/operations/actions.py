@@ -14,9 +14,9 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from django.db.models import QuerySet
 from django.utils.functional import Promise
-from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
+from distcron_app.language import gettext_lazy as _
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations import (

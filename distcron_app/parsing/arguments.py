@@ -8,6 +8,7 @@ from datetime import tzinfo
 from django.utils.duration import duration_iso_string
 from django.utils.formats import get_format
 
+from distcron_app.language import site_language
 from distcron_app.parsing.dates import parse_date
 from distcron_app.parsing.datetimes import parse_datetime, parse_instant, parse_time
 from distcron_app.parsing.durations import parse_duration
@@ -44,7 +45,7 @@ def ambiguity(kind: str, text: str) -> str:
     if is_number or kind == "timedelta":
         parse = parse_number if is_number else parse_duration
         try:
-            parse(text, point_is_decimal=get_format("DECIMAL_SEPARATOR") == ".")
+            parse(text, point_is_decimal=get_format("DECIMAL_SEPARATOR", site_language()) == ".")
         except ValueError as error:
             return str(error) if isinstance(error, AmbiguousNumber) else ""
     return ""

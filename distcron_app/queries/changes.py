@@ -8,10 +8,10 @@ from datetime import tzinfo
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ValidationError
-from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import TimetableError
+from distcron_app.language import gettext as _
 from distcron_app.lifecycle import audit
 from distcron_app.models import TIMETABLE_FIELDS, AuditEntry, Schedule
 from distcron_app.queries.run_explanations import escape_control_characters

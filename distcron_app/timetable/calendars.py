@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 
-from django.utils.dates import WEEKDAYS
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
+from distcron_app.language import WEEKDAYS
 from distcron_app.timetable import zone_walk
 from distcron_app.timetable.events import Event
 from distcron_app.timetable.kinds import MICROSECOND, Timetable, WallTimetable, as_utc, parts

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from django.utils.translation import gettext_lazy
+from distcron_app.language import gettext_lazy
 
 OK = "ok"
 WARNING = "warning"  # degraded, or at risk

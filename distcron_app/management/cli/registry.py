@@ -11,8 +11,8 @@ from importlib import import_module
 from typing import Any, Protocol, cast
 
 from django.core.management.base import CommandParser
-from django.utils.translation import gettext_lazy
 
+from distcron_app.language import gettext_lazy
 from distcron_app.management.cli.console import Console
 from distcron_app.queries.json_schema import Schemas
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, tzinfo
 
-from django.utils import dateformat
 from django.utils.translation import gettext as _
 
 from distcron_app.formatting import format_approximate
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.parsing.instants import read_relative
+from distcron_app.timetable.text.phrases import format_day
 
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
@@ -23,7 +23,7 @@ def local(at: datetime, zone_name: str) -> datetime:
 def format_datetime(at: datetime, zone_name: str) -> str:
     """Format a time in full, e.g. ``Sat 13 Mar 2027 02:30 EST``."""
     local_at = local(at, zone_name)
-    return f"{dateformat.format(local_at, 'D d M Y')} {_clock_time(local_at)}"
+    return f"{format_day(local_at.date(), 'D d M Y')} {_clock_time(local_at)}"
 
 
 def format_short_datetime(at: datetime, zone_name: str, now: datetime) -> str:
@@ -32,13 +32,13 @@ def format_short_datetime(at: datetime, zone_name: str, now: datetime) -> str:
     if local_at.date() == local_now.date():
         return _clock_time(local_at)
     pattern = "D d M" if local_at.year == local_now.year else "D d M Y"
-    return f"{dateformat.format(local_at, pattern)} {_clock_time(local_at)}"
+    return f"{format_day(local_at.date(), pattern)} {_clock_time(local_at)}"
 
 
 def format_log_time(at: datetime, zone_name: str) -> str:
     """Format a time at a fixed width, e.g. ``13 Mar 02:30:05 WIB``."""
     local_at = local(at, zone_name)
-    return f"{dateformat.format(local_at, 'd M')} {local_at:%H:%M:%S %Z}"
+    return f"{format_day(local_at.date(), 'd M')} {local_at:%H:%M:%S %Z}"
 
 
 def format_utc_time(at: datetime, zone_name: str) -> str:
@@ -48,7 +48,7 @@ def format_utc_time(at: datetime, zone_name: str) -> str:
         return ""
     if local_at.date() == utc.date():
         return _clock_time(utc)
-    return f"{dateformat.format(utc, 'D')} {_clock_time(utc)}"
+    return f"{format_day(utc.date(), 'D')} {_clock_time(utc)}"
 
 
 def format_age(at: datetime, now: datetime) -> str:

@@ -1,4 +1,4 @@
-"""Describe timetables in the active language.
+"""Describe timetables in distcron's own language.
 
 ``outline()`` derives a structure from the same values that scheduling uses, and ``describe()``
 renders it. A test compares outlines with their expressions, so that a description cannot differ
@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
 
 from distcron_app import timetable as timetables
+from distcron_app.language import in_own_language
 from distcron_app.timetable import (
     CalendarInterval,
     Cron,
@@ -70,6 +71,7 @@ __all__ = [
 _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
 
 
+@in_own_language()
 def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
     """Return a short description without a final period.
 

@@ -8,9 +8,10 @@ from datetime import date, datetime, timedelta, tzinfo
 from typing import ParamSpec, TypeVar
 
 from django.utils import formats
-from django.utils.dates import MONTHS, WEEKDAYS
 from django.utils.translation import get_language, ngettext, pgettext
 from django.utils.translation import gettext as _
+
+from distcron_app.language import MONTHS, WEEKDAYS, in_own_language
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -114,6 +115,7 @@ def cache_per_language(function: Callable[P, T]) -> Callable[P, T]:
 
 
 @cache_per_language
+@in_own_language()
 def format_day(day: date, date_format: str) -> str:
     """Format a date with a Django format string such as ``j M``."""
     return formats.date_format(day, date_format)

@@ -1,0 +1,99 @@
+"""The language of distcron's own text, which is English unless a catalogue translates it.
+
+In any other language, Django would translate a few of its words, such as weekdays. URLs, typed
+numbers and a project's receivers depend on the site's language, so writes never run in this one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import struct
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from gettext import find
+from pathlib import Path
+from typing import TYPE_CHECKING, cast
+
+from django.apps import apps
+from django.conf import settings
+from django.utils import dates, translation
+from django.utils.functional import lazy
+
+if TYPE_CHECKING:
+    from django.utils.functional import _StrPromise
+
+_CATALOGUE = Path(__file__).parent / "locale/id/LC_MESSAGES/django.mo"
+_SENTENCE_WORDS = 4  # a project can share a shorter string, such as "Status", by chance
+
+_site: ContextVar[str | None] = ContextVar("distcron_site_language", default=None)
+
+
+def site_language() -> str:
+    """Return the language that is active outside ``in_own_language()``."""
+    return _site.get() or translation.get_language() or ""
+
+
+def own_language(language: str = "") -> str:
+    """Return the given or active language if it has a catalogue, else the default or English."""
+    language = language or translation.get_language() or ""
+    if not language or language.startswith("en"):
+        return language
+    candidates = (language, settings.LANGUAGE_CODE) if settings.USE_I18N else ()
+    return next((each for each in candidates if _has_catalogue(each, *settings.LOCALE_PATHS)), "en")
+
+
+@contextlib.contextmanager
+def in_own_language(language: str = "") -> Iterator[None]:
+    """Activate ``own_language()`` for a block or, as a decorator, for a function."""
+    active = translation.get_language() or ""
+    own = own_language(language or active)
+    if not language and own == active:
+        yield
+        return
+    token = _site.set(language or active)
+    try:
+        with translation.override(own):
+            yield
+    finally:
+        _site.reset(token)
+
+
+def in_site_language() -> contextlib.AbstractContextManager[None]:
+    """Activate ``site_language()`` for a block."""
+    return translation.override(site) if (site := _site.get()) else contextlib.nullcontext()
+
+
+@in_own_language()
+def gettext(message: str) -> str:
+    """Translate a word that Django's catalogues also have, for use outside the dashboard."""
+    return translation.gettext(message)
+
+
+gettext_lazy = cast("Callable[[str], _StrPromise]", lazy(gettext, str))
+MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
+    {number: lazy(in_own_language()(str), str)(name) for number, name in names.items()}
+    for names in (dates.MONTHS, dates.MONTHS_3, dates.WEEKDAYS, dates.WEEKDAYS_ABBR)
+)
+
+
+@functools.cache
+def _has_catalogue(language: str, *locale_paths: str) -> bool:
+    """Return whether a catalogue has one of distcron's sentences, or only distcron's strings."""
+    ours, locale = _msgids(_CATALOGUE), translation.to_locale(language)
+    folders = (*locale_paths, *(f"{app.path}/locale" for app in apps.get_app_configs()))
+    files = (file for each in folders for file in find("django", each, [locale], all=True))
+    return any(
+        ids <= ours or any(len(re.findall(r"\w+", each)) >= _SENTENCE_WORDS for each in ids & ours)
+        for ids in filter(None, map(_msgids, files))
+    )
+
+
+def _msgids(file: str | Path) -> set[str]:
+    """Return the source strings of a ``.mo`` file, which ``gettext`` has no public way to list."""
+    data = Path(file).read_bytes()
+    pair = struct.Struct("<2I" if data.startswith(b"\xde") else ">2I")
+    count, start = pair.unpack_from(data, 8)
+    table = pair.iter_unpack(data[start : start + count * pair.size])
+    return {data[at : at + size].decode(errors="replace") for size, at in table if size}

@@ -23,13 +23,14 @@ from django.utils.http import urlencode
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext, pgettext
+from django.utils.translation import ngettext, pgettext
 
 from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.sort_numbers import StableSortChangeList
 from distcron_app.formatting import format_duration, format_logged_errors
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS

@@ -19,6 +19,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import admin_sites, admin_url, in_site
 from distcron_app.database.tenants import refuse_tenant_user
+from distcron_app.language import in_site_language
 
 if TYPE_CHECKING:
     from django.contrib.admin import AdminSite
@@ -103,7 +104,8 @@ def usable_admin_sites(request: HttpRequest) -> list[str]:
 
 def _admits(name: str, request: HttpRequest) -> bool:
     index = admin_url("index", sites=[name])
-    match = is_valid_path("/" + unquote(index).removeprefix(get_script_prefix()))
+    with in_site_language():
+        match = is_valid_path("/" + unquote(index).removeprefix(get_script_prefix()))
     site = getattr(match.func, "admin_site", None) if match else None
     return bool(site.has_permission(request) if site else getattr(request.user, "is_staff", False))
 

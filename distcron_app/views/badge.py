@@ -15,6 +15,7 @@ from django.views.decorators.http import require_safe
 from distcron_app.database.failures import is_missing_migration, is_outage
 from distcron_app.database.instants import database_now
 from distcron_app.database.pending_migration import migration_advice
+from distcron_app.language import in_own_language
 from distcron_app.models import Schedule
 from distcron_app.queries.badges import badge, feed, is_signed
 from distcron_app.queries.nodes import read_membership
@@ -56,14 +57,14 @@ def show_badge(request: HttpRequest, key: str) -> HttpResponse:
         return _text(_("Badge not found. Copy its URL from the schedule page."), 404)
     language = request.GET.get("lang", settings.LANGUAGE_CODE)
     try:
-        # LANGUAGES lists "en" but not Django's default, "en-us".
-        if language != settings.LANGUAGE_CODE:
+        # LANGUAGES may list neither Django's default, "en-us", nor the dashboard's fallback.
+        if language not in (settings.LANGUAGE_CODE, "en"):
             language = translation.get_supported_language_variant(language)
     except LookupError:
         known = dict(settings.LANGUAGES)
         message = _("Unsupported lang “%(given)s”. Use one of: %(allowed)s.")
         return _text(message % {"given": language, "allowed": ", ".join(known)}, 400)
-    with translation.override(language):
+    with in_own_language(language):
         svg = badge(schedule, cached_verdicts(read_membership()).state_of(schedule.pk))
     return HttpResponse(svg, content_type="image/svg+xml; charset=utf-8", headers=_HEADERS)
 

@@ -8,9 +8,8 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from django.utils.translation import get_language
-
 from distcron_app.clock import Clock
+from distcron_app.language import site_language
 
 T = TypeVar("T")
 
@@ -45,7 +44,7 @@ class QueryCache(Generic[T]):
         ``args`` are not part of the cache key. ``changed`` is ``Membership.changed``, read before
         this call.
         """
-        language = get_language() or ""
+        language = site_language()
         entry = self._entries.get(language)
         if entry is not None and self._is_fresh(entry, changed):
             return entry

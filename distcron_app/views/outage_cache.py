@@ -16,9 +16,9 @@ from typing import Any
 
 from django.conf import settings
 from django.http import HttpRequest
-from django.utils.translation import get_language
 
 from distcron_app.clock import Clock
+from distcron_app.language import site_language
 
 # Older data is of little use, and the session may have ended in another process.
 MAX_AGE_SECONDS = 3600
@@ -79,7 +79,7 @@ def _key(request: HttpRequest) -> tuple[str, ...] | None:
         return None
     query = request.GET.copy()
     query.pop("fragment", None)
-    return session, request.path, query.urlencode(), get_language() or ""
+    return session, request.path, query.urlencode(), site_language()
 
 
 def _session_hash(request: HttpRequest) -> str:

@@ -35,6 +35,7 @@ from distcron_app.database.failures import (
     is_outage,
 )
 from distcron_app.errors import ConfigurationError
+from distcron_app.language import in_own_language, in_site_language, own_language
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.views import access, outage_cache
@@ -89,6 +90,7 @@ def strict_headers(view: _ViewFunction) -> _ViewFunction:
     return wrapped
 
 
+@in_own_language()
 def unavailable() -> HttpResponse:
     """Return the "Database unavailable" page without querying the database."""
     return HttpResponse(render_to_string("distcron_app/unavailable.html"), status=503)
@@ -163,6 +165,7 @@ class Page(View):
                 raise
         if request.method == "POST":
             clear_caches()
+        response["Content-Language"] = own_language()
         patch_cache_control(response, private=True, no_cache=True)
         return response
 
@@ -225,6 +228,7 @@ class Page(View):
         is_stale = seconds > STALE_SECONDS
         return self.membership.now - timedelta(seconds=seconds) if is_stale else None
 
+    @in_own_language()
     def render_page(
         self, template: str, context: dict[str, Any], status: int = 200
     ) -> HttpResponse:
@@ -251,12 +255,15 @@ class Page(View):
             outage_cache.clear_session(request)
             return self.permission_denied(f"distcron.{self.permission}")
         try:
-            return super().dispatch(request, *args, **kwargs)
+            # A post keeps the site's language until it renders a page.
+            with in_site_language() if request.method == "POST" else in_own_language():
+                return super().dispatch(request, *args, **kwargs)
         except Http404 as error:
             return self.render_page(
                 "distcron_app/not_found.html", {"problem": str(error)}, status=404
             )
 
+    @in_own_language()
     def _outage_response(self) -> HttpResponse:
         """Return the session's last snapshot with its age, or the outage page.
 

@@ -15,7 +15,6 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import get_object_or_404
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse
-from django.utils.dates import WEEKDAYS_ABBR
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -28,6 +27,7 @@ from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
 from distcron_app.db import atomic, on_commit
+from distcron_app.language import WEEKDAYS_ABBR
 from distcron_app.lazy import deferred
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 

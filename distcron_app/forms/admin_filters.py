@@ -12,10 +12,10 @@ from django.contrib.admin.templatetags.admin_list import admin_list_filter
 from django.contrib.admin.views.main import SEARCH_VAR
 from django.core.exceptions import FieldDoesNotExist
 from django.utils.safestring import SafeString
-from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.forms.list_filters import ActiveFilter
+from distcron_app.language import gettext as _
 
 
 class _MoreFilters:

@@ -16,7 +16,6 @@ from django.core.exceptions import ValidationError
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json, refuse_conflicts
@@ -25,6 +24,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
 from distcron_app.jobs.secrets.masking import mask_problem
 from distcron_app.jobs.secrets.restoring import ExposedSecret
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations import job_permission

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from django import forms
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import utc_now
 from distcron_app.forms.widgets import DayInput, WeekdaysInput, ZoneInput
+from distcron_app.language import gettext_lazy
 from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.parsing import calendars as sources
 from distcron_app.parsing import fields as parsed

@@ -10,13 +10,13 @@ from django import forms
 from django.core.exceptions import ValidationError
 from django.utils import timezone
 from django.utils.text import format_lazy
-from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField, require_date, time_alone
 from distcron_app.jobs import registry
+from distcron_app.language import gettext_lazy as _
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative

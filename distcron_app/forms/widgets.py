@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any
 
 from django import forms
-from django.utils.dates import WEEKDAYS_ABBR
 from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
@@ -19,6 +18,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.help_texts import MISSING_JOB_HELP
+from distcron_app.language import WEEKDAYS_ABBR
 from distcron_app.parsing import parse_seconds, parse_zone
 from distcron_app.parsing.fields import SecondsField
 from distcron_app.timetable.text.phrases import describe_zone

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
 from django.core.exceptions import ValidationError
-from django.utils.dates import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
@@ -19,6 +18,7 @@ from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.repeat.saving import to_columns
 from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput, TimesInput
 from distcron_app.forms.widgets import PillSelectMultiple as Pills
+from distcron_app.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.parsing import fields as parsed

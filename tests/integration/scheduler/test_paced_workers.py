@@ -4,6 +4,7 @@ import pytest
 
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.scheduler.workers import Ended, pacing
+from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.pools import assignment, collect, ended
 
 pytestmark = pytest.mark.tier("ci")
@@ -49,3 +50,14 @@ def test_only_unused_threads_make_a_reserve(pool, seconds, paced_seconds, reserv
     outcome = Outcome(1, 1, "succeeded", seconds)
     assert worker.ended(outcome, paced_seconds) == Ended(outcome, paced_seconds=paced_seconds)
     assert pool._workers.reserve_seconds() == reserve
+
+
+@pytest.mark.django_db
+def test_a_node_starts_only_as_many_runs_ahead_as_one_thread_executes():
+    loop = Loop(THREADS)
+    first, *_others = loop.accept(*[0] * 60)
+    loop.pool.runs.remove(first)
+    event = Ended(Outcome(first, 0, "succeeded", seconds=0.002), paced_seconds=0.008)
+    loop.scheduler._supervisor.handle_events([event])
+    loop.scheduler._supervisor.start_ready()
+    assert len(loop.in_flight) == THREADS + 25

@@ -38,7 +38,7 @@ def site_language() -> str:
 def own_language(language: str = "") -> str:
     """Return the given or active language if it has a catalogue, else the default or English."""
     language = language or translation.get_language() or ""
-    if not language or language.startswith("en"):
+    if not language or language.startswith("en") or _overrides_need_site_language():
         return language
     candidates = (language, settings.LANGUAGE_CODE) if settings.USE_I18N else ()
     return next((each for each in candidates if _has_catalogue(each, *settings.LOCALE_PATHS)), "en")
@@ -76,6 +76,24 @@ MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
     {number: lazy(in_own_language()(str), str)(name) for number, name in names.items()}
     for names in (dates.MONTHS, dates.MONTHS_3, dates.WEEKDAYS, dates.WEEKDAYS_ABBR)
 )
+
+
+def _overrides_need_site_language() -> bool:
+    """Return whether a project's dashboard template would get the wrong prefix from ``url``."""
+    folders = (folder for engine in settings.TEMPLATES for folder in engine.get("DIRS", ()))
+    if not _has_url_overrides(*folders):
+        return False
+    from django.conf.urls.i18n import is_language_prefix_patterns_used  # loads Django's views
+
+    return is_language_prefix_patterns_used(settings.ROOT_URLCONF)[0]
+
+
+@functools.cache
+def _has_url_overrides(*folders: str) -> bool:
+    others = (app for app in apps.get_app_configs() if app.name != __package__)
+    roots = (*folders, *(f"{app.path}/templates" for app in others))
+    files = (file for root in roots for file in Path(root, "distcron_app").rglob("*.html"))
+    return any(re.search(rb"{%\s*url\s", file.read_bytes()) for file in files)
 
 
 @functools.cache

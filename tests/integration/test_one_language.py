@@ -247,3 +247,16 @@ def test_catalogue_of_a_project_counts_if_it_is_for_distcron(
     assert f'<html lang="{expected}"' in page
     assert ("Zeitpläne" in page) == ("Zeitpläne" in messages.values())
     assert "Fahrpläne" not in page
+
+
+@pytest.mark.urls(__name__)
+def test_a_link_in_an_overridden_template_keeps_its_prefix(
+    reader: Client, settings: Any, tmp_path: Path
+) -> None:
+    (tmp_path / "distcron_app").mkdir()
+    (tmp_path / "distcron_app/_brand.html").write_text("""<a id="own" href="{% url 'login' %}">""")
+    settings.TEMPLATES = [{**each, "DIRS": [tmp_path]} for each in settings.TEMPLATES]
+    with translation.override("de"):
+        page, login = reverse("distcron:overview"), reverse("login")
+        assert f'<a id="own" href="{login}">' in reader.get(page).text
+    assert login.startswith("/de/")

@@ -46,9 +46,9 @@ def test_missed_runs_are_counted_within_the_bounds(admin_client, bound, days, co
         assert re.findall(r"(\d+) missed runs", page) == counts
 
 
-def test_pausing_says_that_retries_still_start(admin_client):
+def test_pausing_says_that_retries_continue(admin_client):
     for page in confirmations(admin_client, "pause", make_schedule()):
-        assert "retries still start" in page
+        assert "their retries continue" in page
 
 
 def in_maintenance():

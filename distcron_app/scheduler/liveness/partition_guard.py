@@ -36,6 +36,9 @@ _CANCEL_MARGIN = 0.15
 _KILL_MARGIN = 0.07
 _CHECK_INTERVAL = 1 / 60
 _SUSPENSION = 1 / 3
+# After a heartbeat, the guard sleeps for at most this share. A suspension that lasts until the time
+# to cancel jobs is then always noticed as one.
+_LONGEST_SLEEP = 0.4
 _LATE_HEARTBEATS = 1.2
 # Visible to other hosts first. Database locks are no use without the database.
 _WITNESS_PARTS = ("redis", "redlock", "file", "memory")
@@ -114,7 +117,7 @@ class PartitionGuard:
     def stop_unprotected(self) -> None:
         """Cancel, and then kill, the jobs whose runs other nodes may soon recover."""
         now = self._clock.monotonic()
-        if now - max(self._checked_at, self._late_at()) > self._lease_seconds * _SUSPENSION:
+        if now - max(self._checked_at, self._wake_at()) > self._lease_seconds * _SUSPENSION:
             # This process was suspended, and has had no chance to renew anything yet.
             self._grace_until = now + self._lease_seconds * _SUSPENSION
         self._checked_at = now
@@ -139,9 +142,12 @@ class PartitionGuard:
         """Return when the heartbeat counts as late. Until then, no job is at risk."""
         return self._acknowledged_at() + self._config.heartbeat_seconds * _LATE_HEARTBEATS
 
+    def _wake_at(self) -> float:
+        return min(self._late_at(), self._acknowledged_at() + self._lease_seconds * _LONGEST_SLEEP)
+
     def _seconds_until_check(self) -> float:
-        until_late = 0.0 if self._leases else self._late_at() - self._clock.monotonic()
-        return max(until_late, self._lease_seconds * _CHECK_INTERVAL)
+        sleep = 0.0 if self._leases else self._wake_at() - self._clock.monotonic()
+        return max(sleep, self._lease_seconds * _CHECK_INTERVAL)
 
     def _protected_until(self, name: str) -> float:
         lease = self._leases.get(name)

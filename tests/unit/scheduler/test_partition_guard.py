@@ -16,12 +16,12 @@ RUN = SimpleNamespace(run_id=7, fencing_token=3, owner_token="a" * 32)
 class Scenario(Clock):
     """A node whose last heartbeat was at second 0, and another node that watches its run."""
 
-    def __init__(self):
+    def __init__(self, **settings):
         self.second, self.stops = 0, []
         self.backend = MemoryLockBackend(clock=self)
         self.gate = partition_guard.RecoveryGate(Config(), self)
         self.guard = partition_guard.PartitionGuard(
-            config=Config(),
+            config=Config(**settings),
             clock=self,
             acknowledged_at=lambda: 0,
             executing=lambda: [RUN],
@@ -105,3 +105,18 @@ def test_guard_sleeps_until_the_heartbeat_is_late_and_keeps_its_times(scenario):
     scenario.guard._repeat(scenario.guard.stop_unprotected)
     assert checks[:3] == [6, 6.25, 6.5]
     assert scenario.stops == [(12.75, False), (14, True)]
+
+
+@pytest.mark.parametrize(("heartbeat", "lease"), [(5, 15), (5, 10), (1, 20)])
+def test_a_suspension_until_late_in_the_lease_stops_no_job(heartbeat, lease):
+    scenario = Scenario(heartbeat_seconds=heartbeat, node_lease_seconds=lease)
+    scenario.second = 0.86 * lease
+    scenario.guard.stop_unprotected()
+    assert scenario.stops == []
+
+
+def test_the_guards_own_sleep_is_no_suspension():
+    scenario = Scenario()
+    scenario.second = scenario.guard._seconds_until_check()
+    scenario.guard.stop_unprotected()
+    assert scenario.guard._grace_until == 0

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import math
 import queue
 import threading
-import time
 from collections.abc import Callable, Iterable
 
 from distcron_app.clock import Clock
@@ -27,21 +27,21 @@ _TOO_IDLE, _TOO_BUSY = 0.55, 0.9
 
 
 class BusyTime:
-    """Measures how long this process has been on a processor, or has been waiting for one.
+    """Measures how long threads have been on a processor, or have been waiting for one.
 
-    Only Linux reports the waiting. Elsewhere, a worker on an overloaded host keeps all its threads.
+    Only Linux reports this. Elsewhere no thread seems busy, so a worker always uses them all.
     """
 
     def __init__(self) -> None:
-        self._waited_ns: dict[int, int] = {}
+        self._nanoseconds: dict[int, int] = {}
 
     def __call__(self, thread_ids: Iterable[int]) -> float:
-        """Return the seconds so far, given the native ids of the threads that ran meanwhile."""
+        """Return the total seconds so far, given the native ids of the threads to read again."""
         for thread_id in thread_ids:
             path = f"/proc/self/task/{thread_id}/schedstat"
             with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:
-                self._waited_ns[thread_id] = int(file.read(100).split()[1])
-        return time.process_time() + sum(self._waited_ns.values()) / 1e9
+                self._nanoseconds[thread_id] = sum(map(int, file.read(100).split()[:2]))
+        return sum(self._nanoseconds.values()) / 1e9
 
 
 class PacedQueue:
@@ -67,12 +67,14 @@ class PacedQueue:
         self._has_timer = False
         # The start and the busy time of the period that is being measured, while runs wait.
         self._period: tuple[float, float] | None = None
+        # The threads of short runs. A long computation beside them must not count as their work.
         self._used_threads: set[int] = set()
 
     def put(self, item: Assignment | None) -> None:
         with self._changed:
             self._items.append(item)
-            if len(self._items) == 1:  # each thread that takes an item passes the turn on
+            # Each thread that takes an item passes the turn on, unless the next one is held.
+            if len(self._items) == 1 or not self._is_short(item):
                 self._changed.notify()
 
     def get_nowait(self) -> Assignment | None:
@@ -104,8 +106,8 @@ class PacedQueue:
         The node decides by that figure how many runs to send ahead.
         """
         with self._changed:
-            self._used_threads.add(threading.current_thread().native_id or 0)
             if seconds < SHORT_SECONDS:
+                self._used_threads.add(threading.current_thread().native_id or 0)
                 self._short_jobs.add(assignment.job)
             else:
                 self._short_jobs.discard(assignment.job)
@@ -131,8 +133,14 @@ class PacedQueue:
         return not self._is_held()
 
     def _is_held(self) -> bool:
-        head = self._items[0]
-        return head is not None and head.job in self._short_jobs and len(self._paced) >= self._limit
+        """Return whether the next run must wait, which no slow run may have to do behind it."""
+        if len(self._paced) < self._limit:
+            return False
+        free_threads = self._threads - len(self._paced)
+        return all(map(self._is_short, itertools.islice(self._items, free_threads)))
+
+    def _is_short(self, item: Assignment | None) -> bool:
+        return item is not None and item.job in self._short_jobs
 
     def _adjust_limit(self, now: float) -> None:
         if self._period is None and not self._paced:

@@ -100,7 +100,8 @@ class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
     ``transact`` executes the attempts of transactional runs. A worker is recycled after
-    ``max_runs`` runs or above ``max_memory_mb``; 0 means never.
+    ``max_runs`` runs or above ``max_memory_mb``; 0 means never. Without ``paces``, no run
+    waits while a thread is free.
     """
 
     def __init__(
@@ -113,9 +114,12 @@ class ProcessPool:
         max_runs: int = 0,
         max_memory_mb: int = 0,
         relays_log: bool = False,
+        paces: bool = True,
         clock: Clock | None = None,
     ) -> None:
-        self._options = WorkerOptions(threads, output_limit_bytes, transact, relays_log)
+        self._options = WorkerOptions(
+            threads, output_limit_bytes, transact, relays_log, paces=paces
+        )
         self._processes = processes
         self._slots = processes * threads
         self._max_runs = max_runs

@@ -13,6 +13,7 @@ from distcron_app.scheduler.workers import pacing
 from distcron_app.scheduler.workers.pacing import BusyTime, PacedQueue
 from tests.clock import ManualClock
 from tests.integration.scheduler.pools import assignment
+from tests.services import wait_for
 
 THREADS = 8
 HOLD = pacing.HOLD_SECONDS * 1.001
@@ -86,6 +87,15 @@ def test_running_slow_jobs_do_not_hold_up_a_short_one(worker):
     assert worker.start() == 4
 
 
+def test_a_slow_job_does_not_wait_behind_short_runs_that_are_held(worker):
+    drop_waiting(worker)
+    worker.add("short", 4)
+    assert worker.start() == 1
+    worker.add("slow", 1)
+    worker.add("short", 4)
+    assert worker.start() == 5
+
+
 @pytest.mark.parametrize("share", [0, 1], ids=["waiting", "computing"])
 def test_a_short_job_that_turns_slow_holds_the_others_only_briefly(worker, share):
     assert worker.start() == 1
@@ -141,7 +151,26 @@ def test_real_threads_take_each_run_once_even_if_runs_wait_for_each_other(
         assert sorted(pk for each in results for pk in each.result(60)) == list(range(1000))
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the wait for a processor")
-def test_busy_time_keeps_the_waits_of_threads_that_have_not_run_since():
+def test_waiting_threads_start_a_batch_whose_first_run_never_ends():
+    work = PacedQueue(3, Clock(), lambda _threads: 0)
+    work.finish(assignment(0), 0.001)
+    work._limit = 1
+    with ThreadPoolExecutor(3) as threads:
+        taken = [threads.submit(work.get) for _ in range(3)]
+        wait_for(lambda: len(work._changed._waiters) == 3, what="the threads to wait")
+        with work._changed:  # as one batch, which no thread interrupts
+            work._items += [assignment(run_id) for run_id in (1, 2, 3)]
+            work._changed.notify()
+        try:
+            assert {each.result(60).run_id for each in taken} == {1, 2, 3}
+        finally:
+            for _ in taken:
+                work.put(None)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports it")
+def test_busy_time_is_that_of_the_named_threads_alone():
     busy_time = BusyTime()
-    assert busy_time([]) < busy_time([threading.get_native_id()]) < busy_time([0])
+    assert busy_time([]) == 0
+    own = busy_time([threading.get_native_id()])
+    assert 0 < own == busy_time([0])

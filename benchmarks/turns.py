@@ -54,8 +54,8 @@ class Workload:
 
     def burst(self) -> Figures:
         """Execute each schedule once, and return the costs. Exit if one did not run just once."""
-        before = self._cpu_seconds()
         due_at = self._make_due()
+        before = self._cpu_seconds()
         # Polling for the end of the burst would slow its start down.
         time.sleep(_LEAD_SECONDS)
         return self._finish(before, due_at)

@@ -21,8 +21,9 @@ _PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
 # The plan outlives the table's growth, so it must use the indexes even if the table is empty now.
 # The statements of one message share a transaction, and these settings end with it.
 _SETTINGS = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan"
-# The session was reset, or a migration has changed the type of a column in the statement.
-_OUTDATED_STATES = ("26000", "0A000", "42804", "42883")
+# Errors that the plain statement would not have: the session was reset, a migration has changed the
+# type of a column, or a number is too large for the type that its parameter was given.
+_PREPARED_ONLY_STATES = ("26000", "0A000", "42804", "42883", "22003")
 
 _numbers = itertools.count(1)
 # By driver connection, the SQL that executes each prepared statement.
@@ -41,7 +42,7 @@ def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
         cursor.execute(calls[sql], params)
     except DatabaseError as error:
         cause = error.__cause__
-        if getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) not in _OUTDATED_STATES:
+        if getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) not in _PREPARED_ONLY_STATES:
             raise
         del calls[sql]
         cursor.execute(sql, params)

@@ -110,7 +110,8 @@ def _list(directory: str) -> tuple[list[str], list[str]]:
                 continue
             if entry.is_dir(follow_symlinks=False):
                 children.append(entry.path)
-            elif entry.name.endswith(".py") and entry.is_file():
+            elif entry.name.endswith(".py") and (entry.is_file() or not os.path.exists(entry)):
+                # A link's target can appear later, without a change to this directory.
                 files.append(entry.path)
     return files, [] if is_virtualenv else children
 

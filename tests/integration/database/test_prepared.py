@@ -85,6 +85,10 @@ def test_a_reset_does_not_break_the_callers_transaction():
         start_and_finish()
 
 
+def test_an_id_beyond_the_columns_range_matches_no_run():
+    assert start_if_ready(2**70, "token", make_node().pk, "new", ["job"], ["standard"]) is None
+
+
 def scans(plan):
     if "Relation Name" in plan and plan["Node Type"] != "ModifyTable":
         yield plan["Relation Name"], plan.get("Index Cond") or plan.get("Recheck Cond", "")

@@ -74,6 +74,16 @@ def test_unchanged_directories_are_not_listed_again(files, monkeypatch):
     assert [os.path.basename(path) for path in listed] == ["env"]  # which has only just changed
 
 
+def test_the_new_target_of_a_link_counts(tmp_path):
+    (tmp_path / "local.py").symlink_to(tmp_path / ".shared/local.py")
+    (tmp_path / ".shared").mkdir()
+    os.utime(tmp_path, (1, 1))
+    files = ProjectFiles([str(tmp_path)])
+    assert not files.have_changed()
+    write(tmp_path / ".shared/local.py", "A = 1")
+    assert files.have_changed()
+
+
 def test_a_deleted_release_counts(files, tmp_path):
     shutil.rmtree(tmp_path)
     assert files.have_changed()

@@ -96,7 +96,7 @@ def test_help_lists_every_shortcut_and_each_works(page: Page) -> None:
     listed = [
         text.replace("\n", " ") for text in page.locator("#dc-shortcuts dt").all_inner_texts()
     ]
-    assert listed == [*pages, "/", "j k", "Enter", "x", "p", "?"]
+    assert listed == [*pages, "/", "j k", "Enter", "x", "p", "u", "?"]
     assert len(set(pages)) == len(pages) > 10
     page.keyboard.press("Escape")
     expect(page.get_by_role("dialog")).to_be_hidden()

@@ -115,6 +115,7 @@ def test_get_an_email_on_failure(page: Page, mailoutbox: list[EmailMessage]) -> 
     page.goto(ADMIN_LIST)
     search(page, "import bank")
     page.get_by_role("link", name="Bank import").click()
+    page.locator("summary", has_text="Alerts").click()
     page.locator("[name=notify]").fill("ops@shop.test")
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.locator(".success")).to_contain_text("Bank import")

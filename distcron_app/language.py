@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from django.utils.functional import _StrPromise
 
 _CATALOGUE = Path(__file__).parent / "locale/id/LC_MESSAGES/django.mo"
-_SENTENCE_WORDS = 4  # a project can share a shorter string, such as "Status", by chance
+# Four words, or a phrase about runs or schedules. A project can have any other string by chance.
+_DISTINCTIVE = re.compile(r"(\w+\W+){3}\w|^(?=.*\w \w).*\b(runs?|schedules?|cron)\b", re.IGNORECASE)
 
 _site: ContextVar[str | None] = ContextVar("distcron_site_language", default=None)
 
@@ -79,9 +80,9 @@ MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
 
 
 def _overrides_need_site_language() -> bool:
-    """Return whether a project's dashboard template would get the wrong prefix from ``url``."""
+    """Return whether a project's dashboard template would get links with the wrong prefix."""
     folders = (folder for engine in settings.TEMPLATES for folder in engine.get("DIRS", ()))
-    if not _has_url_overrides(*folders):
+    if not _has_overrides(*folders):
         return False
     from django.conf.urls.i18n import is_language_prefix_patterns_used  # loads Django's views
 
@@ -89,21 +90,20 @@ def _overrides_need_site_language() -> bool:
 
 
 @functools.cache
-def _has_url_overrides(*folders: str) -> bool:
+def _has_overrides(*folders: str) -> bool:
     others = (app for app in apps.get_app_configs() if app.name != __package__)
     roots = (*folders, *(f"{app.path}/templates" for app in others))
-    files = (file for root in roots for file in Path(root, "distcron_app").rglob("*.html"))
-    return any(re.search(rb"{%\s*url\s", file.read_bytes()) for file in files)
+    return any(Path(root, "distcron_app").is_dir() for root in roots)
 
 
 @functools.cache
 def _has_catalogue(language: str, *locale_paths: str) -> bool:
-    """Return whether a catalogue has one of distcron's sentences, or only distcron's strings."""
+    """Return whether a catalogue has a distinctive string of distcron's, or only its strings."""
     ours, locale = _msgids(_CATALOGUE), translation.to_locale(language)
     folders = (*locale_paths, *(f"{app.path}/locale" for app in apps.get_app_configs()))
     files = (file for each in folders for file in find("django", each, [locale], all=True))
     return any(
-        ids <= ours or any(len(re.findall(r"\w+", each)) >= _SENTENCE_WORDS for each in ids & ours)
+        ids <= ours or any(map(_DISTINCTIVE.search, ids & ours))
         for ids in filter(None, map(_msgids, files))
     )
 

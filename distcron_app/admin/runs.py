@@ -93,27 +93,15 @@ class AttemptReasonFilter(ReasonFilter):
     excluded = ("", *Run.UNSTARTED_REASONS)
 
 
-class NodeNameMixin:
-    """Links a run or an attempt to its node by name."""
-
-    admin_site: admin.AdminSite
-
-    @admin.display(description=gettext_lazy("node"))
-    def node_shown(self, run: Run | Attempt) -> str:
-        name = run_explanations.node_name_among(run, getattr(run, "listed_with", ()))
-        return display.link(run.node, name, site=self.admin_site.name) if run.node else name or "–"
-
-
-class AttemptInline(NodeNameMixin, ReadOnlyMixin, _AttemptInline):
+class AttemptInline(ReadOnlyMixin, _AttemptInline):
     model = Attempt
     extra = 0
     can_delete = False
     show_change_link = True
     verbose_name_plural = gettext_lazy("earlier attempts")
-    readonly_fields = ("node_shown",)
     fields = (
         "number",
-        "node_shown",
+        "node",
         "fencing_token",
         "started_at",
         "ended_at",
@@ -126,7 +114,7 @@ class AttemptInline(NodeNameMixin, ReadOnlyMixin, _AttemptInline):
         return super().get_queryset(request).select_related("node").defer(*_TEXTS)
 
 
-class RunAdmin(NodeNameMixin, DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
+class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
     warns_of_standstill = True
@@ -216,7 +204,7 @@ class RunAdmin(NodeNameMixin, DashboardLinksMixin, LargeTableMixin, AuditHistory
             "started_shown",
             "finished_shown",
         ]
-        node = ["node_shown", "attempt", "recoveries", "fencing_token", "late_shown"]
+        node = ["node", "attempt", "recoveries", "fencing_token", "late_shown"]
         groups = {
             gettext_lazy("Outcome"): outcome,
             gettext_lazy("Job"): [*job, "triggered_by", "backfill"],
@@ -234,6 +222,10 @@ class RunAdmin(NodeNameMixin, DashboardLinksMixin, LargeTableMixin, AuditHistory
     @admin.display(description=gettext_lazy("run"))
     def number_shown(self, run: Run) -> str:
         return f"#{run.pk}"
+
+    @admin.display(description=gettext_lazy("node"))
+    def node_shown(self, run: Run) -> str:
+        return run_explanations.node_name_among(run, getattr(run, "listed_with", ())) or "–"
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, run: Run) -> SafeString:
@@ -322,10 +314,10 @@ class RunAdmin(NodeNameMixin, DashboardLinksMixin, LargeTableMixin, AuditHistory
         return _output_block(run, "traceback")
 
 
-class AttemptAdmin(NodeNameMixin, LargeTableMixin, _AttemptAdmin):
+class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 
-    list_display = ("run_shown", "number", "node_shown", "reason_shown", "ended_shown", "error")
+    list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error")
     list_display_links = ("number",)
     list_filter = (("reason", AttemptReasonFilter),)
     when_empty = gettext_lazy("No runs have been retried yet.")
@@ -336,7 +328,7 @@ class AttemptAdmin(NodeNameMixin, LargeTableMixin, _AttemptAdmin):
     fields = (
         "run_shown",
         "number",
-        "node_shown",
+        "node",
         "fencing_token",
         "reason_shown",
         "error",

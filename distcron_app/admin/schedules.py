@@ -141,7 +141,9 @@ class ScheduleAdmin(ScheduleListAdmin):
             status.insert(1, "state_note")
         if obj.defined_in:
             status.insert(0, "defined_shown")
-        return [(_("Status"), {"fields": status, "classes": ["dc-status"]}), *rest(obj)]
+        # On a phone, this class moves the section below the timing.
+        classes = ["dc-status"] if obj.state == Schedule.State.ACTIVE else []
+        return [(_("Status"), {"fields": status, "classes": classes}), *rest(obj)]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
         shown = super().get_readonly_fields(request, obj)

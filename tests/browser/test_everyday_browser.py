@@ -34,6 +34,24 @@ def test_a_tap_shows_utc(sign_in: SignIn, rows: dict[str, Any], path: str) -> No
     assert inspect(page) == []
 
 
+def test_a_clicked_time_does_not_stop_the_refresh(page: Page, rows: dict[str, Any]) -> None:
+    page.goto("/cron/runs/")
+    page.locator("main tbody time").first.click()
+    expect(page.locator("time:focus")).to_have_count(1)
+    expect(page.locator("time:focus")).to_have_count(0, timeout=30_000)
+    expect(page.locator("#dc-live")).to_have_text("Live")
+
+
+def test_an_inactive_schedules_form_leads_with_its_status_on_a_phone(
+    sign_in: SignIn, rows: dict[str, Any]
+) -> None:
+    page = sign_in(**PHONE).new_page()
+    paused = Schedule.objects.get(key="legacy-sync")
+    page.goto(f"/admin/distcron/schedule/{paused.pk}/change/")
+    state, timing = (page.locator(f".field-{name}").first for name in ("state_note", "kind"))
+    assert state.bounding_box()["y"] < timing.bounding_box()["y"]
+
+
 def test_a_key_shows_utc_and_hides_it_again(page: Page, rows: dict[str, Any]) -> None:
     page.goto(rows["schedule"].get_absolute_url())
     time = page.locator("#next-run time")

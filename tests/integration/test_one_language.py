@@ -236,6 +236,7 @@ def test_own_language_is_english_without_i18n(settings: Any) -> None:
         ({"Schedules": "Zeitpläne"}, "de"),
         ({"Cart": "Warenkorb", "Enter a time in the future.": "Bitte später."}, "de"),
         ({"Cart": "Warenkorb", "Schedules": "Fahrpläne", "Time zone": "Zeitzone"}, "en"),
+        ({"Cart": "Warenkorb", "Run now": "Jetzt ausführen"}, "de"),
         ({}, "en"),
     ],
 )

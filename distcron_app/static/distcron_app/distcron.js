@@ -1,6 +1,7 @@
 // Auto-refresh, menus and keyboard shortcuts. Every page also works without JavaScript.
 
 const TIMEOUT_MS = 10000;
+const TOOLTIP_MS = 5000;
 const MAX_LINES = 2000;
 const REGION_BREAK = "<!--dc-break-->";
 const STATES = ["stale", "held", "paused", "live", "done"]; // worst first
@@ -23,6 +24,11 @@ function isInUse(element) {
   if (element.contains(document.activeElement)) return true;
   return element.querySelector("details[open], :checked") !== null;
 }
+
+// A tapped time shows its tooltip by taking the focus, which must not hold the region for good.
+document.addEventListener("focusin", ({ target }) => {
+  if (target.matches("time")) setTimeout(() => target.blur(), TOOLTIP_MS);
+});
 
 class Region {
   failures = 0;

@@ -212,7 +212,7 @@ def test_no_list_reads_the_checkpoints(admin_client: Client) -> None:
 def test_the_lock_of_a_running_run_is_shown(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-1"}
     own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
-    assert "missing, although" in page(admin_client, own)
+    assert "missing, although" in page(admin_client, own).partition('id="more-settings"')[0]
     assert "The lock is missing.</span></summary>" in page(admin_client, own)
     get_backend().acquire({f"schedule:{own.schedule_id}": own.owner_token}, 90_000)
     html = page(admin_client, own)

@@ -338,3 +338,20 @@ def test_list_does_not_explain_the_word_finished(admin_client: Client) -> None:
         state="exhausted", state_reason=str(Schedule.EXHAUSTED_REASON), next_run_at=None
     )
     assert "No scheduled times" not in admin_client.get("/cron/schedules/").text
+
+
+@pytest.mark.parametrize(
+    ("values", "label"),
+    [
+        ({"priority": 5}, "Queue"),
+        ({"queue": "reports"}, "Queue"),
+        ({"total_timeout_seconds": 60}, "Timeout"),
+        ({"notify": "ops@shop.test"}, "Alert recipients"),
+    ],
+)
+def test_a_setting_is_folded_only_while_it_has_its_default(admin_client, values, label):
+    def is_shown(schedule):
+        html = admin_client.get(schedule.get_absolute_url()).text
+        return f"<dt>{label}</dt>" in html.partition('id="more-settings"')[0]
+
+    assert (is_shown(make_schedule()), is_shown(make_schedule(**values))) == (False, True)

@@ -80,16 +80,6 @@ def deaf(ctx: JobContext, gate: str) -> str:
     return "through"
 
 
-@job(name="tests.busy")
-def busy(gate: str = "") -> None:
-    """Compute for a millisecond, and then wait until the file ``gate`` exists, if one is named."""
-    until = time.thread_time() + 0.001
-    while time.thread_time() < until:
-        pass
-    while gate and not Path(gate).exists():
-        threading.Event().wait(0.01)
-
-
 @job(name="tests.await")
 async def await_for_ever(stubborn: bool = False) -> str:
     """Await for an hour; if ``stubborn``, ignore cancellation."""

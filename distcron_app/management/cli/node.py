@@ -95,7 +95,6 @@ def run(
         max_runs=config.worker_max_runs,
         max_memory_mb=config.worker_max_memory_mb,
         relays_log=relay is not None,
-        paces=not config.reserved_slots,
     )
     preload(uses_redis=config.uses_redis)
     follow_rotations()

@@ -202,7 +202,7 @@ class RunSupervisor:
         for event in events:
             slots = self.loop_slots if self.loop_slots.holds(event.outcome.run_id) else self.slots
             # Starting and ending a process can take a thousand times as long as its job.
-            slots.record_run(event.process_seconds or event.paced_seconds or event.outcome.seconds)
+            slots.record_run(event.process_seconds or event.outcome.seconds)
         self.record_outcomes([event.outcome for event in events])
 
     def _handle_event(self, event: WorkerEvent) -> None:

@@ -24,8 +24,6 @@ class Ended(NamedTuple):
     outcome: Outcome
     # How long the run occupied a separate process, including any wait for its start and exit.
     process_seconds: float = 0.0
-    # A short run's duration, scaled as if its worker had used all its threads; see ``pacing``.
-    paced_seconds: float = 0.0
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -27,8 +27,6 @@ from distcron_app.scheduler.workers.server import WorkerKind
 EXIT_SECONDS = 30.0
 # The kinds of worker that execute several runs at once.
 SHARED_KINDS = ("shared", "loop")
-# About the time that the node needs to start more runs. A smaller reserve does not count.
-_REFILL_SECONDS = 0.005
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -80,8 +78,6 @@ class WorkerHandle:
         self.run_count = 0
         # When a run last ended here, or the worker last became busy or ready.
         self.quiet_since = 0.0
-        # How long one run for each thread keeps the worker busy, if it uses few of its threads.
-        self.reserve_seconds = 0.0
         # The worker has loaded the project.
         self.is_ready = False
         self.is_recalling = False
@@ -177,12 +173,10 @@ class WorkerHandle:
         self.outcome = outcome
         self.retire()
 
-    def ended(self, outcome: Outcome, paced_seconds: float = 0.0) -> Ended:
+    def ended(self, outcome: Outcome) -> Ended:
         """Return the event for the outcome of a run that has not been released yet."""
         if self.kind in SHARED_KINDS:
-            has_reserve = paced_seconds > max(2 * outcome.seconds, _REFILL_SECONDS)
-            self.reserve_seconds = paced_seconds if has_reserve else 0.0
-            return Ended(outcome, 0.0, paced_seconds)
+            return Ended(outcome)
         outcome = with_kill_note(outcome, self.killed_programs)
         return Ended(outcome, self._clock.monotonic() - self.quiet_since)
 

@@ -67,8 +67,6 @@ PROBE_SECONDS = 0.5
 LEAK_ALERT_SECONDS = 600.0
 # The longest that ``poll`` delays an outcome; about as much work as the node submits ahead.
 BATCH_SECONDS = 0.05
-# The longest that ``poll`` reads nothing during such a delay, which also holds up a ``wake``.
-COLLECT_SECONDS = 0.01
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -100,8 +98,7 @@ class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
     ``transact`` executes the attempts of transactional runs. A worker is recycled after
-    ``max_runs`` runs or above ``max_memory_mb``; 0 means never. Without ``paces``, no run
-    waits while a thread is free.
+    ``max_runs`` runs or above ``max_memory_mb``; 0 means never.
     """
 
     def __init__(
@@ -114,12 +111,9 @@ class ProcessPool:
         max_runs: int = 0,
         max_memory_mb: int = 0,
         relays_log: bool = False,
-        paces: bool = True,
         clock: Clock | None = None,
     ) -> None:
-        self._options = WorkerOptions(
-            threads, output_limit_bytes, transact, relays_log, paces=paces
-        )
+        self._options = WorkerOptions(threads, output_limit_bytes, transact, relays_log)
         self._processes = processes
         self._slots = processes * threads
         self._max_runs = max_runs
@@ -406,10 +400,10 @@ class ProcessPool:
 
         Each return costs the node several queries. So outcomes are collected for up to
         ``BATCH_SECONDS`` while runs wait for a separate process, or until a shared worker has used
-        half of its prefetched runs. A worker with a reserve may use them all.
+        half of its prefetched runs.
         """
         deadline = self._clock.monotonic() + seconds
-        refill_at = 0 if self._workers.reserve_seconds() else self._workers.shortest_backlog() // 2
+        refill_at = self._workers.shortest_backlog() // 2
         events: list[WorkerEvent] = []
         while True:
             new, may_continue = self._poll_once(seconds)
@@ -421,8 +415,6 @@ class ProcessPool:
             seconds = deadline - now
             if not may_continue or seconds <= 0 or self.ready_runs:
                 return events
-            if events and not self._waiting:
-                seconds -= self._let_outcomes_collect(seconds)
 
     @_synchronized
     def kill(self, *, flush: bool = False) -> list[WorkerEvent]:
@@ -638,21 +630,6 @@ class ProcessPool:
             for event in events
         )
 
-    def _let_outcomes_collect(self, limit: float) -> float:
-        """Sleep while the workers have a backlog, instead of waking for each outcome.
-
-        Return the seconds slept. The outcomes wait in the sockets, so a worker's crash loses none.
-        """
-        per_run = self._workers.reserve_seconds() / self._options.threads
-        seconds = min(limit, COLLECT_SECONDS, per_run * self._workers.shortest_backlog())
-        if seconds:
-            self._mutex.release()
-            try:
-                self._clock.wait(threading.Event(), seconds)
-            finally:
-                self._mutex.acquire()
-        return seconds
-
     def _poll_once(self, seconds: float) -> tuple[list[WorkerEvent], bool]:
         """Return the events of one wait, and False if it timed out or ``wake`` ended it."""
         self._check_workers()
@@ -697,8 +674,6 @@ class ProcessPool:
         match message:
             case ["ended", *fields]:
                 return self._handle_outcome(worker, Outcome.from_wire(fields))
-            case ["paced", seconds, *fields]:
-                return self._handle_outcome(worker, Outcome.from_wire(fields), seconds)
             case ["returned", run_ids]:
                 returned = worker.returned(run_ids)
                 for run_id in run_ids:
@@ -728,12 +703,10 @@ class ProcessPool:
                 return decode_event(message)
         return None
 
-    def _handle_outcome(
-        self, worker: WorkerHandle, outcome: Outcome, paced_seconds: float = 0.0
-    ) -> Ended | None:
+    def _handle_outcome(self, worker: WorkerHandle, outcome: Outcome) -> Ended | None:
         # A process that is being stopped is not reused: its signal may still be on the way.
         if worker.kind in SHARED_KINDS or not (worker.is_retired or worker.stop):
-            ended = worker.ended(outcome, paced_seconds)
+            ended = worker.ended(outcome)
             job = worker.running[outcome.run_id].job if outcome.run_id in worker.running else ""
             self._release(worker, outcome.run_id)
             if job and worker.growth and not self._max_memory_mb:

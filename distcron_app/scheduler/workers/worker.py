@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import contextlib
 import logging
-import math
 import os
 import queue
 import socket
@@ -37,7 +36,6 @@ from distcron_app.scheduler.workers.children import ChildTracker
 from distcron_app.scheduler.workers.events import describe_fault
 from distcron_app.scheduler.workers.ipc import EventSender, FrameReader
 from distcron_app.scheduler.workers.leaks import LeakDetector
-from distcron_app.scheduler.workers.pacing import BusyTime, PacedQueue
 from distcron_app.scheduler.workers.progress import ProgressReporter
 
 # A spawned worker loads the code that is on disk, which may be newer than the node's.
@@ -62,13 +60,11 @@ class WorkerOptions(NamedTuple):
     reports_leaks: bool = True
     is_fresh: bool = False
     reports_logged_errors: bool = True
-    # The node allows for threads that stay unused; see ``pacing``.
-    paces: bool = True
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
         path = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
-        flags = self.relays_log, self.is_fresh, self.reports_logged_errors, self.paces
+        flags = self.relays_log, self.is_fresh, self.reports_logged_errors
         return [_PROTOCOL, self.threads, self.output_limit_bytes, path, *flags]
 
     @classmethod
@@ -81,7 +77,7 @@ class WorkerOptions(NamedTuple):
         transact = path and deferred(":".join(path.rsplit(".", 1)))
         # Older nodes do not send the last values, and their workers ignore them.
         relays_log, is_fresh = is_current and values[4], any(values[5:6])
-        flags = relays_log, is_current, is_fresh, any(values[6:7]), any(values[7:8])
+        flags = relays_log, is_current, is_fresh, any(values[6:7])
         return cls(threads, output_limit_bytes, transact, *flags)
 
 
@@ -95,7 +91,7 @@ class Worker(abc.ABC):
         self._log_stream: TextIO | None = None
         self._clock = Clock()
         self._connection_idle_seconds = get_config().connection_idle_seconds
-        self._work: queue.SimpleQueue[Assignment | None] | PacedQueue = queue.SimpleQueue()
+        self._work: queue.SimpleQueue[Assignment | None] = queue.SimpleQueue()
         self._events = EventSender(link)
         self._contexts: dict[int, JobContext] = {}
         # The runs of the next "run" command that have this option.
@@ -240,12 +236,6 @@ class Worker(abc.ABC):
 class SharedWorker(Worker):
     """Runs several jobs concurrently, each in a thread."""
 
-    _work: PacedQueue
-
-    def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
-        super().__init__(link, options)
-        self._work = PacedQueue(options.threads, self._clock, BusyTime())
-
     def _serve(self) -> None:
         self._children.watch(self._leaks.note_open)
         for number in range(self._options.threads):
@@ -267,19 +257,15 @@ class SharedWorker(Worker):
         if self._leaking:
             del self._contexts[assignment.run_id]
             self._events.put(["returned", [assignment.run_id]])
-            self._work.finish(assignment, math.inf)
             return
         outcome = self._check_descriptors(assignment, self._execute(assignment))
-        # A queue that hears of no short run holds none back.
-        seconds = self._work.finish(assignment, outcome.seconds) if self._options.paces else 0
         if self._children.has_started_any(assignment.run_id):
             self._events.put(["needs_process", assignment.job])
             outcome, has_left_any = self._children.end_run(outcome)
             if has_left_any:
                 # A library may still hold a handle to a process that no longer exists.
                 self._events.put(["retire"])
-        kind, *fields = self._ended_event(outcome)
-        self._events.put(["paced", seconds, *fields] if seconds else [kind, *fields])
+        self._report(outcome)
 
 
 def _size_connection_pools(threads: int) -> None:

@@ -71,7 +71,3 @@ class WorkerList(list[WorkerHandle]):
         """Return the fewest runs that wait for a thread in any shared worker."""
         fewest = min((len(worker.running) for worker in self.accepting("shared")), default=0)
         return max(0, fewest - self._threads)
-
-    def reserve_seconds(self) -> float:
-        """Return how long every shared worker stays busy after its backlog, or 0 if one may not."""
-        return min((worker.reserve_seconds for worker in self.accepting("shared")), default=0.0)

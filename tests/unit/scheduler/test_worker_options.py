@@ -5,7 +5,7 @@ import pytest
 from distcron_app.scheduler.workers.worker import WorkerOptions
 
 CURRENT = WorkerOptions(4, 1000, None, relays_log=True)
-OLDER = CURRENT._replace(reports_logged_errors=False, paces=False)
+OLDER = CURRENT._replace(reports_logged_errors=False)
 
 
 def test_options_reach_a_worker_of_the_same_release():
@@ -27,7 +27,3 @@ def test_a_worker_is_fresh_only_if_its_node_says_so():
     values = CURRENT._replace(is_fresh=True).to_json()
     assert WorkerOptions.from_json(values).is_fresh
     assert WorkerOptions.from_json(values[:5]) == OLDER  # as 0.4.0 sends them
-
-
-def test_a_worker_uses_all_threads_for_a_node_that_would_otherwise_send_too_many_runs():
-    assert not WorkerOptions.from_json(CURRENT.to_json()[:7]).paces  # as 0.7.0 sends them

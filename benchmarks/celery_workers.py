@@ -24,7 +24,7 @@ from benchmarks.servers import server_versions, until
 from benchmarks.workloads import ERRORS, combine
 from tests.services import RabbitServer
 
-MINIMUM_RATIO = 1.0
+MINIMUM_RATIO = 1.25
 # Celery's default queue, which the benchmark settings list in CELERY_QUEUES.
 QUEUE = "celery"
 # The shares of the queue between which the rate is measured.

@@ -221,6 +221,12 @@ def _figure(case: str, key: str, result: Result, *, scale: float = 1) -> str:
     return format_number(float(f"{result['cases'][case][key] * scale:.2g}"))
 
 
+def _cores(parts: Sequence[str], result: Result) -> str:
+    """Return the cores that these processes need for 100,000 runs a minute of the query job."""
+    microseconds = sum(result["cases"]["query"][f"{part}_us"] for part in parts)
+    return f"{microseconds / 1e6 * 100_000 / 60:.1f}"
+
+
 def _indonesian_rate(case: str, result: Result) -> str:
     # Indonesian separates thousands with a full stop.
     return _figure(case, "per_second", result).replace(",", ".")
@@ -431,6 +437,8 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
         "query-rate-id": partial(_indonesian_rate, "query"),
         "noop-rate-id": partial(_indonesian_rate, "noop"),
         "connections": partial(_figure, "query", "connections"),
+        "cores": partial(_cores, ["nodes", "workers", "database", "redis"]),
+        "database-cores": partial(_cores, ["database"]),
         "async-jobs": partial(_figure, "async-memory", "at_once"),
         "async-memory": partial(_figure, "async-memory", "pss_mb"),
         "disk": partial(_figure, "noop", "disk_bytes", scale=_GB_PER_MILLION),

@@ -72,9 +72,16 @@ def gettext(message: str) -> str:
     return translation.gettext(message)
 
 
+@in_own_language()
+def _own_text(text: _StrPromise) -> str:
+    return str(text)
+
+
 gettext_lazy = cast("Callable[[str], _StrPromise]", lazy(gettext, str))
+# Each call of lazy() builds a class of about 30 kB, so all names share this one.
+_own_text_lazy = lazy(_own_text, str)
 MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
-    {number: lazy(in_own_language()(str), str)(name) for number, name in names.items()}
+    {number: _own_text_lazy(name) for number, name in names.items()}
     for names in (dates.MONTHS, dates.MONTHS_3, dates.WEEKDAYS, dates.WEEKDAYS_ABBR)
 )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import re
 import subprocess
 from collections import defaultdict
@@ -261,3 +262,10 @@ def test_a_link_in_an_overridden_template_keeps_its_prefix(
         page, login = reverse("distcron:overview"), reverse("login")
         assert f'<a id="own" href="{login}">' in reader.get(page).text
     assert login.startswith("/de/")
+
+
+@pytest.mark.parametrize(("code", "expected"), [("de", "Monday"), ("id", "Senin")])
+def test_names_of_days_can_be_cached_and_stay_lazy(code: str, expected: str) -> None:
+    monday = pickle.loads(pickle.dumps(language.WEEKDAYS[0]))
+    with translation.override(code):
+        assert str(monday) == expected

@@ -297,7 +297,9 @@ def test_while_redis_is_down_a_run_can_be_taken_from_its_node(
 
 def test_the_schedule_page_shows_level_and_holder(admin_client: Client, running: Run) -> None:
     shown = words(admin_client.get(f"/cron/schedules/{running.schedule_id}/").text)
-    assert "Lock level standard Lock held by web-2 aaaaaaaa… healthy" in shown
+    leading, folded = shown.split("More settings")
+    assert "Lock held by web-2 aaaaaaaa… healthy" in leading
+    assert "Lock level standard" in folded
 
 
 def test_the_schedule_page_hides_the_holder_without_permission(

@@ -77,6 +77,7 @@ def prepare_session(*, connection: Any, **_: Any) -> None:
         return
     if _limit_transaction in connection.execute_wrappers:
         connection.execute_wrappers.remove(_limit_transaction)
+    connection.ensure_connection()
     with connection.wrap_database_errors:
         has_own_session = is_direct(connection.connection)
     if has_own_session:

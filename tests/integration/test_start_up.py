@@ -15,8 +15,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # A package stands for all of its modules.
 START_UP = {
-    *("apps", "clock", "compat", "errors", "formatting", "lazy", "private_apis", "urls"),
-    *("admin", "conf", "database", "db", "jobs", "models", "platforms"),
+    *("apps", "clock", "compat", "errors", "formatting", "language", "lazy", "private_apis"),
+    *("admin", "conf", "database", "db", "jobs", "models", "platforms", "urls"),
     *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
     *("queries.reasons", "queries.shutdowns", "timetable.fields", "timetable.limits"),
     *("views.access", "views.converters", "views.routing"),

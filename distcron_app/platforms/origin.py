@@ -29,6 +29,13 @@ def original_invocation() -> Invocation:
     return Invocation(arguments, dict(original_environment()), _original_directory())
 
 
+def python_command(module: str, function: str, prelude: str = "") -> list[str]:
+    """Return a command line that calls a function with this process's import path."""
+    path = [str(entry) for entry in sys.path]
+    code = f"from {module} import {function}; {function}()"
+    return [sys.executable, "-c", f"import sys; sys.path[:] = {path!r}\n{prelude}{code}"]
+
+
 @functools.cache
 def original_environment() -> dict[str, str]:
     """Return the variables that this process started with, or else the current ones."""

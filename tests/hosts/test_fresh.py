@@ -19,7 +19,9 @@ ALERTS = """
     EMAIL_FILE_PATH = BASE_DIR / "mail"
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1)
 """
-OTHER_VERSION = "from distcron_app.scheduler.workers import worker; worker._PROTOCOL = 'next'"
+OTHER_VERSION = (
+    "from distcron_app.scheduler.workers import worker_options as o; o._PROTOCOL = 'next'"
+)
 
 
 @pytest.fixture

@@ -48,7 +48,7 @@ from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.logging import log_files
-from distcron_app.scheduler.workers import dedicated, forking, forkserver, pool_job
+from distcron_app.scheduler.workers import dedicated, forking, pool_job
 from distcron_app.testing import run_job
 from distcron_app.transfer import calls, celery_beat_settings
 from distcron_app.transfer.scheduler_tables import UnsupportedRow
@@ -456,7 +456,7 @@ def without_threading_shutdown(monkeypatch):
     monkeypatch.delattr(threading, "_shutdown")
     monkeypatch.setattr(threading, "enumerate", lambda: [threading.current_thread(), thread])
     thread.start()
-    forkserver.join_threads()
+    forking.join_threads()
     assert not thread.is_alive()
 
 

@@ -37,8 +37,7 @@ from distcron_app.lazy import deferred
 from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.log import ParentLog
-from distcron_app.platforms.origin import Invocation, original_environment
-from distcron_app.scheduler.workers.forkserver import python_command
+from distcron_app.platforms.origin import Invocation, original_environment, python_command
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import restarts

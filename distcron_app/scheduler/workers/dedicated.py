@@ -26,8 +26,9 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
-from distcron_app.scheduler.workers.forkserver import join_threads
-from distcron_app.scheduler.workers.worker import Worker, WorkerOptions
+from distcron_app.scheduler.workers.forking import join_threads
+from distcron_app.scheduler.workers.worker import Worker
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 # Time for the main thread to handle SIGTERM before it is interrupted again.
 _NOTICE_SECONDS = 0.05

@@ -48,6 +48,8 @@ from distcron_app.scheduler.workers.renewal import (
 )
 from distcron_app.scheduler.workers.trial_fork import holds_in_fork, stays_in_process
 
+# Without the interpreter's shutdown hooks, the threads of an idle executor never end.
+_JOIN_SECONDS = 5.0
 # Packages whose exit handlers affect only the calling process, so every fork can run them.
 _FORK_AWARE_PACKAGES = frozenset(
     {"logging", "weakref", "threading", "multiprocessing", "concurrent", "colorama", "certifi"}
@@ -134,6 +136,16 @@ def renew_shared_state() -> None:
     for each in _renewable:
         each.renew()
     reseed_numpy()
+
+
+def join_threads() -> None:
+    """Wait for non-daemon threads and executors, as the interpreter does before it exits."""
+    if has_private(threading, "_shutdown"):
+        threading._shutdown()  # type: ignore[attr-defined]
+        return
+    for thread in threading.enumerate():
+        if not thread.daemon and thread is not threading.current_thread():
+            thread.join(_JOIN_SECONDS)
 
 
 def run_exit_handlers() -> None:

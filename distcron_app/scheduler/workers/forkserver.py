@@ -6,14 +6,11 @@ import contextlib
 import json
 import os
 import socket
-import sys
-import threading
 from typing import TYPE_CHECKING, Any, Protocol
 
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import deferred
-from distcron_app.platforms.origin import Invocation
-from distcron_app.private_apis import has_private
+from distcron_app.platforms.origin import Invocation, python_command
 from distcron_app.scheduler.workers import forking
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.server import Server, WorkerKind, WorkerMain, run_and_exit
@@ -23,8 +20,6 @@ if TYPE_CHECKING:
 else:
     release_locks = deferred("distcron_app.locks.orphans:release")
 
-# Without the interpreter's shutdown hooks, the threads of an idle executor never end.
-_JOIN_SECONDS = 5.0
 _SERVER_EXITED = "The workers' fork server exited. Restart the node."
 # Skips the __init__.py of the server's packages, which import Django: 20 MB that it does not need.
 _EMPTY_PACKAGES = f"""from importlib.util import find_spec, module_from_spec
@@ -44,7 +39,7 @@ def fork_server(main: WorkerMain) -> ForkServerClient:
         forking.renew_shared_state()
         main(kind, link)
         # A fork must not unwind the node's stack, so it performs the interpreter's exit steps.
-        join_threads()
+        forking.join_threads()
         forking.run_exit_handlers()
 
     def serve() -> None:
@@ -80,23 +75,6 @@ def spawn_server(
         request = json.dumps([theirs.fileno(), *worker, keeps_errors])
         arguments = [*python_command(Server.__module__, "serve_spawned", _EMPTY_PACKAGES), request]
         return ForkServerClient(os.posix_spawn(arguments[0], arguments, command.environment), ours)
-
-
-def python_command(module: str, function: str, prelude: str = "") -> list[str]:
-    """Return a command line that calls a function with this process's import path."""
-    path = [str(entry) for entry in sys.path]
-    code = f"from {module} import {function}; {function}()"
-    return [sys.executable, "-c", f"import sys; sys.path[:] = {path!r}\n{prelude}{code}"]
-
-
-def join_threads() -> None:
-    """Wait for non-daemon threads and executors, as the interpreter does before it exits."""
-    if has_private(threading, "_shutdown"):
-        threading._shutdown()  # type: ignore[attr-defined]
-        return
-    for thread in threading.enumerate():
-        if not thread.daemon and thread is not threading.current_thread():
-            thread.join(_JOIN_SECONDS)
 
 
 def _control_sockets() -> tuple[socket.socket, socket.socket]:

@@ -21,7 +21,7 @@ from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.handle import WorkerHandle
 from distcron_app.scheduler.workers.pool import ProcessPool
 from distcron_app.scheduler.workers.windows import WindowsLauncher
-from distcron_app.scheduler.workers.worker import UPGRADED
+from distcron_app.scheduler.workers.worker_options import UPGRADED
 
 
 class FreshPool(ProcessPool):

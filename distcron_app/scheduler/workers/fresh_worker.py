@@ -10,8 +10,8 @@ from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
 from distcron_app.scheduler.workers import forking
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.forkserver import join_threads
-from distcron_app.scheduler.workers.worker import WorkerOptions
+from distcron_app.scheduler.workers.forking import join_threads
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 
 class FreshWorker(DedicatedWorker):

@@ -47,8 +47,8 @@ from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.server import WorkerKind
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
 from distcron_app.scheduler.workers.timeouts import FLUSH_SECONDS, TimeoutEnforcer
-from distcron_app.scheduler.workers.worker import WorkerOptions
 from distcron_app.scheduler.workers.worker_list import RECALL_SECONDS, WorkerList
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 # Single-use processes that are kept ready once one has been needed: a fork costs milliseconds,
 # and several runs may become due together.

@@ -14,13 +14,18 @@ from django.conf import settings
 from distcron_app.conf.config import get_valid_config
 from distcron_app.lazy import preload
 from distcron_app.platforms import IS_POSIX, native
-from distcron_app.platforms.origin import Invocation, original_environment, original_invocation
+from distcron_app.platforms.origin import (
+    Invocation,
+    original_environment,
+    original_invocation,
+    python_command,
+)
 from distcron_app.scheduler.workers.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.forkserver import python_command
 from distcron_app.scheduler.workers.fresh_worker import FreshWorker
 from distcron_app.scheduler.workers.loop_worker import LoopWorker
 from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
-from distcron_app.scheduler.workers.worker import SharedWorker, WorkerOptions
+from distcron_app.scheduler.workers.worker import SharedWorker
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 
 def worker_command(*, from_command_line: bool) -> Invocation | None:
@@ -67,7 +72,7 @@ def import_urlconf() -> None:
 def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) -> None:
     """Serve the node on ``link`` until it asks the worker to stop."""
     if not IS_POSIX:
-        from distcron_app.scheduler.workers.windows import WindowsWorker
+        from distcron_app.scheduler.workers.windows_worker import WindowsWorker
 
         WindowsWorker(link, options).run()
     elif kind == "unlock":

@@ -1,4 +1,4 @@
-"""The workers of a node on Windows, which is always a fresh node.
+"""Start and watch the workers of a node on Windows, which is always a fresh node.
 
 The node starts them itself. It needs no fork server, because their job objects end them with it.
 """
@@ -8,30 +8,19 @@ from __future__ import annotations
 import collections
 import contextlib
 import json
-import os
-import signal
 import socket
 import subprocess
 import sys
 import threading
 from typing import Any
 
-from django.utils.translation import gettext as _
-
-from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
-from distcron_app.jobs.output import capture
-from distcron_app.lazy import resolve
 from distcron_app.platforms import SIGKILL, windows
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.error_pipes import TAIL_BYTES, tail_text
 from distcron_app.scheduler.workers.events import PoolBroken
-from distcron_app.scheduler.workers.forkserver import join_threads
-from distcron_app.scheduler.workers.fresh_worker import final_output
 from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
-from distcron_app.scheduler.workers.worker import Worker, WorkerOptions
+from distcron_app.scheduler.workers.windows_worker import INTERRUPT_VARIABLE
 
-_INTERRUPT_VARIABLE = "DISTCRON_INTERRUPT_EVENT"
 # How long to wait for the last messages and output of a worker that has exited.
 _LAST_READ_SECONDS = 2.0
 
@@ -98,7 +87,7 @@ class _WorkerProcess(windows.ProcessTree):
         self._tail = b""
         request = {
             SPAWN_VARIABLE: json.dumps([kind, self._offer.handles, options]),
-            _INTERRUPT_VARIABLE: str(self._interrupt.handle),
+            INTERRUPT_VARIABLE: str(self._interrupt.handle),
         }
         super().__init__(
             command.arguments,
@@ -147,49 +136,3 @@ class _WorkerProcess(windows.ProcessTree):
                 self._tail = (self._tail + text.encode())[-TAIL_BYTES:]
                 with contextlib.suppress(AttributeError, OSError, ValueError):
                     sys.stderr.write(text)
-
-
-class WindowsWorker(Worker):
-    """Runs one job in its main thread, like ``FreshWorker``. SIGINT takes the place of SIGTERM."""
-
-    def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
-        super().__init__(link, options._replace(threads=1))
-        self._connection_idle_seconds = 0
-        self._was_stopped = False
-        capture.dedicate_process()
-
-    def _serve(self) -> None:
-        capture.capture_descriptors()
-        threading.Thread(target=self._read_commands, name="read", daemon=True).start()
-        # It waits for "stop", which the node sends once it has the outcome.
-        while (assignment := self._work.get()) is not None:
-            self._run(assignment, self._contexts[assignment.run_id])
-
-    def _run(self, assignment: Assignment, context: JobContext) -> None:
-        if assignment.delivery == TRANSACTIONAL:
-            resolve(self._options.transact)  # before the timeout begins
-        signal.signal(signal.SIGINT, lambda *_signal: self._stop_job(context))
-        handle = int(os.environ.pop(_INTERRUPT_VARIABLE))
-        # A database driver returns, and lets the handler run, only if its statement is cancelled.
-        windows.Interrupt.listen(handle, then=lambda: self._cancel_statements(context))
-        if assignment.timeout_seconds is not None:
-            self._events.send(["began", assignment.run_id, self._clock.monotonic()])
-        outcome = self._execute(assignment)
-        if outcome.state == "succeeded":
-            join_threads()
-        self._events.send(["retire"], self._ended_event(outcome))
-        if assignment.memory_limit_mb is not None:
-            note = _("The memory limit is not enforced on Windows.")
-            capture.write(f"[{note}]\n")
-        self._events.send(["final_output", final_output(context)])
-
-    def _stop_job(self, context: JobContext) -> None:
-        if not self._was_stopped:
-            self._was_stopped = True
-            self._cancel_statements(context)
-            context.terminate("an interrupt")
-
-    def _cancel_statements(self, context: JobContext) -> None:
-        # Outside job code, the statement may be the commit of a transactional run.
-        if context.is_in_job:
-            self._statements.cancel_once()

@@ -17,7 +17,7 @@ from distcron_app.errors import LoggedError
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry
-from distcron_app.scheduler.workers.worker import WorkerOptions
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 from distcron_app.testing import run_due, run_job, run_until
 from tests.cost import at_most_calls
 from tests.factories import make_user

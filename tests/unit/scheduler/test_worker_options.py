@@ -2,7 +2,7 @@
 
 import pytest
 
-from distcron_app.scheduler.workers.worker import WorkerOptions
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 CURRENT = WorkerOptions(4, 1000, None, relays_log=True)
 OLDER = CURRENT._replace(reports_logged_errors=False)

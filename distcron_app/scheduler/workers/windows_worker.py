@@ -1,0 +1,69 @@
+"""The single-use worker of a node on Windows."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import threading
+
+from django.utils.translation import gettext as _
+
+from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
+from distcron_app.jobs.output import capture
+from distcron_app.lazy import resolve
+from distcron_app.platforms import windows
+from distcron_app.scheduler.workers.forking import join_threads
+from distcron_app.scheduler.workers.fresh_worker import final_output
+from distcron_app.scheduler.workers.worker import Worker
+from distcron_app.scheduler.workers.worker_options import WorkerOptions
+
+# Holds the handle of the event with which the node interrupts the job.
+INTERRUPT_VARIABLE = "DISTCRON_INTERRUPT_EVENT"
+
+
+class WindowsWorker(Worker):
+    """Runs one job in its main thread, like ``FreshWorker``. SIGINT takes the place of SIGTERM."""
+
+    def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
+        super().__init__(link, options._replace(threads=1))
+        self._connection_idle_seconds = 0
+        self._was_stopped = False
+        capture.dedicate_process()
+
+    def _serve(self) -> None:
+        capture.capture_descriptors()
+        threading.Thread(target=self._read_commands, name="read", daemon=True).start()
+        # It waits for "stop", which the node sends once it has the outcome.
+        while (assignment := self._work.get()) is not None:
+            self._run(assignment, self._contexts[assignment.run_id])
+
+    def _run(self, assignment: Assignment, context: JobContext) -> None:
+        if assignment.delivery == TRANSACTIONAL:
+            resolve(self._options.transact)  # before the timeout begins
+        signal.signal(signal.SIGINT, lambda *_signal: self._stop_job(context))
+        handle = int(os.environ.pop(INTERRUPT_VARIABLE))
+        # A database driver returns, and lets the handler run, only if its statement is cancelled.
+        windows.Interrupt.listen(handle, then=lambda: self._cancel_statements(context))
+        if assignment.timeout_seconds is not None:
+            self._events.send(["began", assignment.run_id, self._clock.monotonic()])
+        outcome = self._execute(assignment)
+        if outcome.state == "succeeded":
+            join_threads()
+        self._events.send(["retire"], self._ended_event(outcome))
+        if assignment.memory_limit_mb is not None:
+            note = _("The memory limit is not enforced on Windows.")
+            capture.write(f"[{note}]\n")
+        self._events.send(["final_output", final_output(context)])
+
+    def _stop_job(self, context: JobContext) -> None:
+        if not self._was_stopped:
+            self._was_stopped = True
+            self._cancel_statements(context)
+            context.terminate("an interrupt")
+
+    def _cancel_statements(self, context: JobContext) -> None:
+        # Outside job code, the statement may be the commit of a transactional run.
+        if context.is_in_job:
+            self._statements.cancel_once()

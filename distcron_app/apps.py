@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import pauses
     from distcron_app.models import loading
     from distcron_app.operations import permission_labels, roles
-    from distcron_app.queries import last_success
+    from distcron_app.queries.history import last_success
     from distcron_app.transfer import code_schedules, sync
 else:
     code_schedules = deferred("distcron_app.transfer.code_schedules")
-    last_success = deferred("distcron_app.queries.last_success")
+    last_success = deferred("distcron_app.queries.history.last_success")
     loading = deferred("distcron_app.models.loading")
     pauses = deferred("distcron_app.lifecycle.pauses")
     pending_migration = deferred("distcron_app.database.pending_migration")

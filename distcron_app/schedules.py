@@ -55,26 +55,26 @@ if TYPE_CHECKING:
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
     from distcron_app.parsing import instants
-    from distcron_app.queries import cron_preview, related_rows, schedule_lookup
-    from distcron_app.queries.cron_preview import Preview, preview
+    from distcron_app.queries.scheduling import cron_preview, related_rows, schedule_lookup
+    from distcron_app.queries.scheduling.cron_preview import Preview, preview
     from distcron_app.transfer import upserts
     from distcron_app.transfer.documents import pause_reason
     from distcron_app.transfer.importer import ImportEntry
     from distcron_app.transfer.upserts import Mode, SaveResult
     from distcron_app.transfer.values import as_text
 else:
-    schedule_lookup = deferred("distcron_app.queries.schedule_lookup")
+    schedule_lookup = deferred("distcron_app.queries.scheduling.schedule_lookup")
     # Projects import this module in models.py, and so in every process.
     Actor = deferred("distcron_app.operations.actor:Actor")
     actions = deferred("distcron_app.operations.actions")
-    related_rows = deferred("distcron_app.queries.related_rows")
+    related_rows = deferred("distcron_app.queries.scheduling.related_rows")
     as_text = deferred("distcron_app.transfer.values:as_text")
     parsing = deferred("distcron_app.parsing")
     instants = deferred("distcron_app.parsing.instants")
     pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
     schedule_batches = deferred("distcron_app.models.schedule_batches")
     upserts = deferred("distcron_app.transfer.upserts")
-    cron_preview = deferred("distcron_app.queries.cron_preview")
+    cron_preview = deferred("distcron_app.queries.scheduling.cron_preview")
 
     def __getattr__(name: str) -> Any:
         if name in ("Preview", "preview"):

@@ -34,14 +34,14 @@ from distcron_app.models import AuditEntry
 if TYPE_CHECKING:
     from distcron_app.forms import actions as action_forms
     from distcron_app.lifecycle import audit
-    from distcron_app.queries import changes as change_queries
+    from distcron_app.queries.scheduling import changes as change_queries
 
     _AnyAdmin = admin.ModelAdmin[Any]
     _AuditEntryAdmin = admin.ModelAdmin[AuditEntry]
 else:
     action_forms = deferred("distcron_app.forms.actions")
     audit = deferred("distcron_app.lifecycle.audit")
-    change_queries = deferred("distcron_app.queries.changes")
+    change_queries = deferred("distcron_app.queries.scheduling.changes")
     _AnyAdmin = object
     _AuditEntryAdmin = base.ModelAdmin
 

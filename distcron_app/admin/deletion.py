@@ -11,11 +11,11 @@ from distcron_app.lazy import deferred
 from distcron_app.models.relations import related_rows
 
 if TYPE_CHECKING:
-    from distcron_app.queries import related_rows as descriptions
+    from distcron_app.queries.scheduling import related_rows as descriptions
 
     _AnyAdmin = admin.ModelAdmin[Any]
 else:
-    descriptions = deferred("distcron_app.queries.related_rows")
+    descriptions = deferred("distcron_app.queries.scheduling.related_rows")
     _AnyAdmin = object
 
 

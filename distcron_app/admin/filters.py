@@ -20,14 +20,16 @@ from distcron_app.models import Node, Schedule, ScheduleQuerySet
 from distcron_app.models.job_targets import job_name
 
 if TYPE_CHECKING:
-    from distcron_app.queries import command_search, nodes, stalls
-    from distcron_app.queries import schedules as schedule_queries
+    from distcron_app.queries.cluster import nodes
+    from distcron_app.queries.monitoring import stalls
+    from distcron_app.queries.scheduling import command_search
+    from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.templatetags import distcron as distcron_tags
 else:
-    command_search = deferred("distcron_app.queries.command_search")
-    nodes = deferred("distcron_app.queries.nodes")
-    stalls = deferred("distcron_app.queries.stalls")
-    schedule_queries = deferred("distcron_app.queries.schedules")
+    command_search = deferred("distcron_app.queries.scheduling.command_search")
+    nodes = deferred("distcron_app.queries.cluster.nodes")
+    stalls = deferred("distcron_app.queries.monitoring.stalls")
+    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     distcron_tags = deferred("distcron_app.templatetags.distcron")
 
 _LONG_PAUSE = timedelta(days=7)

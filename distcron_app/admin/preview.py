@@ -46,10 +46,10 @@ from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
 from distcron_app.models import Run, Schedule, replanning
 from distcron_app.models.predictions import Prediction, resumes_at
-from distcron_app.queries.parents import as_parents, hidden_parents
+from distcron_app.queries.chains.parents import as_parents, hidden_parents
+from distcron_app.queries.history.statistics import p95_duration
 from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
-from distcron_app.queries.schedules import calendar_warnings
-from distcron_app.queries.statistics import p95_duration
+from distcron_app.queries.scheduling.schedules import calendar_warnings
 from distcron_app.timetable import Timetable
 from distcron_app.timetable.grammar import equivalent
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings

@@ -34,8 +34,9 @@ if TYPE_CHECKING:
 
     from distcron_app import operations
     from distcron_app.lifecycle import audit
-    from distcron_app.queries import attempts as attempt_queries
-    from distcron_app.queries import run_explanations, run_search
+    from distcron_app.queries import run_explanations
+    from distcron_app.queries.history import attempts as attempt_queries
+    from distcron_app.queries.history import run_search
     from distcron_app.queries.run_explanations import loading, output, stopping
     from distcron_app.timetable.text import phrases
 
@@ -46,12 +47,12 @@ else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     audit = deferred("distcron_app.lifecycle.audit")
     operations = deferred("distcron_app.operations")
-    attempt_queries = deferred("distcron_app.queries.attempts")
+    attempt_queries = deferred("distcron_app.queries.history.attempts")
     run_explanations = deferred("distcron_app.queries.run_explanations")
     loading = deferred("distcron_app.queries.run_explanations.loading")
     output = deferred("distcron_app.queries.run_explanations.output")
     stopping = deferred("distcron_app.queries.run_explanations.stopping")
-    run_search = deferred("distcron_app.queries.run_search")
+    run_search = deferred("distcron_app.queries.history.run_search")
     _RunAdmin = base.ModelAdmin
     _AttemptAdmin = base.ModelAdmin
     _AttemptInline = base.TabularInline

@@ -26,10 +26,13 @@ from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
-from distcron_app.queries.backlog import count_held, describe_held
-from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
-from distcron_app.queries.lost_parents import follower_keys, followers_warning
-from distcron_app.queries.related_rows import (
+from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
+from distcron_app.queries.monitoring.backlog import count_held, describe_held
+from distcron_app.queries.scheduling.dropped_work import (
+    describe_dropped_one_offs,
+    describe_skipping_followers,
+)
+from distcron_app.queries.scheduling.related_rows import (
     deleted_with,
     deleted_with_each,
     describe_rows,

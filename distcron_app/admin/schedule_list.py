@@ -34,36 +34,31 @@ from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
     from distcron_app import operations, transfer
     from distcron_app.admin import actions, schedule_actions
-    from distcron_app.queries import (
-        command_search,
-        dropped_children,
-        lost_parents,
-        parents,
-        schedule_search,
-        statistics,
-    )
-    from distcron_app.queries import runs as run_queries
-    from distcron_app.queries import schedules as schedule_queries
+    from distcron_app.queries.chains import dropped_children, lost_parents, parents
+    from distcron_app.queries.history import runs as run_queries
+    from distcron_app.queries.history import statistics
+    from distcron_app.queries.scheduling import command_search, schedule_search
+    from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.views.charting import sparklines
 
     _ScheduleAdmin = admin.ModelAdmin[Schedule]
 else:
     actions = deferred("distcron_app.admin.actions")
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
-    command_search = deferred("distcron_app.queries.command_search")
-    dropped_children = deferred("distcron_app.queries.dropped_children")
+    command_search = deferred("distcron_app.queries.scheduling.command_search")
+    dropped_children = deferred("distcron_app.queries.chains.dropped_children")
     operations = deferred("distcron_app.operations")
-    lost_parents = deferred("distcron_app.queries.lost_parents")
-    parents = deferred("distcron_app.queries.parents")
-    run_queries = deferred("distcron_app.queries.runs")
-    schedule_queries = deferred("distcron_app.queries.schedules")
-    schedule_search = deferred("distcron_app.queries.schedule_search")
-    statistics = deferred("distcron_app.queries.statistics")
+    lost_parents = deferred("distcron_app.queries.chains.lost_parents")
+    parents = deferred("distcron_app.queries.chains.parents")
+    run_queries = deferred("distcron_app.queries.history.runs")
+    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
+    schedule_search = deferred("distcron_app.queries.scheduling.schedule_search")
+    statistics = deferred("distcron_app.queries.history.statistics")
     transfer = deferred("distcron_app.transfer")
     sparklines = deferred("distcron_app.views.charting.sparklines")
     _ScheduleAdmin = base.ModelAdmin

@@ -38,7 +38,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser
@@ -51,9 +51,11 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
     from distcron_app.operations import links, permissions, saving
-    from distcron_app.queries import lost_parents, parents, run_explanations, versions
-    from distcron_app.queries import runs as run_queries
-    from distcron_app.queries import schedules as schedule_queries
+    from distcron_app.queries import run_explanations
+    from distcron_app.queries.chains import lost_parents, parents
+    from distcron_app.queries.cluster import versions
+    from distcron_app.queries.history import runs as run_queries
+    from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
     from distcron_app.transfer import deploy_problems
     from distcron_app.views.actions import results
@@ -72,13 +74,13 @@ else:
     links = deferred("distcron_app.operations.links")
     permissions = deferred("distcron_app.operations.permissions")
     saving = deferred("distcron_app.operations.saving")
-    parents = deferred("distcron_app.queries.parents")
+    parents = deferred("distcron_app.queries.chains.parents")
     run_explanations = deferred("distcron_app.queries.run_explanations")
-    versions = deferred("distcron_app.queries.versions")
-    run_queries = deferred("distcron_app.queries.runs")
-    schedule_queries = deferred("distcron_app.queries.schedules")
+    versions = deferred("distcron_app.queries.cluster.versions")
+    run_queries = deferred("distcron_app.queries.history.runs")
+    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     picker = deferred("distcron_app.forms.chains")
-    lost_parents = deferred("distcron_app.queries.lost_parents")
+    lost_parents = deferred("distcron_app.queries.chains.lost_parents")
     deploy_problems = deferred("distcron_app.transfer.deploy_problems")
     results = deferred("distcron_app.views.actions.results")
     selection = deferred("distcron_app.views.actions.schedules")

@@ -26,9 +26,9 @@ from distcron_app.timetable.text.phrases import join_or
 if TYPE_CHECKING:
     from django.db.models import QuerySet
 
-    from distcron_app.queries import parents
+    from distcron_app.queries.chains import parents
 else:
-    parents = deferred("distcron_app.queries.parents")
+    parents = deferred("distcron_app.queries.chains.parents")
 
 RUNS_AFTER = "runs_after"
 # Limits the suggestions only; any name or key can be entered.

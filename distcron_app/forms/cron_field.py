@@ -15,10 +15,10 @@ from distcron_app.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_INPUT, MAX_CRON_TEXT
 
 if TYPE_CHECKING:
-    from distcron_app.queries import cron_preview
+    from distcron_app.queries.scheduling import cron_preview
     from distcron_app.timetable.text import phrases
 else:
-    cron_preview = deferred("distcron_app.queries.cron_preview")
+    cron_preview = deferred("distcron_app.queries.scheduling.cron_preview")
     phrases = deferred("distcron_app.timetable.text.phrases")
 
 

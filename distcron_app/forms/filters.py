@@ -31,12 +31,12 @@ from distcron_app.models import (
     Schedule,
     ScheduleQuerySet,
 )
-from distcron_app.queries import schedule_search
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.run_search import RunListPage, RunSearch
-from distcron_app.queries.schedule_names import id_of_key, name_in_history, with_id
-from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
-from distcron_app.queries.stalls import Verdicts, classify_schedules
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.history.run_search import RunListPage, RunSearch
+from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
+from distcron_app.queries.scheduling import schedule_search
+from distcron_app.queries.scheduling.schedule_names import id_of_key, name_in_history, with_id
+from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
 
 # Long enough for a management command with its options.
 _JOB_LENGTH = 500

@@ -41,8 +41,8 @@ from distcron_app.notifications.scanner import (
     schedule_details,
     with_targets,
 )
-from distcron_app.queries.nodes import Membership, read_membership
-from distcron_app.queries.stalls import (
+from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.queries.monitoring.stalls import (
     Cause,
     Stall,
     classify_schedules,

@@ -22,8 +22,8 @@ from distcron_app.language import in_own_language
 from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
+from distcron_app.queries.history.shutdowns import translate_error
 from distcron_app.queries.run_explanations import escape_control_characters
-from distcron_app.queries.shutdowns import translate_error
 
 Event = Notification.Event
 Problem = Incident.Problem

@@ -45,7 +45,7 @@ from distcron_app.notifications.events import (
     has_recipients,
 )
 from distcron_app.notifications.handover import release_unused_labels
-from distcron_app.queries.dropped_children import DROPPED_ADVICE
+from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
 
 logger = logging.getLogger("distcron.notifications")
 

@@ -11,8 +11,8 @@ from distcron_app.conf import Config
 from distcron_app.models import Node, Notification, NotificationLook, Run
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import next_change_at
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.unsynced import stall_times
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.unsynced import stall_times
 
 _SECOND = timedelta(seconds=1)
 

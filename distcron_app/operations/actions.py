@@ -43,7 +43,11 @@ from distcron_app.operations import (
 from distcron_app.operations.actor import InvalidInput as InvalidInput
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.operations.permissions import MissingPermission as MissingPermission
-from distcron_app.queries.related_rows import delete_permissions, deleted_with, deleted_with_each
+from distcron_app.queries.scheduling.related_rows import (
+    delete_permissions,
+    deleted_with,
+    deleted_with_each,
+)
 
 P = ParamSpec("P")
 R = TypeVar("R")

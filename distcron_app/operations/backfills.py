@@ -19,7 +19,7 @@ from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.predictions import pending_after
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
-from distcron_app.queries.dropped_work import followers_that_may_skip
+from distcron_app.queries.scheduling.dropped_work import followers_that_may_skip
 from distcron_app.queries.serializers import iso
 from distcron_app.timetable import limits
 from distcron_app.timetable.text.phrases import group_digits

@@ -23,8 +23,8 @@ from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.permissions import key_permissions
 from distcron_app.operations.saving import prepare_write, save_with_audit
-from distcron_app.queries.related_rows import protections
-from distcron_app.queries.schedules import read_chains
+from distcron_app.queries.scheduling.related_rows import protections
+from distcron_app.queries.scheduling.schedules import read_chains
 from distcron_app.timetable import check_timezone
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import ChainGraph, ChainLink, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.link_plans import Link, LinkPlan, LinkRequest, plan_links
-from distcron_app.queries.schedules import Chains
+from distcron_app.queries.scheduling.schedules import Chains
 
 
 class LinkChange(NamedTuple):

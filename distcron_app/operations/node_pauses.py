@@ -10,7 +10,7 @@ from distcron_app.lifecycle import audit, node_pauses
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
-from distcron_app.queries.node_pauses import pause_refusal
+from distcron_app.queries.cluster.node_pauses import pause_refusal
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

@@ -25,7 +25,7 @@ from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
-from distcron_app.queries.reruns import find_repeated
+from distcron_app.queries.history.reruns import find_repeated
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

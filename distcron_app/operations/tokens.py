@@ -17,7 +17,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.models.users import with_users
 from distcron_app.operations.actor import Actor
-from distcron_app.queries.related_rows import Protected, protecting_objects, protections
+from distcron_app.queries.scheduling.related_rows import Protected, protecting_objects, protections
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

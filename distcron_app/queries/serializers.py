@@ -31,18 +31,21 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.queries import run_explanations
-from distcron_app.queries.dropped_children import find_dropped
-from distcron_app.queries.failures import FailureGroup
+from distcron_app.queries.chains.dropped_children import find_dropped
+from distcron_app.queries.chains.lost_parents import LostParent, lost_parents_of
+from distcron_app.queries.chains.parents import as_parents
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.cluster.retired_nodes import finishing_runs
+from distcron_app.queries.history.failures import FailureGroup
+from distcron_app.queries.history.runs import BriefRun, newest_runs, read_run
+from distcron_app.queries.history.statistics import (
+    count_consecutive_failures,
+    median_duration_seconds,
+)
 from distcron_app.queries.locks import HeldLock, LevelState, LockReport
-from distcron_app.queries.lost_parents import LostParent, lost_parents_of
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.parents import as_parents
-from distcron_app.queries.retired_nodes import finishing_runs
 from distcron_app.queries.run_explanations import Explanation, UpcomingRun
 from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.queries.runs import BriefRun, newest_runs, read_run
-from distcron_app.queries.schedules import next_effective_run, read_chains
-from distcron_app.queries.statistics import count_consecutive_failures, median_duration_seconds
+from distcron_app.queries.scheduling.schedules import next_effective_run, read_chains
 from distcron_app.timetable import clock_change
 
 # Increment when a key is renamed or changes its meaning, but not for new keys.

@@ -42,8 +42,8 @@ from distcron_app.language import own_language, site_language
 from distcron_app.lazy import deferred
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
-from distcron_app.queries.reasons import translate_reason
-from distcron_app.queries.shutdowns import translate_error
+from distcron_app.queries.history.shutdowns import translate_error
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.timetable.text.phrases import (
     data_size,
     format_day,

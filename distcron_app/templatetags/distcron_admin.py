@@ -16,12 +16,13 @@ if TYPE_CHECKING:
     from distcron_app.database import pending_migration
     from distcron_app.forms import admin_filters
     from distcron_app.forms.list_filters import ActiveFilter
-    from distcron_app.queries import nodes, overview
+    from distcron_app.queries.cluster import nodes
+    from distcron_app.queries.monitoring import overview
 else:
     pending_migration = deferred("distcron_app.database.pending_migration")
     admin_filters = deferred("distcron_app.forms.admin_filters")
-    nodes = deferred("distcron_app.queries.nodes")
-    overview = deferred("distcron_app.queries.overview")
+    nodes = deferred("distcron_app.queries.cluster.nodes")
+    overview = deferred("distcron_app.queries.monitoring.overview")
 
 register = template.Library()
 

@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from distcron_app.models.schedule_batches import in_transaction
     from distcron_app.operations import actions, links
     from distcron_app.operations.actor import Actor
-    from distcron_app.queries import related_rows
+    from distcron_app.queries.scheduling import related_rows
     from distcron_app.transfer import importer, upserts, values
     from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
 else:
     actions = deferred("distcron_app.operations.actions")
-    related_rows = deferred("distcron_app.queries.related_rows")
+    related_rows = deferred("distcron_app.queries.scheduling.related_rows")
     links = deferred("distcron_app.operations.links")
     importer = deferred("distcron_app.transfer.importer")
     in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")

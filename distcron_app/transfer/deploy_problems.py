@@ -18,7 +18,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.defined import defined_keys
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
-from distcron_app.queries.old_code import is_foreign
+from distcron_app.queries.cluster.old_code import is_foreign
 from distcron_app.transfer.code_comparison import compare, is_applied, sync_errors
 from distcron_app.transfer.code_links import after_problems
 from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules

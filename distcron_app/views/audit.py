@@ -10,7 +10,7 @@ from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import AuditFilters
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
-from distcron_app.queries.changes import read_changes
+from distcron_app.queries.scheduling.changes import read_changes
 from distcron_app.views.pagination import PagedList
 
 # Routes by object type. Nodes and locks have only list pages.

@@ -12,8 +12,8 @@ from django.utils.dates import WEEKDAYS_ABBR
 from distcron_app.forms.filters import CalendarFilters, TimelineFilters
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, Schedule
-from distcron_app.queries import timeline
-from distcron_app.queries.statistics import daily_counts
+from distcron_app.queries.history import timeline
+from distcron_app.queries.history.statistics import daily_counts
 from distcron_app.views.charting import heatmap
 from distcron_app.views.charting import timeline as timeline_chart
 from distcron_app.views.charting.heatmap import Day

@@ -16,8 +16,8 @@ from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 from distcron_app.forms.filters import RunFilters
 from distcron_app.jobs import registry
 from distcron_app.models import Run
+from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
 from distcron_app.queries.run_explanations import node_name
-from distcron_app.queries.run_search import PAGE_SIZE, RunSearch
 from distcron_app.views.page import Page
 
 MAX_EXPORT_ROWS = 10_000

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 from distcron_app.forms.failures import FailureListFilters
-from distcron_app.queries import failures
+from distcron_app.queries.history import failures
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page
 

@@ -14,8 +14,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.forms.filters import OneScheduleFilters
 from distcron_app.forms.pickers import DateTimePicker
-from distcron_app.queries import schedule_names
-from distcron_app.queries.schedule_search import search_schedules
+from distcron_app.queries.scheduling import schedule_names
+from distcron_app.queries.scheduling.schedule_search import search_schedules
 from distcron_app.views.page import Page
 from distcron_app.views.suggestions import suggestions
 

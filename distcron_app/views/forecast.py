@@ -12,11 +12,11 @@ from django.utils.translation import gettext as _
 
 from distcron_app.forms.forecast import MAX_PAGE, ForecastFilters
 from distcron_app.models import TIMETABLE_FIELDS, Schedule
-from distcron_app.queries import forecast
-from distcron_app.queries.agenda import Agenda, Entry
-from distcron_app.queries.planned_runs import PlannedRuns
-from distcron_app.queries.runs import newest_runs
-from distcron_app.queries.statistics import median_duration_seconds
+from distcron_app.queries.history.runs import newest_runs
+from distcron_app.queries.history.statistics import median_duration_seconds
+from distcron_app.queries.scheduling import forecast
+from distcron_app.queries.scheduling.agenda import Agenda, Entry
+from distcron_app.queries.scheduling.planned_runs import PlannedRuns
 from distcron_app.views.charting.forecast import MINUTE_COLUMNS, hour_rows, load_chart
 from distcron_app.views.charting.labels import period_text
 from distcron_app.views.page import SingleZonePage

@@ -11,8 +11,8 @@ from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle.history import totals
 from distcron_app.models.zones import zone_or_default
+from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
-from distcron_app.queries.nodes import Membership, read_membership
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
 from distcron_app.views.page import Page

@@ -6,8 +6,8 @@ from django.http import Http404, HttpRequest
 from django.utils.translation import gettext as _
 
 from distcron_app.models import Backfill, Run, Schedule
-from distcron_app.queries.attempts import attempt_output
-from distcron_app.queries.run_search import with_schedule_and_node
+from distcron_app.queries.history.attempts import attempt_output
+from distcron_app.queries.history.run_search import with_schedule_and_node
 
 
 def schedule_or_404(schedule_id: int) -> Schedule:

@@ -20,9 +20,10 @@ from distcron_app.database.failures import is_missing_migration, is_outage
 from distcron_app.database.pending_migration import migration_advice
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import ConfigurationError
-from distcron_app.queries.health import read_health
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.locks import held_locks
-from distcron_app.queries.metrics import (
+from distcron_app.queries.monitoring.health import read_health
+from distcron_app.queries.monitoring.metrics import (
     CONTENT_TYPE,
     Family,
     counter_families,
@@ -31,7 +32,6 @@ from distcron_app.queries.metrics import (
     health_families,
     lock_families,
 )
-from distcron_app.queries.nodes import read_membership
 from distcron_app.views.access import sessionless
 from distcron_app.views.cache import QueryCache
 

@@ -10,10 +10,10 @@ import distcron_app
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.queries import run_explanations
-from distcron_app.queries.node_pauses import ignored_pauses
-from distcron_app.queries.nodes import Membership, cleanly_replaced, read_membership
-from distcron_app.queries.old_code import find_old_code
-from distcron_app.queries.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
+from distcron_app.queries.cluster.node_pauses import ignored_pauses
+from distcron_app.queries.cluster.nodes import Membership, cleanly_replaced, read_membership
+from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
 from distcron_app.views.page import Page
 
 

@@ -10,9 +10,9 @@ from distcron_app import operations
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
-from distcron_app.queries import overview
+from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
-from distcron_app.queries.old_code import find_old_code
+from distcron_app.queries.monitoring import overview
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page

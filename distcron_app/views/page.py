@@ -37,7 +37,7 @@ from distcron_app.database.failures import (
 from distcron_app.errors import ConfigurationError
 from distcron_app.language import in_own_language, in_site_language, own_language
 from distcron_app.models.zones import zone_or_default
-from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.views import access, outage_cache
 from distcron_app.views.cache import CacheEntry, clear_caches
 from distcron_app.views.database_busy import busy_page

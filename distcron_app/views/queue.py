@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from distcron_app.queries.backlog import backlog
+from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page
 

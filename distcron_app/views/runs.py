@@ -18,20 +18,21 @@ from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Run
 from distcron_app.operations import actions
-from distcron_app.queries import failures, locks, run_explanations
-from distcron_app.queries.attempts import masked_checkpoint
-from distcron_app.queries.reruns import find_rerun, is_same_call
-from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.queries.run_explanations.output import logged_error_advice, without_last_error
-from distcron_app.queries.run_explanations.states import without_repeated_error
-from distcron_app.queries.run_explanations.stopping import may_force_stop
-from distcron_app.queries.runs import (
+from distcron_app.queries import locks, run_explanations
+from distcron_app.queries.history import failures
+from distcron_app.queries.history.attempts import masked_checkpoint
+from distcron_app.queries.history.reruns import find_rerun, is_same_call
+from distcron_app.queries.history.runs import (
     lock_release_entry,
     read_chain_start,
     read_run,
     triggered_runs,
 )
-from distcron_app.queries.schedule_search import search_schedules
+from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.queries.run_explanations.output import logged_error_advice, without_last_error
+from distcron_app.queries.run_explanations.states import without_repeated_error
+from distcron_app.queries.run_explanations.stopping import may_force_stop
+from distcron_app.queries.scheduling.schedule_search import search_schedules
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.exports import MAX_EXPORT_ROWS

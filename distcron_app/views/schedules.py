@@ -27,15 +27,13 @@ from distcron_app.models import (
 )
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
-from distcron_app.queries.badges import signature
-from distcron_app.queries.changes import Changes, read_changes
-from distcron_app.queries.dropped_children import find_dropped
-from distcron_app.queries.durations import RECENT_RUNS, period_medians, timed_runs
-from distcron_app.queries.nodes import deployments_since
-from distcron_app.queries.parents import as_parents, load_parents
-from distcron_app.queries.run_explanations.retries import describe_waits
-from distcron_app.queries.run_search import PAGE_SIZE, RunListPage, run_page
-from distcron_app.queries.runs import (
+from distcron_app.queries.chains.dropped_children import find_dropped
+from distcron_app.queries.chains.parents import as_parents, load_parents
+from distcron_app.queries.cluster.nodes import deployments_since
+from distcron_app.queries.history.durations import RECENT_RUNS, period_medians, timed_runs
+from distcron_app.queries.history.last_outcomes import LastOutcomes, read_last_outcomes
+from distcron_app.queries.history.run_search import PAGE_SIZE, RunListPage, run_page
+from distcron_app.queries.history.runs import (
     BriefRun,
     count_queued,
     last_outcome_id,
@@ -43,19 +41,21 @@ from distcron_app.queries.runs import (
     recent_runs,
     runs_by_id,
 )
-from distcron_app.queries.schedule_health import LastOutcomes, read_last_outcomes
-from distcron_app.queries.schedules import (
+from distcron_app.queries.history.statistics import (
+    count_consecutive_failures,
+    daily_counts,
+    median_duration_seconds,
+)
+from distcron_app.queries.monitoring.badges import signature
+from distcron_app.queries.monitoring.stalls import Verdicts
+from distcron_app.queries.run_explanations.retries import describe_waits
+from distcron_app.queries.scheduling.changes import Changes, read_changes
+from distcron_app.queries.scheduling.schedules import (
     Chains,
     next_effective_run,
     read_chains,
     recent_changes,
     schedule_warnings,
-)
-from distcron_app.queries.stalls import Verdicts
-from distcron_app.queries.statistics import (
-    count_consecutive_failures,
-    daily_counts,
-    median_duration_seconds,
 )
 from distcron_app.timetable.text import TimetableWarning
 from distcron_app.transfer.deploy_problems import problems_of

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from distcron_app.queries.nodes import Membership
-from distcron_app.queries.stalls import Verdicts, classify_schedules
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.views.cache import QueryCache
 
 _CACHE_SECONDS = 4

@@ -12,7 +12,7 @@ from django.utils.safestring import SafeString
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Schedule
-from distcron_app.queries.schedule_names import looks_like_id, with_id
+from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_id
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
 

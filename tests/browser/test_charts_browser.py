@@ -13,7 +13,7 @@ from playwright.sync_api import Page, Response, expect
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Deployment, Node, Run, RunTotal
-from distcron_app.queries.timeline import MAX_BARS
+from distcron_app.queries.history.timeline import MAX_BARS
 from tests.browser.conftest import LOOKS, OpenContext, SignIn, inspect
 
 pytestmark = pytest.mark.django_db(transaction=True)

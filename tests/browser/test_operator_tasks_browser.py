@@ -12,7 +12,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunTotal, Schedule
 from tests.browser.conftest import SignIn
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_schedule
-from tests.integration.queries.history import make_slowing_history
+from tests.integration.queries.sample_history import make_slowing_history
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -17,8 +17,8 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_names import command_arguments, command_line
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.queries.run_search import runs_matching
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.history.run_search import runs_matching
+from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_runs
 from distcron_app.testing import run_job
 from tests.code import Code

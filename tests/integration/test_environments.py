@@ -26,13 +26,13 @@ from distcron_app.models import (
 from distcron_app.notifications.incidents import check_incidents
 from distcron_app.notifications.scanner import scan
 from distcron_app.operations.backfills import BackfillRequest
-from distcron_app.queries.backlog import backlog
-from distcron_app.queries.badges import feed
-from distcron_app.queries.health import read_health
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.backlog import backlog
+from distcron_app.queries.monitoring.badges import feed
+from distcron_app.queries.monitoring.health import read_health
+from distcron_app.queries.monitoring.schedule_summary import summarize_failures, summarize_schedules
 from distcron_app.queries.run_explanations import explain_run
-from distcron_app.queries.schedule_summary import summarize_failures, summarize_schedules
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.scheduler.due import DueReader
 from distcron_app.scheduler.due.leftovers import RECHECK_SECONDS

@@ -8,7 +8,7 @@ from django.test import Client
 from django.urls import include, path, reverse
 
 from distcron_app import urls
-from distcron_app.queries.run_search import PAGE_SIZE
+from distcron_app.queries.history.run_search import PAGE_SIZE
 from tests.factories import make_run, make_schedule
 
 pytestmark = pytest.mark.django_db

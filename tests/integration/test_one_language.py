@@ -25,7 +25,7 @@ from distcron_app.formatting import format_approximate
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
 from distcron_app.notifications.messages import compose
 from distcron_app.parsing.arguments import ambiguity
-from distcron_app.queries.badges import signature
+from distcron_app.queries.monitoring.badges import signature
 from distcron_app.views.database_busy import busy_page
 from distcron_app.views.page import unavailable
 from distcron_app.views.pending_migration import migration_page

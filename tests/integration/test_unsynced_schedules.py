@@ -13,8 +13,8 @@ from distcron_app.models import Incident, Node, Notification, Schedule
 from distcron_app.notifications import deliver, scanner, wake_times
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import classify_schedules
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.clock import OffsetClock
 from tests.code import Code

@@ -20,7 +20,7 @@ from distcron_app import lazy, operations, schedules, urls
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.forms import ScheduleForm
 from distcron_app.models import Schedule
-from distcron_app.queries import cron_preview
+from distcron_app.queries.scheduling import cron_preview
 from distcron_app.views import probes
 from distcron_app.views.api import RunList
 

@@ -11,7 +11,7 @@ from distcron_app.conf import Config
 from distcron_app.lifecycle.policies.catching_up import task_jobs
 from distcron_app.lifecycle.policies.overlap import OVERLAP_FIELDS
 from distcron_app.models import Backfill, ChainLink, Schedule, ScheduleQuerySet
-from distcron_app.queries.dropped_work import (
+from distcron_app.queries.scheduling.dropped_work import (
     followers_that_may_skip,
     list_keys,
     may_skip,

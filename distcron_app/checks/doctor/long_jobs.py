@@ -11,8 +11,8 @@ from distcron_app.conf import Config
 from distcron_app.formatting import format_duration
 from distcron_app.jobs import registry
 from distcron_app.models import Node, Schedule
-from distcron_app.queries.durations import with_longest_recent
-from distcron_app.queries.versions import shorten_names
+from distcron_app.queries.cluster.versions import shorten_names
+from distcron_app.queries.history.durations import with_longest_recent
 
 
 def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:

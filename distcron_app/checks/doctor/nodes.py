@@ -18,10 +18,10 @@ from distcron_app.locks.lock_directory import is_on_local_disk
 from distcron_app.locks.wakeup_pipes import can_wake_host, count_listeners
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
-from distcron_app.queries.nodes import Membership, read_membership
-from distcron_app.queries.old_code import OldCode, find_old_code
+from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.queries.cluster.old_code import OldCode, find_old_code
+from distcron_app.queries.cluster.versions import group_by_version, version_warning
 from distcron_app.queries.run_explanations import zone_data_warning
-from distcron_app.queries.versions import group_by_version, version_warning
 
 CLOCK_WARNING_MS = 1000
 

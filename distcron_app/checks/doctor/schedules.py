@@ -23,11 +23,11 @@ from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
 from distcron_app.models import Incident, Maintenance, Run, Schedule
-from distcron_app.queries.health import failing_runs
-from distcron_app.queries.nodes import read_membership, unserved_queues
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.cluster.nodes import read_membership, unserved_queues
+from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.run_explanations import describe_unserved_queue
-from distcron_app.queries.stalls import Verdicts, classify_schedules
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.transfer.deploy_problems import sync_advice
 
 _MAX_RETENTION_CHECKS = 200  # schedules with unlimited retention; each costs an index scan

@@ -17,7 +17,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.timetables import timetable_of
-from distcron_app.queries.dropped_work import list_keys
+from distcron_app.queries.scheduling.dropped_work import list_keys
 
 # Enough scheduled times to pass from one hour's minutes to the next, or from a day's hours.
 _SAMPLE_SIZE = 62

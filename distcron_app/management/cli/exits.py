@@ -34,7 +34,7 @@ from distcron_app.errors import (
 )
 from distcron_app.jobs.registry import ALL_ARGUMENTS
 from distcron_app.operations.actor import InvalidInput
-from distcron_app.queries.related_rows import Protected
+from distcron_app.queries.scheduling.related_rows import Protected
 
 FAILED = 1  # the run failed, or the system is unhealthy
 USAGE = 2

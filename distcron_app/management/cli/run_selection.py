@@ -30,9 +30,9 @@ from distcron_app.management.cli.progress import current_command_line, work_thro
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
+from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.queries.json_schema import BOOLEAN, record
-from distcron_app.queries.run_search import RunSearch
-from distcron_app.queries.schedules import SHARED_FILTERS, schedules_matching
+from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
 from distcron_app.queries.selections import BATCH, count_runs
 from distcron_app.timetable.text.phrases import group_digits
 

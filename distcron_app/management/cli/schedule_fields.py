@@ -26,8 +26,12 @@ from distcron_app.management.cli.width import wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
-from distcron_app.queries.schedules import interval_warning, next_effective_run, no_run_warning
-from distcron_app.queries.versions import old_node_warning
+from distcron_app.queries.cluster.versions import old_node_warning
+from distcron_app.queries.scheduling.schedules import (
+    interval_warning,
+    next_effective_run,
+    no_run_warning,
+)
 from distcron_app.timetable import build
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.warnings import cron_warnings

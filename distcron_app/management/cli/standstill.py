@@ -16,10 +16,10 @@ from distcron_app.management.cli.console import Console
 from distcron_app.models import wakeups
 
 if TYPE_CHECKING:
-    from distcron_app.queries import node_pauses, nodes
+    from distcron_app.queries.cluster import node_pauses, nodes
 else:
-    node_pauses = deferred("distcron_app.queries.node_pauses")
-    nodes = deferred("distcron_app.queries.nodes")
+    node_pauses = deferred("distcron_app.queries.cluster.node_pauses")
+    nodes = deferred("distcron_app.queries.cluster.nodes")
 
 
 @contextlib.contextmanager

@@ -31,7 +31,7 @@ from distcron_app.queries.json_schema import (
     array,
     record,
 )
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.selections import count_jobs
 from distcron_app.queries.serializers import serialize_state
 from distcron_app.timetable.text.phrases import group_digits

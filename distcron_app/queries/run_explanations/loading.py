@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from distcron_app.models import Attempt, Run
-from distcron_app.queries.maintenance import maintenance_behind
-from distcron_app.queries.nodes import Membership, read_membership
+from distcron_app.queries.cluster.maintenance import maintenance_behind
+from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.queries.history.runs import blocking_schedule
 from distcron_app.queries.run_explanations.states import Explanation, explain_run
-from distcron_app.queries.runs import blocking_schedule
 
 
 def read_explanation(

@@ -20,15 +20,15 @@ from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
-from distcron_app.queries.dropped_children import DROPPED_ADVICE
-from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
-from distcron_app.queries.run_explanations.output import escape_control_characters
-from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
-from distcron_app.queries.shutdowns import (
+from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
+from distcron_app.queries.history.shutdowns import (
     shutdown_advice,
     translate_error,
     was_killed,
 )
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
+from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
 
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)

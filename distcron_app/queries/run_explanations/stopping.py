@@ -9,8 +9,8 @@ from django.utils.translation import ngettext
 
 from distcron_app.lifecycle.attempts.execution import Limits, is_forced, limits_of, placement_of
 from distcron_app.models import Node, Run
+from distcron_app.queries.cluster.versions import version_numbers
 from distcron_app.queries.run_explanations.output import escape_control_characters
-from distcron_app.queries.versions import version_numbers
 
 _FORCES_STOPS = [0, 5]  # the first version whose nodes do
 

@@ -13,6 +13,7 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
+from distcron_app.queries.history.runs import read_chain_start
 from distcron_app.queries.run_explanations import (
     describe_chain_parent,
     describe_trigger,
@@ -20,7 +21,6 @@ from distcron_app.queries.run_explanations import (
     node_name,
 )
 from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.queries.runs import read_chain_start
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
 from distcron_app.queries.time_explanations.types import (
     FIELD_BY_SKIP_REASON,

@@ -21,14 +21,14 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.models.predictions import Prediction
+from distcron_app.queries.cluster.maintenance import current_period
+from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.locks.foreign import held_up
-from distcron_app.queries.maintenance import current_period
-from distcron_app.queries.nodes import Membership, read_membership
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.monitoring.stalls import Cause, Stall
 from distcron_app.queries.run_explanations import (
     escape_control_characters,
 )
-from distcron_app.queries.stalls import Cause, Stall
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.time_explanations.inquiry import Inquiry
 from distcron_app.queries.time_explanations.types import (
     Detail,

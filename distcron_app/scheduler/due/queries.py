@@ -41,7 +41,7 @@ from distcron_app.models import (
 )
 from distcron_app.models.runs import IS_JITTER_PENDING, next_backfill_runs, unindexed
 from distcron_app.models.schedule_queryset import synced_at
-from distcron_app.queries.queue_lines import Line
+from distcron_app.queries.monitoring.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import (
     QueuedRun,

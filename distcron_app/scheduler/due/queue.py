@@ -13,7 +13,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.queue_lines import (
+from distcron_app.queries.monitoring.queue_lines import (
     LONG_LINE,
     SAMPLE_SIZE,
     Entry,

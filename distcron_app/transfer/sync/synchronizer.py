@@ -24,7 +24,7 @@ from distcron_app.operations.link_plans import LinkPlan, LinkRequest
 from distcron_app.operations.links import LinkChange, change_links, describe_changes
 from distcron_app.operations.pauses import prepare_pause, prepare_resume
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit
-from distcron_app.queries.lost_parents import followers_warning
+from distcron_app.queries.chains.lost_parents import followers_warning
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.code_comparison import (
     SyncOutcome,

@@ -14,7 +14,7 @@ from distcron_app.errors import BackfillMovedOn
 from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Backfill
 from distcron_app.operations import actions
-from distcron_app.queries.dropped_work import describe_skipping_followers
+from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView, SingleScheduleActionView
 from distcron_app.views.actions.results import describe_exclusions, describe_pace

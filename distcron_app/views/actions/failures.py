@@ -16,7 +16,7 @@ from distcron_app.forms.filters import FailureGroupFilters
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
-from distcron_app.queries.failures import job_failures, matching_failures
+from distcron_app.queries.history.failures import job_failures, matching_failures
 from distcron_app.views.actions.base import ActionView
 from distcron_app.views.actions.runs import RunBatchView
 from distcron_app.views.lookups import schedule_or_404

@@ -12,8 +12,12 @@ from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations import actions
-from distcron_app.queries import node_pauses
-from distcron_app.queries.drains import describe_drain_limit, describe_predecessors, running_on
+from distcron_app.queries.cluster import node_pauses
+from distcron_app.queries.cluster.drains import (
+    describe_drain_limit,
+    describe_predecessors,
+    running_on,
+)
 from distcron_app.views.actions.base import ActionView
 
 

@@ -17,7 +17,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.views.page import add_message
 
 # A level of django.contrib.messages, and the text.

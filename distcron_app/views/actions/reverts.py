@@ -18,8 +18,8 @@ from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
-from distcron_app.queries.changes import describe_changes
-from distcron_app.queries.schedules import no_run_warning
+from distcron_app.queries.scheduling.changes import describe_changes
+from distcron_app.queries.scheduling.schedules import no_run_warning
 from distcron_app.views.actions.base import SingleScheduleActionView
 from distcron_app.views.page import add_message
 

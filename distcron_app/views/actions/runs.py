@@ -20,7 +20,13 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
-from distcron_app.queries.reruns import changed_arguments, count_made_up, find_rerun, is_same_call
+from distcron_app.queries.history.reruns import (
+    changed_arguments,
+    count_made_up,
+    find_rerun,
+    is_same_call,
+)
+from distcron_app.queries.history.shutdowns import was_killed
 from distcron_app.queries.run_explanations.states import cancellation_reason
 from distcron_app.queries.run_explanations.stopping import (
     forced_stop_refusal,
@@ -28,7 +34,6 @@ from distcron_app.queries.run_explanations.stopping import (
     may_force_with_cancel,
 )
 from distcron_app.queries.selections import count_runs
-from distcron_app.queries.shutdowns import was_killed
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
 from distcron_app.views.actions.batches import BatchView

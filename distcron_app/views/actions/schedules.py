@@ -21,12 +21,17 @@ from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.queries import run_explanations
-from distcron_app.queries.backlog import count_held, describe_held
-from distcron_app.queries.dropped_work import describe_dropped_one_offs
-from distcron_app.queries.lost_parents import follower_keys, followers_warning
-from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
-from distcron_app.queries.reruns import changed_arguments, find_rerun, is_same_call, is_time_taken
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
+from distcron_app.queries.history.reruns import (
+    changed_arguments,
+    find_rerun,
+    is_same_call,
+    is_time_taken,
+)
+from distcron_app.queries.monitoring.backlog import count_held, describe_held
+from distcron_app.queries.scheduling.dropped_work import describe_dropped_one_offs
+from distcron_app.queries.scheduling.related_rows import deleted_with, describe_rows, protections
+from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.batches import BatchView

@@ -10,17 +10,18 @@ from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
-from distcron_app.queries import locks, node_pauses, run_explanations
-from distcron_app.queries.health import (
+from distcron_app.queries import locks, run_explanations
+from distcron_app.queries.cluster import node_pauses
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster.versions import group_by_version, serialize_versions
+from distcron_app.queries.monitoring.health import (
     count_recent_failures,
     ping_locks,
     read_health,
     read_scheduler_health,
 )
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.old_code import find_old_code
 from distcron_app.queries.serializers import iso, serialize_job, serialize_locks, serialize_node
-from distcron_app.queries.versions import group_by_version, serialize_versions
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import JobQuery
 from distcron_app.views.api.responses import json_response

@@ -11,7 +11,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.forms.failures import FailurePageFilters
 from distcron_app.models import FailureKey
 from distcron_app.operations import actions
-from distcron_app.queries import failures
+from distcron_app.queries.history import failures
 from distcron_app.queries.serializers import iso, serialize_failure_group, serialize_failure_key
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
 from distcron_app.views.api.forms import EndSilenceBody, SilenceBody

@@ -9,7 +9,7 @@ from django import forms
 from distcron_app.forms.actions import ActionForm, BackfillForm, SilenceForm
 from distcron_app.forms.failures import FailureKeyForm
 from distcron_app.forms.filters import RunFilters, ScheduleFilters
-from distcron_app.queries.run_search import PAGE_SIZE
+from distcron_app.queries.history.run_search import PAGE_SIZE
 
 MAX_PAGE_SIZE = 500
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.http import Http404, HttpRequest, HttpResponse
 
 from distcron_app.operations import actions
-from distcron_app.queries import node_pauses
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.cluster import node_pauses
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.serializers import iso
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import json_response

@@ -21,7 +21,7 @@ from distcron_app.forms.actions import (
 from distcron_app.forms.failures import FailurePageFilters
 from distcron_app.models import Schedule
 from distcron_app.queries import json_schema as shared
-from distcron_app.queries.failures import PERIOD_DAYS
+from distcron_app.queries.history.failures import PERIOD_DAYS
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     COUNT,

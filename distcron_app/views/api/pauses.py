@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app.operations import actions
-from distcron_app.queries.backlog import count_held
+from distcron_app.queries.monitoring.backlog import count_held
 from distcron_app.queries.serializers import serialize_state
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import json_response

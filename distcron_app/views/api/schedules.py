@@ -15,8 +15,8 @@ from distcron_app.models import EDITABLE_FIELDS, OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries import run_explanations
-from distcron_app.queries.run_search import run_page, runs_matching
-from distcron_app.queries.schedules import recent_changes
+from distcron_app.queries.history.run_search import run_page, runs_matching
+from distcron_app.queries.scheduling.schedules import recent_changes
 from distcron_app.queries.serializers import (
     read_schedule_statuses,
     serialize_audit_entry,

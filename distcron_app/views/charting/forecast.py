@@ -12,7 +12,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import period_query
-from distcron_app.queries.forecast import Load
+from distcron_app.queries.scheduling.forecast import Load
 from distcron_app.timetable.text.phrases import group_digits
 
 MINUTE_COLUMNS = [f"{minute:02}" for minute in range(0, 60, 5)]

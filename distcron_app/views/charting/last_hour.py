@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 from distcron_app.lifecycle.history.totals import MAX_LAG_MS, Totals, per_minute
 from distcron_app.models import Deployment
 from distcron_app.queries import run_explanations
-from distcron_app.queries.nodes import Membership, deployments_since
+from distcron_app.queries.cluster.nodes import Membership, deployments_since
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS
 

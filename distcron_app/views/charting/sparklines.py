@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.models import Run
-from distcron_app.queries.runs import BriefRun
+from distcron_app.queries.history.runs import BriefRun
 
 SPARKLINE_RUNS = 40
 

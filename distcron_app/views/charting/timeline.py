@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import EPOCH
 from distcron_app.conf.routes import due_range_query, page_url
 from distcron_app.models import Run
-from distcron_app.queries.timeline import Bar, Period, Row, Timeline, TimeRange
+from distcron_app.queries.history.timeline import Bar, Period, Row, Timeline, TimeRange
 from distcron_app.views.charting.labels import LEGEND_SVG, outcome_text
 
 _AXIS, _GAP = 24, 9  # height of the time axis; space below each row

@@ -30,7 +30,7 @@ from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand
 from distcron_app.models.node_pauses import NodePause
-from distcron_app.queries import badges
+from distcron_app.queries.monitoring import badges
 
 NOW = utc_now()
 # For the inputs that a form leaves empty.

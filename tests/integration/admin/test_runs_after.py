@@ -13,7 +13,7 @@ from django.urls import reverse
 
 from distcron_app.forms import ScheduleForm
 from distcron_app.models import AuditEntry, ChainLink, Schedule
-from distcron_app.queries.parents import load_parents
+from distcron_app.queries.chains.parents import load_parents
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new, url
 from tests.integration.admin.schedule_pages import LIST, typed

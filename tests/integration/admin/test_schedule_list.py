@@ -12,7 +12,7 @@ from django.utils.html import strip_tags
 from distcron_app import schedules
 from distcron_app.admin import ScheduleAdmin, display
 from distcron_app.models import Schedule
-from distcron_app.queries.schedules import next_effective_run
+from distcron_app.queries.scheduling.schedules import next_effective_run
 from tests.factories import make_past_run, make_schedule
 
 pytestmark = pytest.mark.django_db

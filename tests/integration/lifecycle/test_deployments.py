@@ -18,7 +18,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import AuditEntry, Deployment, Node
-from distcron_app.queries.nodes import deployments_since, read_membership
+from distcron_app.queries.cluster.nodes import deployments_since, read_membership
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db

@@ -19,7 +19,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
 from distcron_app.models import Attempt, Backfill, Run, RunDay, RunOutput, Schedule
-from distcron_app.queries.statistics import daily_counts
+from distcron_app.queries.history.statistics import daily_counts
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.clock import ManualClock
 from tests.factories import make_node, make_run, make_schedule

@@ -12,7 +12,7 @@ from django.db import connections
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunDay
-from distcron_app.queries.statistics import daily_counts
+from distcron_app.queries.history.statistics import daily_counts
 from tests.factories import make_schedule
 from tests.integration.lifecycle.history import fill
 from tests.integration.lifecycle.pruning_cases import (  # noqa: F401

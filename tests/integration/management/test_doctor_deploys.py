@@ -21,7 +21,7 @@ from distcron_app.conf import get_config
 from distcron_app.conf.routes import page_url
 from distcron_app.db import db_alias
 from distcron_app.models import Schedule
-from distcron_app.queries.old_code import find_old_code
+from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.transfer.deploy_problems import sync_advice
 from distcron_app.transfer.sync import sync_after_migrate
 from tests.code import Code

@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from distcron_app.lifecycle import nodes, restarts
 from distcron_app.models import AuditEntry, Node, NodeRestart
-from distcron_app.queries.restarts import RestartProgress, update_progress
+from distcron_app.queries.cluster.restarts import RestartProgress, update_progress
 from tests.factories import make_invoice_schedule, make_node, make_run, make_user
 from tests.integration.schedulerctl import ctl
 

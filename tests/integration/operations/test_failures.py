@@ -15,9 +15,9 @@ from django.utils.http import urlencode
 from distcron_app import lifecycle
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.models import AuditEntry, FailureSilence, Node, Run
-from distcron_app.queries.failures import failure_groups
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.overview import overview
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.history.failures import failure_groups
+from distcron_app.queries.monitoring.overview import overview
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.lifecycle.fixtures import report, started_run
 

@@ -12,10 +12,10 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, FailureKey, JobSilence, Run
 from distcron_app.operations import actions, batches
-from distcron_app.queries import failures
-from distcron_app.queries.health import failing_runs
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.overview import overview
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.history import failures
+from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.overview import overview
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import FAR, ctl
 

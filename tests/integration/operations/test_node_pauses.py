@@ -13,8 +13,8 @@ from distcron_app.lifecycle import node_pauses, nodes
 from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT
 from distcron_app.models import AuditEntry, Node, Schedule
 from distcron_app.models.node_pauses import NodePause
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import Cause, classify_schedules, may_have_stalls
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.stalls import Cause, classify_schedules, may_have_stalls
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl

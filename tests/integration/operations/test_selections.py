@@ -17,8 +17,8 @@ from distcron_app.jobs import registry
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import actions, batches, selections
 from distcron_app.operations.batches import Batch
-from distcron_app.queries.run_search import RunSearch
-from distcron_app.queries.schedules import schedules_matching
+from distcron_app.queries.history.run_search import RunSearch
+from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_pause_reasons
 from tests.factories import make_past_run, make_schedule, make_user
 

@@ -15,11 +15,11 @@ from distcron_app.lifecycle.history.expired_runs import next_schedules, searches
 from distcron_app.models import Node, Run, Schedule, ScheduleCounts
 from distcron_app.notifications.events import find_events
 from distcron_app.notifications.incidents import check_incidents
-from distcron_app.queries import badges
+from distcron_app.queries.monitoring import badges
 from distcron_app.testing import run_due
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_user
-from tests.integration.queries.history import AWKWARD
+from tests.integration.queries.sample_history import AWKWARD
 
 # These are asked to cover the whole history.
 _EXPORTS = ("runs_csv", "runs_json")

@@ -10,8 +10,8 @@ from distcron_app import lifecycle, operations, schedules
 from distcron_app.conf import get_config
 from distcron_app.models import Notification, Run
 from distcron_app.notifications import scanner
-from distcron_app.queries.badges import badge
-from distcron_app.queries.dropped_children import find_dropped
+from distcron_app.queries.chains.dropped_children import find_dropped
+from distcron_app.queries.monitoring.badges import badge
 from distcron_app.testing import run_due
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import decide, report

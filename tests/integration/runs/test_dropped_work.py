@@ -9,8 +9,11 @@ from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.conf import get_config
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.dropped_work import count_dropped_one_offs, followers_that_may_skip
 from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.scheduling.dropped_work import (
+    count_dropped_one_offs,
+    followers_that_may_skip,
+)
 from distcron_app.schedules import Entry
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node

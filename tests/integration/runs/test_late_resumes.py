@@ -5,7 +5,7 @@ import pytest
 from distcron_app import cron, once, operations, schedules
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
-from distcron_app.queries.dropped_work import count_dropped_one_offs
+from distcron_app.queries.scheduling.dropped_work import count_dropped_one_offs
 from distcron_app.testing import run_due, run_until
 from tests.integration.notifications.scans import ended, scan_now
 from tests.integration.runs.public_jobs import DAY, HOUR, MINUTE, NINE, SECOND, link, recording

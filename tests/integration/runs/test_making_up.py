@@ -7,7 +7,7 @@ from django.urls import reverse
 
 from distcron_app import operations, schedules
 from distcron_app.models import ChainStart, Run, RunDay
-from distcron_app.queries.reruns import count_made_up, find_rerun
+from distcron_app.queries.history.reruns import count_made_up, find_rerun
 from distcron_app.testing import run_due
 from tests.integration.runs.public_jobs import DAILY, DAY, NINE, SECOND, link, recording
 from tests.integration.schedulerctl import ctl

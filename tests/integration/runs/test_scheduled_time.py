@@ -8,7 +8,7 @@ from django.urls import reverse
 
 from distcron_app import schedules
 from distcron_app.models import Run
-from distcron_app.queries.run_search import RunSearch
+from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_run, make_schedule
 from tests.integration.runs.public_jobs import DAY, HOUR, MINUTE, NINE, SECOND, link, recording

@@ -7,10 +7,10 @@ from distcron_app import lifecycle, operations, schedules
 from distcron_app.conf import get_config
 from distcron_app.lifecycle.types import Failure
 from distcron_app.models import Run
-from distcron_app.queries.backlog import backlog
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.backlog import backlog
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.run_explanations import explain_run
-from distcron_app.queries.stalls import classify_schedules
 from distcron_app.scheduler.due.pending import pending_work
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run

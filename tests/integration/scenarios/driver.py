@@ -21,7 +21,7 @@ from distcron_app.database.compiled import Compiled
 from distcron_app.db import connection
 from distcron_app.errors import ScheduleBusy
 from distcron_app.notifications import incidents, outbox, scanner
-from distcron_app.queries.forecast import build_forecast
+from distcron_app.queries.scheduling.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock
 from tests.code import Code
 from tests.integration.scenarios.generator import FOLLOWER_JOBS, ROOT_JOBS

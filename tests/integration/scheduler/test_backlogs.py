@@ -11,7 +11,7 @@ from distcron_app.lifecycle.manual_runs import queue_retries
 from distcron_app.locks import new_owner_token
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.queue_lines import (
+from distcron_app.queries.monitoring.queue_lines import (
     LEADING_COUNT,
     LONG_LINE,
     MAX_LONG_LINES,

@@ -32,8 +32,8 @@ from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks import get_level, schedule_lock_name
 from distcron_app.models import Node, Run, RunOutput, Schedule
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import classify_schedules
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
 from distcron_app.scheduler.celery.consumer import Consumer
 from distcron_app.scheduler.celery.delivery import Delivery

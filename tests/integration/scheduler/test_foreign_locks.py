@@ -22,9 +22,9 @@ from distcron_app.locks import (
 )
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.locks import held_locks
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import Cause, classify_schedules
+from distcron_app.queries.monitoring.stalls import Cause, classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.pending import left_behind
 from distcron_app.scheduler.liveness.health import NodeHealth

@@ -11,7 +11,7 @@ from distcron_app.clock import Clock
 from distcron_app.db import connection
 from distcron_app.lifecycle.restarts import request_restart
 from distcron_app.models import AuditEntry, Node, NodeRestart, Run
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.scheduler.hot_restart import ParentLink
 from tests.factories import make_run
 from tests.integration.scheduler.loops import Loop

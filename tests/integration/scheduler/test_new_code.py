@@ -8,8 +8,8 @@ from django.db import models
 from distcron_app import lifecycle
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import ChainLink, Node, Run, Schedule
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.stalls import classify_schedules
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.due import MIN_READ_ROWS
 from tests.integration.lifecycle.fixtures import due_schedule, report, start_next
 from tests.integration.scheduler.members import Member

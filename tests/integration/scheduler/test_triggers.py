@@ -15,9 +15,9 @@ from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.queries.health import read_health
-from distcron_app.queries.metrics import gauge_families
-from distcron_app.queries.nodes import read_membership
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.health import read_health
+from distcron_app.queries.monitoring.metrics import gauge_families
 from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
 from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.logging.console import JsonConsole

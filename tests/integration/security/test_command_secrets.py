@@ -16,7 +16,7 @@ from distcron_app.jobs.commands.command_parser import command_error
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.queries.command_search import is_job
+from distcron_app.queries.scheduling.command_search import is_job
 from tests.factories import make_schedule
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl

@@ -22,7 +22,7 @@ from distcron_app.clock import utc_now
 from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import ApiToken, AuditEntry, Run, RunOutput
-from distcron_app.queries.run_search import PAGE_SIZE
+from distcron_app.queries.history.run_search import PAGE_SIZE
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 
@@ -187,7 +187,7 @@ def test_runs_can_be_read_from_the_oldest_on() -> None:
 
 
 def test_a_search_through_a_long_history_comes_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("distcron_app.queries.run_search.MAX_SCANNED_RUNS", 4)
+    monkeypatch.setattr("distcron_app.queries.history.run_search.MAX_SCANNED_RUNS", 4)
     own = make_schedule("close")
     rare = [
         make_past_run(own, job="shop.rare") if number == 1 else make_past_run(own)

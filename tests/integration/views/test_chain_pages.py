@@ -14,7 +14,7 @@ from django.urls import reverse
 from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, ChainLink, ChainStart, Run, Schedule
-from distcron_app.queries import forecast as outlook
+from distcron_app.queries.scheduling import forecast as outlook
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.timetable.text import describe, timetable_warnings
 from tests.factories import make_run, make_schedule, make_user

@@ -11,8 +11,8 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.runs import newest_runs
-from distcron_app.queries.statistics import median_duration_seconds
+from distcron_app.queries.history.runs import newest_runs
+from distcron_app.queries.history.statistics import median_duration_seconds
 from distcron_app.views.charting.sparklines import sparkline
 from tests.factories import make_run, make_schedule
 

@@ -7,7 +7,7 @@ from django.urls import reverse
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, FailureKey, Run
-from distcron_app.queries.reruns import changed_arguments, find_rerun
+from distcron_app.queries.history.reruns import changed_arguments, find_rerun
 from tests.factories import VIEWS, make_past_run, make_run, make_schedule, make_user
 from tests.integration.views.run_page import values_of
 

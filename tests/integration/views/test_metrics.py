@@ -18,7 +18,7 @@ from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import FailureSilence, Node, Run, RunTotal, Schedule, ScheduleCounts
-from distcron_app.queries.run_counts import OUTCOMES
+from distcron_app.queries.monitoring.run_counts import OUTCOMES
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.prometheus import PROMTOOL, Samples, promtool, samples_of

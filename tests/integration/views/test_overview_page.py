@@ -10,7 +10,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import FailureSilence, Schedule
-from distcron_app.queries import schedule_summary
+from distcron_app.queries.monitoring import schedule_summary
 from tests.factories import make_node, make_past_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]

@@ -14,9 +14,10 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import AuditEntry, Run, RunTotal, Schedule
-from distcron_app.queries import forecast, timeline
-from distcron_app.queries.run_search import RunSearch, run_page, runs_matching
-from distcron_app.queries.timeline import TimeRange
+from distcron_app.queries.history import timeline
+from distcron_app.queries.history.run_search import RunSearch, run_page, runs_matching
+from distcron_app.queries.history.timeline import TimeRange
+from distcron_app.queries.scheduling import forecast
 from distcron_app.views import cache
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 

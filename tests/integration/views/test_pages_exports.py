@@ -37,7 +37,7 @@ def test_csv_has_the_filtered_runs_without_secrets_or_formulas(admin_client: Cli
 def test_json_has_every_run_once_up_to_the_limit(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("distcron_app.queries.run_search.PAGE_SIZE", 2)
+    monkeypatch.setattr("distcron_app.queries.history.run_search.PAGE_SIZE", 2)
     monkeypatch.setattr("distcron_app.views.exports.PAGE_SIZE", 2)
     own = make_schedule("close")
     ids = [make_past_run(own).pk for _number in range(7)]

@@ -12,7 +12,7 @@ from django.test.utils import CaptureQueriesContext
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunOutput, Schedule
-from distcron_app.queries.run_search import PAGE_SIZE
+from distcron_app.queries.history.run_search import PAGE_SIZE
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.messages import Terms, has_terms
@@ -104,7 +104,7 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch, order: str
 ) -> None:
     """Otherwise filtering by a rare job would scan the whole history."""
-    monkeypatch.setattr("distcron_app.queries.run_search.MAX_SCANNED_RUNS", 4)
+    monkeypatch.setattr("distcron_app.queries.history.run_search.MAX_SCANNED_RUNS", 4)
     own = make_schedule("close")
     rare = [
         make_past_run(own, job="shop.rare") if number == 5 else make_past_run(own)

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from distcron_app.conf.routes import page_url
 from distcron_app.database import pending_migration
-from distcron_app.queries.badges import signature
+from distcron_app.queries.monitoring.badges import signature
 from tests.factories import make_schedule, make_user
 from tests.integration.api_client import client_for
 

@@ -9,7 +9,7 @@ from django.utils import translation
 
 from distcron_app.errors import UnknownJob
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.scheduler.housekeeping.sweeper import _auto_pause_reason
 
 COPY = "A copy of “%s”. Change it, then resume it."

@@ -46,6 +46,7 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.parsing import parse_zone
 from distcron_app.parsing.durations import parse_seconds
+from distcron_app.queries.chains.parents import load_parents
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -54,7 +55,6 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.parents import load_parents
 from distcron_app.queries.serializers import iso
 from distcron_app.transfer import ImportEntry, import_schedules
 

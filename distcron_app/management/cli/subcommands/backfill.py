@@ -38,7 +38,6 @@ from distcron_app.operations import (
 )
 from distcron_app.operations.backfills import serialize_plan
 from distcron_app.parsing.instants import read_end, read_instant
-from distcron_app.queries.dropped_work import describe_skipping_followers
 from distcron_app.queries.json_schema import (
     BACKFILL,
     BACKFILL_PLAN,
@@ -51,6 +50,7 @@ from distcron_app.queries.run_explanations import (
     describe_backfill_exclusions,
     describe_backfill_pace,
 )
+from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
 from distcron_app.queries.serializers import serialize_backfill
 from distcron_app.timetable import zone
 

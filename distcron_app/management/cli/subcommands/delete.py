@@ -22,6 +22,7 @@ from distcron_app.management.cli.lookup import (
     find_schedules,
 )
 from distcron_app.operations import actions
+from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     STRING,
@@ -29,8 +30,7 @@ from distcron_app.queries.json_schema import (
     array,
     record,
 )
-from distcron_app.queries.lost_parents import follower_keys, followers_warning
-from distcron_app.queries.related_rows import deleted_with, describe_rows, protections
+from distcron_app.queries.scheduling.related_rows import deleted_with, describe_rows, protections
 
 HELP = gettext_lazy("Delete schedules. Their run history is kept.")
 EXAMPLES = (

@@ -25,9 +25,13 @@ from distcron_app.management.cli.node_lookup import find_node
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
-from distcron_app.queries.drains import describe_drain_limit, describe_predecessors, running_on
+from distcron_app.queries.cluster.drains import (
+    describe_drain_limit,
+    describe_predecessors,
+    running_on,
+)
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, enum, record
-from distcron_app.queries.nodes import read_membership
 
 HELP = gettext_lazy("Stop a node, killing jobs that outlast its drain period.")
 EXAMPLES = (

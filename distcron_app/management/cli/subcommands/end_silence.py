@@ -13,7 +13,7 @@ from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.subcommands.silence import add_failure_arguments, find_failure
 from distcron_app.operations import actions
-from distcron_app.queries.failures import job_silences
+from distcron_app.queries.history.failures import job_silences
 from distcron_app.queries.json_schema import BOOLEAN, FAILURE_KEY, STRING, Schemas, record
 
 HELP = gettext_lazy("Resume alerts for a silenced error.")

@@ -17,7 +17,12 @@ from distcron_app.management.cli.arguments import add_since
 from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.run_display import schedule_key
-from distcron_app.queries.failures import FailureGroup, failure_groups, job_groups, with_silences
+from distcron_app.queries.history.failures import (
+    FailureGroup,
+    failure_groups,
+    job_groups,
+    with_silences,
+)
 from distcron_app.queries.json_schema import (
     FAILURE_DETAILS,
     FAILURE_GROUP,

@@ -18,7 +18,7 @@ from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedule
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import SCHEDULE, Schemas, array, record
-from distcron_app.queries.reasons import translate_reason
+from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.serializers import (
     ScheduleStatus,
     read_schedule_statuses,

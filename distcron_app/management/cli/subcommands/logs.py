@@ -18,7 +18,7 @@ from distcron_app.management.cli.lookup import find_run, run_argument
 from distcron_app.management.cli.run_display import appended_text, outcome_message
 from distcron_app.management.cli.width import display_width
 from distcron_app.models import Run, RunOutput
-from distcron_app.queries.attempts import attempt_output
+from distcron_app.queries.history.attempts import attempt_output
 from distcron_app.queries.json_schema import RUN, STRING, Schemas, record
 from distcron_app.queries.run_explanations import escape_control_characters
 from distcron_app.queries.serializers import serialize_run

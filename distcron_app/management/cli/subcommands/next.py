@@ -28,6 +28,8 @@ from distcron_app.management.cli.schedule_fields import (
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction, times_from
+from distcron_app.queries.chains.parents import load_parents
+from distcron_app.queries.history.run_search import run_page, runs_matching
 from distcron_app.queries.json_schema import (
     COUNT,
     OCCURRENCE,
@@ -38,10 +40,8 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.parents import load_parents
 from distcron_app.queries.run_explanations import UpcomingRun, describe_pause, upcoming_runs
-from distcron_app.queries.run_search import run_page, runs_matching
-from distcron_app.queries.schedules import schedule_warnings
+from distcron_app.queries.scheduling.schedules import schedule_warnings
 from distcron_app.queries.serializers import rule_text, serialize_occurrence
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 from distcron_app.timetable.text.warnings import spelling_warnings

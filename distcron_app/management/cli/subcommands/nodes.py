@@ -20,14 +20,18 @@ from distcron_app.management.cli.exits import FAILED, Exit
 from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
+from distcron_app.queries.cluster.node_pauses import ignored_pauses, serialize_pause
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
+from distcron_app.queries.cluster.versions import (
+    group_by_version,
+    serialize_versions,
+    version_warning,
+)
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
-from distcron_app.queries.node_pauses import ignored_pauses, serialize_pause
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.old_code import find_old_code
-from distcron_app.queries.retired_nodes import finishing_runs, name_runs
 from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.serializers import serialize_node
-from distcron_app.queries.versions import group_by_version, serialize_versions, version_warning
 
 HELP = gettext_lazy("List nodes; exit 1 if none is alive.")
 EXAMPLES = ("", "--all --json")

@@ -26,9 +26,9 @@ from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT, Exi
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.models import Node
 from distcron_app.operations import actions
-from distcron_app.queries import node_pauses
+from distcron_app.queries.cluster import node_pauses
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.json_schema import BOOLEAN, NODE_PAUSED, Schemas, record
-from distcron_app.queries.nodes import read_membership
 from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("Start no new runs on a node, and let its jobs finish.")

@@ -24,6 +24,9 @@ from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
 from distcron_app.operations.restarts import restart_starting_nodes
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.cluster.restarts import RestartProgress, left_behind, update_progress
+from distcron_app.queries.cluster.retired_nodes import name_runs
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     FINISHING,
@@ -34,9 +37,6 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.nodes import read_membership
-from distcron_app.queries.restarts import RestartProgress, left_behind, update_progress
-from distcron_app.queries.retired_nodes import name_runs
 from distcron_app.transfer.deploy_problems import code_problems
 
 logger = logging.getLogger("distcron.sync")

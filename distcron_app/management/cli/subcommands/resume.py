@@ -16,9 +16,12 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
-from distcron_app.queries.backlog import count_held, describe_held
-from distcron_app.queries.dropped_work import describe_dropped_one_offs, describe_skipping_followers
 from distcron_app.queries.json_schema import Schemas
+from distcron_app.queries.monitoring.backlog import count_held, describe_held
+from distcron_app.queries.scheduling.dropped_work import (
+    describe_dropped_one_offs,
+    describe_skipping_followers,
+)
 
 HELP = gettext_lazy("Resume paused schedules.")
 EXAMPLES = (

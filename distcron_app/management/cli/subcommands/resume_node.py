@@ -18,7 +18,7 @@ from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.operations import actions
-from distcron_app.queries import node_pauses
+from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.json_schema import BOOLEAN, NODE_RESUMED, Schemas, record
 
 HELP = gettext_lazy("Let a paused node start runs again.")

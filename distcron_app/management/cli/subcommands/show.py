@@ -28,6 +28,8 @@ from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUM
 from distcron_app.management.cli.subcommands.audit import audit_row
 from distcron_app.models import DEFINED_FIELDS, Attempt, Run, RunOutput, Schedule
 from distcron_app.queries import run_explanations
+from distcron_app.queries.history.run_search import run_page, runs_matching
+from distcron_app.queries.history.shutdowns import translate_error
 from distcron_app.queries.json_schema import (
     AUDIT_ENTRY,
     OBJECT,
@@ -39,11 +41,10 @@ from distcron_app.queries.json_schema import (
     array,
     record,
 )
-from distcron_app.queries.reasons import translate_reason
 from distcron_app.queries.run_explanations import upcoming_runs
 from distcron_app.queries.run_explanations.output import logged_error_advice
-from distcron_app.queries.run_search import run_page, runs_matching
-from distcron_app.queries.schedules import recent_changes
+from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.queries.scheduling.schedules import recent_changes
 from distcron_app.queries.serializers import (
     RunDetails,
     ScheduleStatus,
@@ -54,7 +55,6 @@ from distcron_app.queries.serializers import (
     serialize_run_details,
     serialize_schedule,
 )
-from distcron_app.queries.shutdowns import translate_error
 from distcron_app.transfer.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")

@@ -24,7 +24,7 @@ from distcron_app.management.cli.lookup import (
 )
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
-from distcron_app.queries.failures import error_of
+from distcron_app.queries.history.failures import error_of
 from distcron_app.queries.json_schema import BOOLEAN, DATETIME, FAILURE_KEY, STRING, Schemas, record
 from distcron_app.queries.serializers import iso, serialize_failure_key
 

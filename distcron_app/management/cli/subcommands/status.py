@@ -28,13 +28,8 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
 from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
 from distcron_app.management.cli.watch import watch
 from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
-from distcron_app.queries.health import (
-    Health,
-    count_recent_failures,
-    ping_locks,
-    read_health,
-    read_scheduler_health,
-)
+from distcron_app.queries.cluster.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.cluster.versions import shorten_names
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     COUNT,
@@ -47,11 +42,16 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.monitoring.health import (
+    Health,
+    count_recent_failures,
+    ping_locks,
+    read_health,
+    read_scheduler_health,
+)
+from distcron_app.queries.monitoring.stalls import Lateness
 from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
-from distcron_app.queries.stalls import Lateness
-from distcron_app.queries.versions import shorten_names
 from distcron_app.transfer.deploy_problems import sync_advice
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")

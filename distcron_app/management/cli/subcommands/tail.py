@@ -30,6 +30,7 @@ from distcron_app.management.cli.run_display import (
 )
 from distcron_app.management.cli.width import pad
 from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
+from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.json_schema import (
     INTEGER,
     RUN,
@@ -41,7 +42,6 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.run_explanations import escape_control_characters
-from distcron_app.queries.run_search import with_schedule_and_node
 from distcron_app.queries.serializers import serialize_run
 
 HELP = gettext_lazy("Show or follow recent runs with their output.")

@@ -41,7 +41,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.related_rows import describe_rows
+from distcron_app.queries.scheduling.related_rows import describe_rows
 from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("List, create or revoke API tokens.")

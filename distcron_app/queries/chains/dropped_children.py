@@ -1,0 +1,65 @@
+"""Chained runs that were skipped for overlap or a full queue, although no policy asked for it.
+
+Each has its own parent, so a later run does not do its work. They are recognized by their rows,
+whichever step has skipped them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import timedelta
+
+from django.db.models import Exists, OuterRef, Q
+from django.db.models.functions import Coalesce
+from django.utils.translation import gettext_lazy
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.lifecycle.policies.overlap import BY_POLICY
+from distcron_app.models import ChainLink, Run, Schedule
+from distcron_app.models.runs import unindexed
+from distcron_app.queries.history.reruns import TAKEN_STATES
+
+# A run is dropped if its schedule meets the first condition, and the run the second. The first is
+# needed because older nodes do not record the policy in the run.
+WANTS_EVERY_CHILD = ~Q(overlap__in=[Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.REPLACE])
+IS_OVERLAPPED_CHILD = Q(
+    unindexed(Q(trigger=Run.Trigger.CHAIN, reason=Run.Reason.OVERLAP)),
+    ~Q(details__has_key=BY_POLICY),
+    state=Run.State.SKIPPED,
+)
+DROPPED_ADVICE = gettext_lazy(
+    "Chained runs were dropped because the schedule was busy. To run after every parent, set "
+    'overlap="queue_all" and a large enough max_queued.'
+)
+# As long as the overview counts failures.
+_SHOWN_FOR = timedelta(hours=24)
+
+
+def find_dropped(schedule_ids: Collection[int] | None = None) -> dict[int, int]:
+    """Return the id of each schedule's latest dropped run that needs attention. One query.
+
+    It does for a day, unless a run makes up for it, or a pause acknowledges it.
+    """
+    if schedule_ids is not None and not schedule_ids:
+        return {}
+    making_up = Run.objects.filter(
+        unindexed(Q(state__in=TAKEN_STATES, parent=OuterRef("parent"))),
+        schedule=OuterRef("schedule"),
+        nominal_at=OuterRef("effective_at"),
+    )
+    since = DatabaseNow(-_SHOWN_FOR)
+    dropped = Run.objects.own().filter(
+        IS_OVERLAPPED_CHILD,
+        ~Exists(making_up),
+        schedule=OuterRef("pk"),
+        finished_at__gt=since,
+        finished_at__gte=Coalesce(OuterRef("state_at"), since),
+    )
+    followers = Schedule.objects.here().filter(
+        WANTS_EVERY_CHILD, pk__in=ChainLink.objects.values("follower")
+    )
+    if schedule_ids is not None:
+        followers = followers.filter(pk__in=inline_ids(schedule_ids))
+    rows = followers.order_by().values_list("pk", dropped.last_finished("pk"))
+    return {pk: run_id for pk, run_id in rows if run_id is not None}

@@ -1,0 +1,101 @@
+"""Find the node to pause or resume, and describe the effects of pauses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db.models import QuerySet
+from django.utils.translation import gettext as _
+
+from distcron_app.conf import current_environment
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.nodes import merge_queues
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.serializers import iso
+
+# As in a node's label. A shorter prefix could be a mistyped name, such as "db".
+_MIN_ID_LENGTH = 8
+
+
+def find_named(text: str) -> Node | None:
+    """Return the latest node with this name in this environment, or with this id prefix in any.
+
+    Stopped nodes count, because a pause also applies to the next node of that name.
+    """
+    nodes = Node.objects.scheduling().order_by("-expires_at")
+    named = nodes.here().filter(name=text).first()
+    if named is None and len(text) >= _MIN_ID_LENGTH:
+        return nodes.filter(id__istartswith=text).first()
+    return named
+
+
+def find_pause(text: str) -> NodePause | None:
+    """Return the pause for a name or id. It is unsaved for a node that has none."""
+    pauses = NodePause.objects.all()
+    if pause := pauses.filter(name=text, environment=current_environment().stamp).first():
+        return pause
+    if node := find_named(text):
+        own = pauses.filter(name=node.name, environment=node.environment)
+        return own.first() or NodePause(name=node.name)
+    return None
+
+
+def describe_unknown(text: str) -> str:
+    return _("No node in this environment is named “%s”. Check the name, or use its ID.") % text
+
+
+def pause_refusal(node: Node) -> str:
+    """Return why the node's name cannot be paused, or ""."""
+    older = Node.objects.alive().accepting().filter(name=node.name, environment=None)
+    return _describe_older(node) if node.environment is None or older.exists() else ""
+
+
+def ignored_pauses(members: Membership) -> list[str]:
+    """Describe the nodes of older releases that have started under a paused name."""
+    names = {pause.name for pause in members.pauses}
+    older = (node for node in members.claiming if node.environment is None and node.name in names)
+    return list(dict.fromkeys(map(_describe_older, older)))
+
+
+def queues_left_unserved(node: Node, members: Membership) -> list[str]:
+    """Return the queues with work that only the nodes of this name serve in their environment."""
+    peers = [each for each in members.claiming if each.environment in (node.environment, None)]
+    served = merge_queues([each.queues for each in peers if each.name != node.name])
+    if served is None:
+        return []
+    own = [node, *(each for each in peers if each.name == node.name)]
+    schedules = Schedule.objects.unserved(served).order_by().values_list("queue")
+    runs = Run.objects.here().filter(state=Run.State.QUEUED).exclude(queue__in=served)
+    queues = schedules.union(runs.order_by().values_list("queue")).order_by()
+    return sorted(queue for (queue,) in queues if any(each.serves(queue) for each in own))
+
+
+def describe_unserved(queues: list[str]) -> str:
+    message = _("No other node serves these queues, so their runs will not start: %s.")
+    return message % ", ".join(queues) if queues else ""
+
+
+def active_runs(node: Node) -> QuerySet[Run]:
+    """Return the active runs of the node and of its namesakes, such as a retired predecessor."""
+    nodes = Node.objects.scheduling().filter(name=node.name, environment=node.environment)
+    return Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes)
+
+
+def serialize_pause(pause: NodePause) -> dict[str, Any]:
+    return {
+        "node": pause.name,
+        "environment": pause.environment,
+        "until": iso(pause.until),
+        "reason": pause.reason,
+        "by": pause.by,
+        "at": iso(pause.at),
+    }
+
+
+def _describe_older(node: Node) -> str:
+    message = _(
+        "Node %s runs an older version of distcron, which ignores pauses. Upgrade it, or stop it "
+        "through its process manager."
+    )
+    return message % node.name

@@ -1,0 +1,292 @@
+"""Cluster membership, deployments and unserved queues."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from django.db.models import Count, Exists, Q, QuerySet, Subquery, Value
+from django.db.models.functions import Coalesce
+
+from distcron_app.conf import Config
+from distcron_app.conf.config import get_valid_config
+from distcron_app.database.instants import DatabaseNow, InstantField, database_now
+from distcron_app.lifecycle.nodes import seen_since_last_trigger
+from distcron_app.models import (
+    AuditEntry,
+    Deployment,
+    Maintenance,
+    Node,
+    Run,
+    Schedule,
+)
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.nodes import merge_queues, registered_here, served_queues
+from distcron_app.models.wakeups import delayed_until
+from distcron_app.queries.history.run_search import PAGE_SIZE
+
+_MAX_DEPLOYMENTS = 500
+# A node that was woken has loaded its project by then.
+_WAKING_TIME = timedelta(seconds=15)
+# A rolling update starts a container within this time of stopping its predecessor.
+_HANDOVER_TIME = timedelta(minutes=2)
+
+
+_NODE_COLUMNS = [field.attname for field in Node._meta.concrete_fields]
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Membership:
+    """The registered nodes at the database time ``now``.
+
+    ``silent`` nodes have an expired lease but are not declared dead yet. ``gone`` has the most
+    recently stopped or dead nodes, if requested. ``maintenance`` is None unless maintenance mode is
+    on. ``changed`` is the id of the latest audit entry, for invalidating caches.
+
+    With TRIGGER_INTERVAL_SECONDS, ``waiting`` has the nodes that no longer claim, but were seen
+    since the last trigger. They count as schedulers until a trigger is missed. It also has the
+    ``sleeping`` nodes. One that has overslept, or was killed on this host, is silent.
+    """
+
+    now: datetime
+    alive: tuple[Node, ...]
+    silent: tuple[Node, ...]
+    gone: tuple[Node, ...] = ()
+    waiting: tuple[Node, ...] = ()
+    sleeping: tuple[Node, ...] = ()
+    # Registered Celery worker processes, which the other fields leave out.
+    celery: tuple[Node, ...] = ()
+    maintenance: Maintenance | None = None
+    changed: int = 0
+    # The current pauses, including those of names without a running node.
+    pauses: tuple[NodePause, ...] = ()
+    # The pause that each node obeys, by the node's id.
+    paused: Mapping[UUID, NodePause] = dataclasses.field(default_factory=dict)
+
+    @property
+    def claiming(self) -> list[Node]:
+        """Return the nodes that take new runs: now, at their next trigger, or when they wake."""
+        active = (node for node in self.alive if node.state == Node.State.ACTIVE)
+        return [node for node in (*active, *self.waiting) if node.pk not in self.paused]
+
+    @property
+    def is_all_paused(self) -> bool:
+        """Return whether pauses leave no node to take new runs."""
+        nodes = (*self.alive, *self.waiting)
+        return any(node.pk in self.paused for node in nodes) and not self.claiming
+
+    @property
+    def alerts(self) -> list[tuple[str, list[str]]]:
+        """Return each problem that live nodes report, with the names of those nodes."""
+        names_by_alert: dict[str, list[str]] = {}
+        for node in dict.fromkeys([*self.alive, *self.unable_to_alert]):
+            if node.alert:
+                names_by_alert.setdefault(node.alert, []).append(node.name)
+        return [*names_by_alert.items()]
+
+    @property
+    def unable_to_alert(self) -> list[Node]:
+        """Return the schedulers that cannot detect or record alerts."""
+        return [node for node in dict.fromkeys([*self.alive, *self.waiting]) if node.cannot_alert]
+
+    @property
+    def without_locks(self) -> list[Node]:
+        return [node for node in self.alive if node.has_lock_outage]
+
+    @property
+    def alive_count(self) -> int:
+        """Count the nodes that are awake or asleep. A retired one only finishes its runs."""
+        return sum(not node.retired_at for node in (*self.alive, *self.sleeping))
+
+    @property
+    def has_scheduler(self) -> bool:
+        """Return whether a node is alive and not retired, or is expected to start or wake."""
+        return any(not node.retired_at for node in (*self.alive, *self.waiting))
+
+    @property
+    def asleep_until(self) -> datetime | None:
+        """Return when the next node wakes, or None if a node is awake or none sleeps."""
+        return None if self.alive else min((node.wakes_at for node in self.sleeping), default=None)
+
+    @property
+    def is_out_of_reach(self) -> bool:
+        """Return whether all nodes are asleep, and this process cannot wake one."""
+        return delayed_until([*self.alive, *self.sleeping]) is not None
+
+    def delayed_start(self, run: Run) -> datetime | None:
+        """Return when a run will start that has failed to wake its node, or else None."""
+        if run.state != Run.State.QUEUED or run.due_at > self.now or self.maintenance:
+            return None
+        if any(node.serves(run.queue) for node in self.alive if node.pk not in self.paused):
+            return None
+        if self.now - run.due_at < _WAKING_TIME and not self.is_out_of_reach:
+            return None
+        return min(
+            (node.wakes_at for node in self.sleeping if node.serves(run.queue)), default=None
+        )
+
+    @property
+    def is_triggered(self) -> bool:
+        """Return whether the project starts its nodes from cron or a platform's scheduler."""
+        return bool(get_valid_config().trigger_interval_seconds)
+
+    @property
+    def last_seen_at(self) -> datetime | None:
+        """Return the latest heartbeat of a scheduler."""
+        return max((node.heartbeat_at for node in (*self.alive, *self.waiting)), default=None)
+
+    @property
+    def served(self) -> frozenset[str] | None:
+        """Return the served queues. None means every queue, or that there is no scheduler."""
+        return merge_queues([node.queues for node in self.claiming]) if self.has_scheduler else None
+
+    @property
+    def assigned(self) -> frozenset[str] | None:
+        """Like ``served``, with the queues of paused nodes, which lack a node only for a while."""
+        return served_queues(self.alive, self.waiting) if self.has_scheduler else None
+
+    @property
+    def running(self) -> int:
+        """Return the number of running jobs that live nodes last reported."""
+        return sum(node.busy_slots for node in self.alive)
+
+    @property
+    def slots(self) -> int:
+        """Return the live nodes' capacity. A draining or paused node only counts its jobs."""
+        return sum(
+            node.busy_slots
+            if node.state == Node.State.DRAINING or node.pk in self.paused
+            else node.slots
+            for node in (*self.alive, *self.sleeping)
+        )
+
+
+def read_membership(*, include_stopped: bool = False) -> Membership:
+    """Return the registered nodes and, with ``include_stopped``, one page of stopped ones.
+
+    Every page calls this, so it normally takes one query. Each of these adds one: no nodes,
+    maintenance mode, an empty audit log. Paused nodes add two.
+    """
+    config = get_valid_config()
+    rows = list(_nodes(include_stopped, config))
+    nodes = [Node.from_db(None, _NODE_COLUMNS, row[4:]) for row in rows]
+    # Without nodes, select the cluster state alongside a row of another table.
+    rows = rows or list(_with_cluster_state(AuditEntry.objects.order_by(), ())[:1])
+    state = rows[0][:4] if rows else (database_now(), True, 0, False)
+    now, check_maintenance, changed, has_pauses = state
+    pauses = tuple(NodePause.objects.on().order_by("name", "environment")) if has_pauses else ()
+    celery = tuple(node for node in nodes if node.is_celery and node.state in Node.MEMBER_STATES)
+    nodes = [node for node in nodes if not node.is_celery]
+    members = [node for node in nodes if node.is_registered]
+    live = dict.fromkeys(node for node in members if node.is_alive_at(now))
+    sleeping = tuple(node for node in live if node.wakes_at is not None)
+    triggered = (node for node in nodes if _awaits_trigger(node, now, config))
+    others = (node for node in nodes if not node.is_registered)
+    return Membership(
+        now=now,
+        alive=tuple(node for node in live if node.wakes_at is None),
+        silent=tuple(node for node in members if node not in live),
+        gone=tuple(sorted(others, key=lambda node: node.heartbeat_at, reverse=True)[:PAGE_SIZE]),
+        waiting=tuple(dict.fromkeys([*sleeping, *triggered])),
+        sleeping=sleeping,
+        celery=celery,
+        maintenance=Maintenance.objects.on().first() if check_maintenance else None,
+        changed=changed or 0,
+        pauses=pauses,
+        paused=_by_node(pauses) if pauses else {},
+    )
+
+
+def _by_node(pauses: Iterable[NodePause]) -> dict[UUID, NodePause]:
+    """Let the database match the names, as it does for claims. Its collation may ignore case."""
+    by_id = {pause.pk: pause for pause in pauses}
+    pause_id = Subquery(NodePause.objects.of_outer_node().values("pk"))
+    rows = Node.objects.paused().values_list("pk", pause_id)
+    return {node_id: by_id[pk] for node_id, pk in rows if pk in by_id}
+
+
+def _awaits_trigger(node: Node, now: datetime, config: Config) -> bool:
+    is_claiming = node.state == Node.State.ACTIVE and node.expires_at > now
+    is_recent = (now - node.heartbeat_at).total_seconds() < config.allowed_delay_seconds()
+    return bool(config.trigger_interval_seconds and is_recent and not is_claiming)
+
+
+def _nodes(include_stopped: bool, config: Config) -> QuerySet[Any, Any]:
+    condition = registered_here()
+    if include_stopped:
+        gone = (
+            Node.objects.scheduling()
+            .exclude(condition)
+            .order_by("-heartbeat_at")
+            .values("heartbeat_at")
+        )
+        last = Subquery(gone[PAGE_SIZE - 1 : PAGE_SIZE])
+        epoch = Value(datetime.fromtimestamp(0, UTC), InstantField())
+        condition |= Q(heartbeat_at__gte=Coalesce(last, epoch))
+    if config.trigger_interval_seconds:
+        condition |= seen_since_last_trigger(config)
+    return _with_cluster_state(Node.objects.filter(condition), _NODE_COLUMNS)
+
+
+def _with_cluster_state(rows: Any, columns: Iterable[str]) -> QuerySet[Any, Any]:
+    """Select the time, the maintenance flag, the last audit id, the pause flag and ``columns``."""
+    newest = AuditEntry.objects.order_by("-id").values("id")[:1]
+    state = {"now": DatabaseNow(), "held": Exists(Maintenance.objects.on())}
+    state |= {"changed": Subquery(newest), "has_pauses": Exists(NodePause.objects.on())}
+    selected: QuerySet[Any, Any] = rows.annotate(**state).values_list(*state, *columns)
+    return selected
+
+
+def cleanly_replaced(members: Membership) -> list[Node]:
+    """Return the stopped nodes that have a successor and have lost no run.
+
+    A successor has started later. It has the same name or, since a new container has a new name,
+    began to serve the same queues at about the time when the node stopped.
+    """
+    nodes = (*members.alive, *members.sleeping, *members.gone)
+    # Otherwise, the restart of one host would hide another that has not come back.
+    newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
+    first_of_name = {node.name: node for node in newest_first}
+
+    def has_successor(node: Node) -> bool:
+        return any(
+            other.started_at > node.started_at
+            and node.environment in (other.environment, None)
+            and (other.name == node.name or _took_over(first_of_name[other.name], node))
+            for other in nodes
+        )
+
+    stopped = [node for node in members.gone if node.state == Node.State.LEFT]
+    replaced = [node for node in stopped if has_successor(node)]
+    lost = Run.objects.filter(state=Run.State.LOST, node__in=replaced).order_by()
+    unclean = set(lost.values_list("node", flat=True))
+    return [node for node in replaced if node.pk not in unclean]
+
+
+def _took_over(new: Node, old: Node) -> bool:
+    is_near = abs(new.started_at - old.expires_at) < _HANDOVER_TIME
+    return is_near and new.queues == old.queues and new.host != old.host
+
+
+def deployments_since(members: Membership, since: datetime) -> list[Deployment]:
+    """Return the release changes after ``since``, oldest first.
+
+    No query is needed if all live nodes started before then.
+    """
+    if members.alive and all(node.started_at <= since for node in members.alive):
+        return []
+    changes = Deployment.objects.filter(at__gt=since).exclude(before="").order_by("-at", "-pk")
+    oldest_first = list(changes[:_MAX_DEPLOYMENTS])[::-1]
+    # Nodes that start together may each record the same deployment.
+    by_release = itertools.groupby(oldest_first, key=lambda deployment: deployment.release)
+    return [next(same) for _release, same in by_release]
+
+
+def unserved_queues(served: frozenset[str] | None) -> list[tuple[str, int]]:
+    """Return the queues outside ``served`` with their numbers of active schedules."""
+    counted = Schedule.objects.unserved(served).order_by("queue").values_list("queue")
+    return list(counted.annotate(count=Count("pk")))

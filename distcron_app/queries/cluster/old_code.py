@@ -1,0 +1,114 @@
+"""The nodes that have not been restarted since a deploy. No health verdict depends on this."""
+
+from __future__ import annotations
+
+import dataclasses
+import socket
+from collections.abc import Iterable
+
+from django.utils.translation import gettext as _
+
+from distcron_app.conf.config import get_valid_config
+from distcron_app.jobs import registry
+from distcron_app.models import Node
+from distcron_app.queries.cluster.versions import shorten_names
+
+_RESTART = "python manage.py schedulerctl restart"
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class OldCode:
+    """Nodes with the same cause and remedy.
+
+    Their ``release`` differs from the ``expected`` one. Both are empty if their files have changed.
+    """
+
+    names: tuple[str, ...]
+    release: str
+    expected: str
+    restarts_hot: bool
+
+    @property
+    def text(self) -> str:
+        nodes = shorten_names(self.names)
+        if not self.release:
+            return _("old code is still running on %s") % nodes
+        params = {"nodes": nodes, "release": self.release, "expected": self.expected}
+        return _("release %(release)s is running on %(nodes)s, instead of %(expected)s") % params
+
+    @property
+    def advice(self) -> str:
+        if self.release and self.restarts_hot:
+            return _(
+                "A hot restart keeps the service's environment variables, so read RELEASE from a "
+                "file. If the nodes have the older release, run:"
+            )
+        if self.release:
+            # Release names have no order, so this process may be the outdated one.
+            return _("Finish the deploy, and restart every service that has the older release.")
+        if self.restarts_hot:
+            return _("To load the new code, run:")
+        return _("To load the new code, restart the runscheduler service.")
+
+    @property
+    def command(self) -> str:
+        return _RESTART if self.restarts_hot else ""
+
+    @property
+    def fix(self) -> str:
+        return f"{self.advice} {self.command}".rstrip()
+
+    def as_json(self) -> dict[str, object]:
+        return {"nodes": list(self.names), "text": self.text, "fix": self.fix}
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.fix}"
+
+
+def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
+    """Return the outdated ones among live nodes, without a query.
+
+    The expected release is this process's, or else that of the node that started last.
+    """
+    nodes = [node for node in alive if node.is_here and node.takes_runs]
+    labelled = [node for node in nodes if node.release and not is_foreign(node)]
+    expected = get_valid_config().release
+    if labelled and not expected:
+        expected = max(labelled, key=lambda node: node.started_at).release
+    names: dict[tuple[str, bool], set[str]] = {}
+    for node in nodes:
+        if node.code_changed_at and (not node.follows_code or _lacks_jobs(node)):
+            names.setdefault(("", node.parent_id is not None), set()).add(node.name)
+        elif node in labelled and node.release != expected and not _has_new_code(node):
+            names.setdefault((node.release, node.parent_id is not None), set()).add(node.name)
+    return [
+        OldCode(
+            names=tuple(sorted(group)),
+            release=release,
+            expected=release and expected,
+            restarts_hot=restarts_hot,
+        )
+        for (release, restarts_hot), group in sorted(names.items())
+    ]
+
+
+def _lacks_jobs(node: Node) -> bool:
+    """Return whether a job is new to the node. Even a fresh one claims only those that it knows."""
+    if node.jobs is None or node.wakes_at or is_foreign(node):
+        return False
+    return not {*registry.names()} <= {*node.jobs}
+
+
+def _has_new_code(node: Node) -> bool:
+    """Return whether its runs load their code from a host that the deploy has reached."""
+    return node.follows_code and bool(node.code_changed_at or node.host == socket.gethostname())
+
+
+def is_foreign(node: Node) -> bool:
+    """Return whether the node runs another codebase: it has its own queues and its own apps."""
+    apps = _apps(node.jobs or ())
+    return bool(node.queues and apps) and apps.isdisjoint(_apps(registry.names()))
+
+
+def _apps(jobs: Iterable[str]) -> set[str]:
+    return {name.partition(".")[0] for name in jobs} - {"distcron"}

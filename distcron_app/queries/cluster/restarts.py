@@ -1,0 +1,98 @@
+"""The progress of hot restarts, as their caller sees it."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from pathlib import PurePath
+from socket import gethostname
+from typing import Literal
+
+from django.utils.translation import gettext as _
+
+from distcron_app.lifecycle.restarts import project_directory
+from distcron_app.models import Node, NodeRestart
+from distcron_app.queries.cluster.old_code import is_foreign
+from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs
+
+# After a crash or an outage, a parent needs some time to have a live node again.
+_MISSING_SECONDS = 30
+
+
+@dataclasses.dataclass(slots=True, kw_only=True)
+class RestartProgress:
+    """``outcome`` is None until the restart of ``node`` has ended."""
+
+    node: Node
+    request_id: int | None = None
+    outcome: Literal["replaced", "failed", "timed_out", "unsupported"] | None = None
+    error: str = ""
+    successor: Node | None = None
+    finishing: Sequence[FinishingRun] = ()
+    missing_since: float | None = None
+
+
+def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
+    """Return the replaced nodes that have loaded the same directory again, if others have moved.
+
+    A node of another codebase is not expected to move.
+    """
+    replaced = [(each, each.successor) for each in restarts if each.successor]
+    moved = [new for each, new in replaced if new.directory != each.node.directory]
+    return [
+        each
+        for each, new in replaced
+        if each.outcome == "replaced"
+        and new not in moved
+        and not is_foreign(new)
+        # A node that already had the new directory is not behind those that catch up with it.
+        and any(other.directory != new.directory for other in moved)
+    ]
+
+
+def update_progress(restarts: Sequence[RestartProgress], now: float) -> None:
+    """Set the outcome of those that have ended. ``now`` is a monotonic time."""
+    requests = NodeRestart.objects.filter(pk__in=[each.request_id for each in restarts])
+    errors = dict(requests.exclude(ended_at=None).values_list("pk", "error"))
+    alive = list(Node.objects.alive().exclude(parent_id=None).defer("jobs"))
+    for each in restarts:
+        _update(each, errors.get(each.request_id or 0), alive, now)
+
+
+def _update(restart: RestartProgress, error: str | None, alive: list[Node], now: float) -> None:
+    family = [node for node in alive if node.parent_id == restart.node.parent_id]
+    claiming = [node for node in family if node.state != Node.State.DRAINING]
+    if claiming:
+        restart.missing_since = None
+    elif restart.missing_since is None:
+        restart.missing_since = now
+    elif now - restart.missing_since >= _MISSING_SECONDS:
+        error = error or _("It has stopped. Check its log.")
+    if error == "" and len(claiming) == 1 and claiming != [restart.node]:
+        restart.finishing = sorted(run for node in family for run in finishing_runs(node))
+        restart.outcome, restart.successor = "replaced", claiming[0]
+        error = _other_release(restart.node, claiming[0], alive)
+    if error:
+        restart.outcome, restart.error = "failed", error
+
+
+def _other_release(old: Node, new: Node, alive: list[Node]) -> str:
+    """Detect a pinned command that the parent cannot detect, because it has found no link.
+
+    That is a node on this host that stays in a directory beside the caller's, which no node uses.
+    """
+    own = project_directory()
+    if new.host != gethostname() or new.directory != old.directory:
+        return ""
+    if any(node.directory == own for node in alive):
+        return ""
+    ours, theirs = PurePath(own).parts, PurePath(new.directory).parts
+    if len(ours) != len(theirs) or ours[-1:] != theirs[-1:]:
+        return ""
+    if sum(one != other for one, other in zip(ours, theirs, strict=True)) != 1:
+        return ""
+    message = _(
+        "It has loaded %(theirs)s again, but this command runs from %(ours)s. "
+        "Its command line must reach manage.py through a link to the current release."
+    )
+    return message % {"theirs": new.directory, "ours": own}

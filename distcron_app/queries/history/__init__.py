@@ -1,0 +1,1 @@
+"""Queries about past and current runs: search, attempts, failures and statistics."""

@@ -1,0 +1,350 @@
+"""Filter, search and paginate runs.
+
+Lists use keyset pagination, so no query counts the whole table. A filter that no index supports
+scans a limited number of runs per request, and the next page continues from there.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import operator
+import re
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime
+from typing import Any, Literal
+
+from django.db import connections
+from django.db.models import F, Q, QuerySet, Subquery
+from django.db.models.functions import Coalesce
+from django.db.models.lookups import In
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.database.plans import Derived
+from distcron_app.database.text_search import contains
+from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.job_targets import has_target
+from distcron_app.queries.scheduling.command_search import is_job, mentions_command
+
+PAGE_SIZE = 50
+# Runs scanned per request by unindexed filters and by the much slower text search.
+MAX_SCANNED_RUNS = 250_000
+MAX_SEARCHED_RUNS = 25_000
+
+_BY_DUE = ("-due_at", "-id")
+# The same order, which keeps the database from choosing the index on due_at for a rare condition.
+_BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
+_RUN_ID = re.compile(r"#?[0-9]{1,18}")
+# The states in the partial index distcron_run_trouble.
+_INDEXED_STATES = {*Run.BROKEN_STATES, Run.State.CANCELLED}
+_LISTED_FIELDS = {
+    "id",
+    "key",
+    "name",
+    "timezone",
+    "state",
+    "lock_level",
+    "runbook_url",
+    "environments",
+}
+_DEFERRED_FIELDS = [
+    f"schedule__{field.name}"
+    for field in Schedule._meta.concrete_fields
+    if field.name not in _LISTED_FIELDS
+]
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RunListPage:
+    """One page of runs, newest first. ``older`` and ``newer`` are the adjacent pages' cursors.
+
+    ``is_cut`` means that the scan stopped after ``scan_limit`` runs, so more may match.
+    """
+
+    rows: Sequence[Run]
+    older: int | None
+    newer: int | None
+    is_cut: bool = False
+    scan_limit: int | None = None
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RunSearch:
+    """Conditions that a run must all meet. Empty ones are ignored.
+
+    ``text`` is a case-insensitive substring of the error, the job or the schedule's name or key;
+    ``#123`` is a run id. ``since`` and ``until`` are inclusive bounds, which match a run's
+    scheduled time or the due time of its latest attempt. ``of_schedules`` limits the search to the
+    runs of these schedules.
+    """
+
+    text: str = ""
+    states: Collection[str] = ()
+    schedule_id: int | None = None
+    nodes: Collection[Any] | None = None
+    trigger: str = ""
+    job: str = ""
+    target: str = ""
+    backfill_id: int | None = None
+    queue: str = ""
+    failure: str = ""
+    since: datetime | None = None
+    until: datetime | None = None
+    of_schedules: QuerySet[Schedule] | None = None
+
+    def matching(self) -> RunQuerySet:
+        """Return all matching runs, without a scan limit. Use ``page()`` to read the first few."""
+        return self._unbounded().filter(functools.reduce(operator.or_, self._periods()))
+
+    def all_pages(self) -> Iterator[Sequence[Run]]:
+        """Yield the matching runs page by page, newest first and without a scan limit."""
+        page = self._read(self._unbounded())
+        yield page.rows
+        while page.older is not None:
+            page = self._read(self._unbounded(), before=page.older)
+            yield page.rows
+
+    def _unbounded(self) -> RunQuerySet:
+        """Apply all conditions except ``since`` and ``until``."""
+        exact = {"trigger": self.trigger, "queue": self.queue}
+        runs = self._in_scope().filter(**{name: value for name, value in exact.items() if value})
+        if self.states and self.schedule_id:
+            runs = runs.filter(state__in=self.states)
+        elif self.states:
+            runs = runs.in_states(self.states)
+        if self.nodes is not None:
+            runs = runs.filter(In(F("node_id"), list(self.nodes)))
+        if self.of_schedules is not None:
+            schedules = self.of_schedules.order_by().values("pk")
+            runs = runs.filter(In(F("schedule_id"), Subquery(schedules)))
+        if self.job:
+            runs = runs.filter(is_job(self.job))
+        if self.target:
+            runs = runs.filter(has_target(self.target))
+        if self.failure:
+            # An exception name alone matches wherever it was raised.
+            raised_anywhere = Q(fingerprint__startswith=f"{self.failure} in ")
+            runs = runs.filter(Q(fingerprint=self.failure) | raised_anywhere)
+        return runs.filter(_text_condition(self.text)) if self.text else runs
+
+    def page(
+        self,
+        *,
+        before: int | None = None,
+        after: int | None = None,
+        top: int | None = None,
+        is_last: bool = False,
+        size: int | None = None,
+    ) -> RunListPage:
+        """Return one page within the scan limit. See ``run_page()`` for the arguments."""
+        cursor: dict[str, Any] = {"before": before, "after": after, "top": top, "is_last": is_last}
+        runs, last_scanned = self._unbounded(), self._last_scanned(**cursor)
+        if last_scanned is None:
+            return self._read(runs, size=size, **cursor)
+        is_upward = after is not None or is_last
+        scanned = _position(runs, "lte" if is_upward else "gte", last_scanned)
+        page = self._read(runs.filter(scanned), size=size, **cursor)
+        if page.newer if is_upward else page.older:
+            return page
+        return RunListPage(
+            rows=page.rows,
+            older=page.older if is_upward else last_scanned,
+            newer=last_scanned if is_upward else page.newer,
+            is_cut=True,
+            scan_limit=self._scan_limit(),
+        )
+
+    def count_newer(self, top: int) -> int:
+        """Count the matching runs newer than ``top``, up to one more than a page."""
+        runs = self._unbounded()
+        # ``top`` is 0 for a page without rows; each of its polls would scan the whole table.
+        if last_scanned := self._last_scanned():
+            runs = runs.filter(_position(runs, "gte", last_scanned))
+        runs = self._in_period(runs, PAGE_SIZE + 1, after=top)
+        return len(_from_cursor(runs, after=top).values_list("id")[: PAGE_SIZE + 1])
+
+    def narrow(self, runs: QuerySet[Run], limit: int) -> tuple[QuerySet[Run], bool]:
+        """Search ``runs`` for the text. Return the matches and whether older runs were left out.
+
+        This is for lists without a cursor. They cannot continue a scan, so a run id or a
+        schedule's full name or key matches regardless of age. ``limit`` is the number of matches
+        that the list can show.
+        """
+        condition, last_scanned = _text_condition(self.text), self._last_scanned()
+        if last_scanned is None:
+            return runs.filter(condition), False
+        recent = runs.filter(condition, id__gte=last_scanned)
+        exact = Q(id=int(self.text)) if _RUN_ID.fullmatch(self.text) else Q()
+        named = Schedule.objects.filter(Q(name=self.text) | Q(key=self.text))
+        if schedule_ids := list(named.values_list("pk", flat=True)[:PAGE_SIZE]):
+            exact |= Q(schedule__in=schedule_ids)
+        if not exact:
+            return recent, True
+        # A separate query: combined with OR, the text condition would scan the whole table.
+        other_ids = list(recent.exclude(exact).values_list("pk", flat=True)[:limit])
+        return runs.filter(exact | Q(pk__in=other_ids)), True
+
+    def _read(self, runs: RunQuerySet, size: int | None = None, **cursor: Any) -> RunListPage:
+        count = (size or PAGE_SIZE) + 1
+        return run_page(self._in_period(runs, count, **cursor), size=size, **cursor)
+
+    def _periods(self) -> list[Q]:
+        """Return the period's alternative conditions, due time first. Each has an index."""
+
+        def within(column: str) -> Q:
+            bounds = {f"{column}__gte": self.since, f"{column}__lte": self.until}
+            return Q(**{lookup: at for lookup, at in bounds.items() if at is not None})
+
+        is_due = within("due_at")
+        periods = [is_due]
+        if is_due:
+            periods.append(within("effective_at") & ~is_due)
+        if self.until is not None:
+            is_delayed = Q(due_at__gt=F("scheduled_at")) & Q(due_at__gt=self.until)
+            periods.append(within("scheduled_at") & is_delayed)
+        return periods
+
+    def _in_period(self, runs: RunQuerySet, count: int, **cursor: Any) -> RunQuerySet:
+        """Return runs in the period, including the first ``count`` beyond the cursor.
+
+        With the alternatives in one query, the database would read every newer run.
+        """
+        is_due, *others = self._periods()
+        ids = [
+            pk
+            for condition in others
+            for pk in _from_cursor(runs.filter(condition), **cursor)
+            .order_by(*_BY_DUE_UNINDEXED)
+            .values_list("pk", flat=True)[:count]
+        ]
+        if not ids:
+            return runs.filter(is_due)
+        ids += _from_cursor(runs.filter(is_due), **cursor).values_list("pk", flat=True)[:count]
+        return runs.filter(pk__in=inline_ids(ids))
+
+    def _in_scope(self) -> RunQuerySet:
+        """Apply the conditions, other than the period, that an index supports on every database."""
+        runs = Run.objects.all()
+        if self.schedule_id is not None:
+            runs = runs.of_schedule(self.schedule_id)
+        if self.since or self.until:
+            # In id order, every newer run would be read before the requested period.
+            runs = runs.order_by(*_BY_DUE)
+        return runs if self.backfill_id is None else runs.filter(backfill=self.backfill_id)
+
+    def _scan_limit(self) -> int | None:
+        if self.text:
+            return None if _is_run_id(self.text) else MAX_SEARCHED_RUNS
+        if self.schedule_id or self.backfill_id or self.since or self.until:
+            return None
+        unindexed = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
+        is_scan = any(unindexed) or self.of_schedules is not None
+        return MAX_SCANNED_RUNS if is_scan or Run.State.SKIPPED in self.states else None
+
+    def _last_scanned(self, **cursor: Any) -> int | None:
+        """Return the id of the run at the scan limit, or None if there is no run beyond it."""
+        limit = self._scan_limit()
+        if limit is None:
+            return None
+        runs = self._in_scope().filter(self._periods()[0])
+        has_state_index = connections[runs.db].vendor == "postgresql"
+        if has_state_index and self.states and _INDEXED_STATES.issuperset(self.states):
+            runs = runs.filter(state__in=self.states)
+        ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
+        if self.text:
+            beyond = ids[limit - 1 :]
+        # Counting rows would cost as much as the other filters do, so they scan a range of ids.
+        elif cursor.get("after") is not None or cursor.get("is_last"):
+            beyond = ids.filter(id__gte=(ids.first() or 0) + (limit - 1))
+        else:
+            beyond = ids.filter(id__lte=(ids.first() or 0) - (limit - 1))
+        boundary = list(beyond[:2])
+        return boundary[0] if len(boundary) == 2 else None
+
+
+def runs_matching(**conditions: Any) -> RunQuerySet:
+    """Return all runs that meet the conditions of a ``RunSearch``."""
+    return RunSearch(**conditions).matching()
+
+
+def run_page(
+    runs: RunQuerySet,
+    *,
+    before: int | None = None,
+    after: int | None = None,
+    top: int | None = None,
+    is_last: bool = False,
+    size: int | None = None,
+) -> RunListPage:
+    """Return the page of runs just older than the id ``before``, or just newer than ``after``.
+
+    ``top`` hides runs newer than that id, which keeps a polled page stable. ``is_last`` selects
+    the oldest page.
+    """
+    size = size or PAGE_SIZE
+    ordered = _from_cursor(runs, before=before, after=after, top=top, is_last=is_last)
+    # The ids come first, because MySQL would join and sort all runs before it applies the limit.
+    listed = Run.objects.filter(pk__in=Derived(ordered.values("pk")[: size + 1]))
+    listed = listed.order_by(*runs.query.order_by or ["-id"])
+    is_upward = after is not None or is_last
+    rows = list(with_schedule_and_node(listed.reverse() if is_upward else listed))
+    onward = rows[size - 1].pk if len(rows) > size else None
+    back = rows[0].pk if rows else None
+    if is_upward:
+        return RunListPage(rows=rows[:size][::-1], older=None if is_last else back, newer=onward)
+    return RunListPage(rows=rows[:size], older=onward, newer=None if before is None else back)
+
+
+def with_schedule_and_node(runs: RunQuerySet) -> RunQuerySet:
+    """Join the columns that lists display. A deleted schedule or node reads as None.
+
+    ``filter(schedule=...)`` would make this an inner join and hide the runs of a deleted schedule,
+    so the filters in this module compare the column instead.
+    """
+    joined = runs.select_related("schedule", "node", "chain_start")
+    return joined.defer("checkpoint", "chain_start__result", *_DEFERRED_FIELDS)
+
+
+def _from_cursor(
+    runs: RunQuerySet,
+    *,
+    before: int | None = None,
+    after: int | None = None,
+    top: int | None = None,
+    is_last: bool = False,
+) -> RunQuerySet:
+    """Return the runs beyond the cursor, nearest first."""
+    if after is not None:
+        return runs.filter(_position(runs, "gt", after)).reverse()
+    if is_last:
+        return runs.reverse()
+    if before is not None:
+        runs = runs.filter(_position(runs, "lt", before))
+    return runs if top is None else runs.filter(_position(runs, "lte", top))
+
+
+def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: int) -> Q:
+    """Compare runs with the run ``pk`` by the sort key of ``runs``; "lt" means older."""
+    by_id = Q((f"id__{lookup}", pk))
+    if runs.query.order_by != _BY_DUE:
+        return by_id
+    due_at = Subquery(Run.objects.filter(pk=pk).values("due_at"))
+    strict = lookup.removesuffix("e")
+    # The range stands alone because no database uses the index for the OR.
+    return Q((f"due_at__{strict}e", due_at)) & (Q((f"due_at__{strict}", due_at)) | by_id)
+
+
+def _is_run_id(text: str) -> bool:
+    return text.startswith("#") and _RUN_ID.fullmatch(text) is not None
+
+
+def _text_condition(text: str) -> Q:
+    if _is_run_id(text):
+        return Q(id=int(text[1:]))
+    # A run keeps the name that its schedule had at the time; the current name matches too.
+    schedules = Schedule.objects.filter(contains(text, "name", "key")).order_by().values("pk")
+    condition = contains(text, "error", "schedule_name", "job") | Q(
+        In(F("schedule_id"), Subquery(schedules))
+    )
+    condition |= mentions_command(text)
+    return condition | Q(id=int(text)) if _RUN_ID.fullmatch(text) else condition

@@ -1,0 +1,146 @@
+"""Run statistics per schedule: failure counts, durations and daily totals."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import statistics
+from collections.abc import Iterable, Sequence
+from datetime import UTC, date, datetime, time, timedelta
+from typing import Any
+
+from django.db.models import Case, Count, Max, Q, Sum, Value, When
+
+from distcron_app.database.instants import DatabaseNow, SecondsBetween, UtcDay, database_now
+from distcron_app.models import Run, RunDay
+from distcron_app.queries.history.runs import TIMED_STATES, BriefRun
+
+# How long a failure counts as recent.
+RECENT_PERIOD = timedelta(hours=24)
+_MAX_RANKED_SCHEDULES = 2000
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class DayCounts:
+    """A schedule's outcomes on one UTC day, including pruned runs.
+
+    ``timed`` is the number of runs that have a duration; ``total_seconds`` is their sum.
+    """
+
+    day: date
+    states: dict[str, int]
+    timed: int = 0
+    total_seconds: float = 0.0
+    longest_seconds: float = 0.0
+
+    @property
+    def count(self) -> int:
+        return sum(self.states.values())
+
+
+def recent_failures(schedule_ids: Sequence[int]) -> dict[int, int]:
+    """Return how many runs failed or were lost in the last 24 hours, by schedule id."""
+    counted = _recent_failure_counts(schedule__in=schedule_ids)
+    return dict(counted.values_list("schedule", "count"))
+
+
+def by_recent_failures() -> Case:
+    """Return an expression for ordering schedules by ``recent_failures()``. One query.
+
+    A subquery would cost an index lookup for each of up to 100,000 schedules. Only the top
+    ``_MAX_RANKED_SCHEDULES`` are ranked.
+    """
+    with_count: dict[int, list[int]] = {}
+    counted = _recent_failure_counts().order_by("-count").values_list("schedule", "count")
+    for schedule_id, count in counted[:_MAX_RANKED_SCHEDULES]:
+        with_count.setdefault(count, []).append(schedule_id)
+    whens = [When(pk__in=ids, then=Value(count)) for count, ids in with_count.items()]
+    return Case(*whens, default=Value(0))
+
+
+def _recent_failure_counts(**filters: Any) -> Any:
+    recent = Run.objects.broken_since(DatabaseNow(-RECENT_PERIOD)).filter(**filters)
+    return recent.values("schedule").annotate(count=Count("pk"))
+
+
+def count_consecutive_failures(runs: Iterable[BriefRun]) -> int:
+    """Count the failed and lost runs since the last success. ``runs`` are newest first."""
+    outcomes = (run.state for run in runs if run.state in (*Run.BROKEN_STATES, Run.State.SUCCEEDED))
+    return sum(1 for _state in itertools.takewhile(Run.BROKEN_STATES.__contains__, outcomes))
+
+
+def daily_counts(
+    schedule_id: int, days: int = 30, now: datetime | None = None, *, include_durations: bool = True
+) -> list[DayCounts]:
+    """Return the counts for each of the last ``days`` UTC days, oldest first.
+
+    Without durations an index covers the query, which is several times faster. Existing and pruned
+    runs are read in one statement, so concurrent pruning never changes a total.
+    """
+    today = (now or database_now()).astimezone(UTC).date()
+    dates = [today - timedelta(days=ago) for ago in reversed(range(days))]
+    zeros = (0,) * len(_ENDED_STATES) + (0, 0.0, 0.0)
+    rows: dict[date, list[tuple[Any, ...]]] = {day: [zeros] for day in dates}
+    for day, *numbers in _live_and_pruned(schedule_id, dates[0], include_durations):
+        if day in rows:
+            rows[day].append(tuple(numbers))
+    return [_day_counts(day, day_rows) for day, day_rows in rows.items()]
+
+
+_ENDED_STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
+_DAY_COLUMNS = ("day", *_ENDED_STATES, "timed", "total_seconds", "longest_seconds")
+
+
+def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> Iterable[Any]:
+    start = datetime.combine(first, time(), UTC)
+    seconds = SecondsBetween("started_at", "finished_at")
+    durations: dict[str, Any] = {
+        "timed": Count("started_at"),
+        "total_seconds": Sum(seconds),
+        "longest_seconds": Max(seconds),
+    }
+    if not include_durations:
+        durations = dict.fromkeys(durations, Value(0))
+    live = (
+        Run.objects.filter(schedule=schedule_id, state__in=_ENDED_STATES, finished_at__gte=start)
+        .order_by()
+        .annotate(day=UtcDay("finished_at"))
+        .values("day")
+        .annotate(
+            # Count a column that is in the index.
+            **{state: Count("finished_at", filter=Q(state=state)) for state in _ENDED_STATES},
+            **durations,
+        )
+    )
+    pruned = RunDay.objects.filter(schedule=schedule_id, day__gte=first).order_by()
+    both = live.values_list(*_DAY_COLUMNS).union(pruned.values_list(*_DAY_COLUMNS), all=True)
+    return both.order_by()  # Django 6.1 would apply Meta.ordering, whose column is missing
+
+
+def _day_counts(day: date, rows: Sequence[tuple[Any, ...]]) -> DayCounts:
+    columns = [[number or 0 for number in column] for column in zip(*rows, strict=True)]
+    *states, timed, total_seconds, longest_seconds = columns
+    return DayCounts(
+        day=day,
+        states={state: sum(counts) for state, counts in zip(_ENDED_STATES, states, strict=True)},
+        timed=sum(timed),
+        total_seconds=sum(total_seconds),
+        longest_seconds=max(longest_seconds),
+    )
+
+
+def p95_duration(runs: Iterable[Run]) -> timedelta | None:
+    """Return the 95th percentile duration of succeeded and failed runs, or None."""
+    durations = sorted(
+        run.finished_at - run.started_at
+        for run in runs
+        if run.state in TIMED_STATES and run.started_at and run.finished_at
+    )
+    return durations[(len(durations) * 95 - 1) // 100] if durations else None
+
+
+def median_duration_seconds(runs: Iterable[BriefRun]) -> float | None:
+    """Return the median duration of succeeded runs, or None."""
+    durations = [run.duration_seconds for run in runs if run.state == Run.State.SUCCEEDED]
+    known = [seconds for seconds in durations if seconds is not None]
+    return statistics.median_low(known) if known else None

@@ -1,0 +1,1 @@
+"""Queries that decide whether scheduling works now: stalls, backlogs, health and metrics."""

@@ -1,0 +1,124 @@
+"""Waiting work: queued runs by queue and priority, unclaimed schedules, and backfills."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Collection, Sequence
+from datetime import datetime
+
+from django.db.models import Count, Min, Q
+from django.utils.translation import ngettext
+
+from distcron_app.database.bulk import inline_ids
+from distcron_app.models import Backfill, Run, Schedule
+from distcron_app.models.runs import is_held
+from distcron_app.queries.history.run_search import with_schedule_and_node
+from distcron_app.timetable.text.phrases import group_digits
+
+# Each list shows only its oldest entries.
+MAX_ROWS = 20
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class QueueDepth:
+    """The queued runs of one queue and priority, excluding backfills.
+
+    ``waiting`` runs are due, the first since ``oldest_at``. ``later`` runs are not due yet, or
+    wait for their schedule to be resumed.
+    """
+
+    queue: str
+    priority: int
+    waiting: int
+    later: int
+    oldest_at: datetime | None
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Backlog:
+    """All waiting work. Lists of objects are limited to the oldest ``MAX_ROWS``."""
+
+    lines: Sequence[QueueDepth]
+    oldest: Sequence[Run]
+    unclaimed: Sequence[Schedule]
+    has_more_unclaimed: bool
+    # Each active backfill with its number of waiting runs.
+    backfills: Sequence[tuple[Backfill, int]]
+
+    @property
+    def waiting(self) -> int:
+        """Return how many runs could start now."""
+        return sum(depth.waiting for depth in self.lines)
+
+    @property
+    def oldest_at(self) -> datetime | None:
+        """Return the due time of the run that has waited longest."""
+        return min((depth.oldest_at for depth in self.lines if depth.oldest_at), default=None)
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.lines or self.unclaimed or self.backfills)
+
+
+def backlog(now: datetime) -> Backlog:
+    """Return the backlog at the database time ``now``, in four queries."""
+    queued = Run.objects.here().filter(state=Run.State.QUEUED)
+    in_backfill = Q(backfill__isnull=False, attempt=0, reason="")
+    is_later = Q(due_at__gt=now) | Q(is_held())
+    is_due = ~is_later & ~in_backfill
+    rows = (
+        queued.order_by()
+        .values_list("queue", "priority", "backfill_id")
+        .annotate(
+            waiting=Count("pk", filter=is_due),
+            later=Count("pk", filter=is_later & ~in_backfill),
+            oldest_at=Min("due_at", filter=is_due),
+            held=Count("pk", filter=in_backfill),
+        )
+    )
+    lines: dict[tuple[str, int], QueueDepth] = {}
+    held: Counter[int | None] = Counter()
+    for queue, priority, backfill_id, waiting, later, oldest_at, backfill_count in rows:
+        held[backfill_id] += backfill_count
+        if waiting or later:
+            before = lines.get((queue, priority))
+            depth = QueueDepth(
+                queue=queue, priority=priority, waiting=waiting, later=later, oldest_at=oldest_at
+            )
+            lines[queue, priority] = depth if before is None else _merge(before, depth)
+    planned = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, next_run_at__lte=now)
+    unclaimed = list(planned.order_by("next_run_at", "id")[: MAX_ROWS + 1])
+    active = Backfill.objects.active().here().select_related("schedule").order_by("id")
+    oldest = queued.filter(is_due).order_by("due_at", "id")
+    return Backlog(
+        lines=sorted(lines.values(), key=lambda depth: (depth.queue, -depth.priority)),
+        oldest=list(with_schedule_and_node(oldest)[:MAX_ROWS]),
+        unclaimed=unclaimed[:MAX_ROWS],
+        has_more_unclaimed=len(unclaimed) > MAX_ROWS,
+        backfills=[(backfill, held[backfill.pk]) for backfill in active[:MAX_ROWS]],
+    )
+
+
+def count_held(schedule_ids: Collection[int]) -> int:
+    """Count the runs that wait for these schedules to be resumed."""
+    return Run.objects.held().filter(schedule__in=inline_ids(schedule_ids)).count()
+
+
+def describe_held(count: int) -> str:
+    """Return the notice for a resume, or "" if no run has waited."""
+    message = ngettext(
+        "%s queued run has waited during the pause, and starts after the resume.",
+        "%s queued runs have waited during the pause, and start after the resume.",
+        count,
+    )
+    return message % group_digits(count) if count else ""
+
+
+def _merge(first: QueueDepth, second: QueueDepth) -> QueueDepth:
+    return dataclasses.replace(
+        first,
+        waiting=first.waiting + second.waiting,
+        later=first.later + second.later,
+        oldest_at=min(filter(None, (first.oldest_at, second.oldest_at)), default=None),
+    )

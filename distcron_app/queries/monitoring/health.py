@@ -1,0 +1,148 @@
+"""The definitions of health shared by ``status``, the dashboard, the API and the metrics."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any
+
+from django.db import connections
+from django.db.models import Count, Exists, Max, OuterRef, Q, Subquery
+from django.utils.translation import gettext_lazy
+
+from distcron_app.database.instants import DatabaseNow
+from distcron_app.errors import LockUnavailable
+from distcron_app.locks import get_backend
+from distcron_app.models import Incident, Notification, Run, Schedule
+from distcron_app.models.failing import latest_outcome, outcomes, unacknowledged_failures
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.history.statistics import RECENT_PERIOD
+from distcron_app.queries.locks import STUCK, LockReport, held_locks
+from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
+
+# Bounds the search for undelivered notifications.
+_NOTIFICATIONS_READ = 10_000
+_RECENT = timedelta(hours=24)
+_MESSAGES = {
+    "locks_unavailable": gettext_lazy("the lock backend is unavailable"),
+    "no_nodes": gettext_lazy("no node is alive"),
+    "all_paused": gettext_lazy("all nodes are paused"),
+    "cannot_alert": gettext_lazy("nodes that cannot send alerts: %(count)d"),
+    "invalid": gettext_lazy("invalid schedules: %(count)d"),
+    "overdue": gettext_lazy("overdue schedules: %(count)d"),
+    "blocked": gettext_lazy("blocked schedules: %(count)d"),
+    "failing": gettext_lazy("failing schedules: %(count)d"),
+    "stuck_locks": gettext_lazy("stuck locks: %(count)d"),
+    "undelivered": gettext_lazy("recipients with undelivered alerts: %(count)d"),
+    "lost": gettext_lazy("runs lost in 24 h: %(count)d"),
+}
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """The results of a set of health checks."""
+
+    # The number of problems that each check found, the most serious check first.
+    checks: Mapping[str, int]
+    verdicts: Verdicts = dataclasses.field(default_factory=Verdicts)
+    # Schedule id to the id of its latest run.
+    failing: Mapping[int, int] = dataclasses.field(default_factory=dict)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Return whether every check passed."""
+        return not any(self.checks.values())
+
+    @property
+    def problems(self) -> list[str]:
+        """Return a message for each failed check, in the active language."""
+        failed = ((name, count) for name, count in self.checks.items() if count)
+        return [str(_MESSAGES[name]) % {"count": count} for name, count in failed]
+
+
+def read_health(
+    members: Membership,
+    locks: LockReport | None = None,
+    *,
+    failing: Mapping[int, int] | None = None,
+) -> Health:
+    """Run the health checks. Problems that are over do not count.
+
+    ``locks`` and ``failing`` are read unless the caller has them.
+    """
+    locks = locks or held_locks(members.now)
+    verdicts = classify_schedules(members)
+    failing = failing_runs() if failing is None else failing
+    checks = {
+        "locks_unavailable": len(locks.unknown) or int(bool(members.without_locks)),
+        "no_nodes": int(not members.has_scheduler),
+        "all_paused": int(members.is_all_paused and not members.maintenance),
+        "cannot_alert": len(members.unable_to_alert),
+        **{problem.value: len(verdicts.ids(problem)) for problem in Incident.Problem},
+        "failing": len(failing),
+        "stuck_locks": sum(lock.verdict == STUCK for lock in locks.locks),
+        "undelivered": len(_undelivered()),
+    }
+    return Health(checks=checks, verdicts=verdicts, failing=failing)
+
+
+def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:
+    """Run the checks of the scheduler alone, which no job's failure affects.
+
+    The arguments come from ``read_health()``, ``ping_locks()`` and ``count_recent_failures()``.
+    """
+    checks = {
+        "locks_unavailable": int(not locks_answer),
+        "no_nodes": health.checks["no_nodes"],
+        "cannot_alert": health.checks["cannot_alert"],
+        "overdue": len(health.verdicts.late),
+        "lost": lost,
+    }
+    return Health(checks=checks)
+
+
+def ping_locks() -> tuple[float | None, str]:
+    """Return the standard lock backend's round trip in milliseconds, or None and the cause."""
+    try:
+        return round(get_backend().ping() * 1000, 1), ""
+    except LockUnavailable as error:
+        return None, error.cause
+
+
+def count_recent_failures() -> Counter[str]:
+    """Count the lost and the failed runs of the last 24 hours, by state."""
+    runs = Run.objects.broken_since(DatabaseNow(-_RECENT)).monitored()
+    return Counter(dict(runs.values_list("state").annotate(count=Count("pk"))))
+
+
+def failing_runs() -> dict[int, int]:
+    """Return the latest outcome of each failing schedule that needs attention, by schedule id."""
+    return dict(failing_outcomes().values_list("schedule", "pk"))
+
+
+def failing_outcomes() -> Any:
+    """Return the queryset of ``failing_runs()``."""
+    return unacknowledged_failures(_latest_failures())
+
+
+def _latest_failures() -> Any:
+    """Return latest outcomes of schedules, among which are all the failed and lost ones."""
+    failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
+    if connections[failures.db].vendor == "postgresql":
+        # A partial index holds just the failures, so healthy schedules cost nothing.
+        latest = failures.values("schedule").annotate(latest=Max("pk")).values("latest")
+        later = outcomes(Run).filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
+        return failures.filter(~Exists(later), pk__in=latest)
+    newest = latest_outcome(Run, OuterRef("pk"))
+    return Run.objects.filter(pk__in=Schedule.objects.order_by().values(latest=newest)).order_by()
+
+
+def _undelivered() -> Any:
+    newest = Notification.objects.order_by("-id").values("id")[:1]
+    recent: Any = Notification.objects.here().filter(id__gt=Subquery(newest) - _NOTIFICATIONS_READ)
+    # A notification that was given up counts for a day; its recipient may have been removed.
+    yesterday = DatabaseNow(-RECENT_PERIOD)
+    current = Q(due_at__isnull=False) | Q(planned_at__gte=yesterday) | Q(sent_at__gte=yesterday)
+    return recent.filter(current).unreached().values_list("recipient", "untold")

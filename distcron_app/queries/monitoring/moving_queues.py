@@ -1,0 +1,180 @@
+"""Tell late work that only waits for its turn from work that is stalled.
+
+Work waits for its turn if a node that can run it has, within the grace period, started or finished
+a run that was due no later. Claims do not count, because a claimed run may never start.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import Count, Min, Q
+
+from distcron_app import timetable
+from distcron_app.conf import Config
+from distcron_app.database.bulk import inline_ids
+from distcron_app.errors import TimetableError
+from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
+from distcron_app.models.environments import is_own_alert
+from distcron_app.queries.cluster.nodes import Membership
+
+# In grace periods: the time over which a backlog must shrink, and the longest wait in any queue.
+_TREND_PERIODS = 10
+_LONGEST_WAIT_PERIODS = 120
+# After the trend period, a schedule is starved if this many later times have passed.
+_STARVED_TIMES = 3
+
+
+class _Waiting(NamedTuple):
+    """A queued run, or a due schedule without one (``run_id`` 0)."""
+
+    schedule_id: int
+    run_id: int
+    queue: str
+    job: str
+    due_at: datetime
+    # The wait has already made the schedule's own options skip this time, or several.
+    is_lost: bool = False
+
+
+def awaiting_turn(
+    schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
+) -> set[tuple[int, int]]:
+    """Of late schedules and runs, return (schedule id, run id or 0) for those not stalled."""
+    nodes = members.claiming
+    if members.maintenance or not (nodes and (schedule_ids or run_ids)):
+        return set()
+    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
+    oldest = now - _LONGEST_WAIT_PERIODS * grace
+    # Nodes send these to the broker without needing a slot.
+    waiting = [
+        each
+        for each in _read_waiting(schedule_ids, run_ids, now, config)
+        if each.queue not in config.celery_queues
+    ]
+    hopeful = [each for each in waiting if each.due_at >= oldest and not each.is_lost]
+    if not hopeful:
+        return set()
+    reached = _reached(nodes, oldest, max(each.due_at for each in hopeful), now - grace)
+    moving = [
+        each
+        for each in hopeful
+        if any(
+            node.pk in reached
+            and reached[node.pk] <= each.due_at
+            and node.may_run(each.job, each.queue)
+            for node in nodes
+        )
+    ]
+    if not moving:
+        return set()
+    behind, alerted = _falling_behind(waiting, oldest, now, grace), _alerted()
+    return {
+        (each.schedule_id, each.run_id)
+        for each in moving
+        if each.queue not in behind and each.schedule_id not in alerted
+    }
+
+
+def _alerted() -> set[int]:
+    """Return the schedules with an open alert, which must not flap as a queue stops and moves."""
+    is_open = Q(is_own_alert(), alerted_at__isnull=False, cleared_at=None)
+    first = Incident.objects.filter(is_open).values_list("schedule", flat=True)
+    return set(first.union(ParallelIncident.objects.filter(is_open).values("schedule")))
+
+
+def _read_waiting(
+    schedule_ids: Collection[int], run_ids: Collection[int], now: datetime, config: Config
+) -> Iterator[_Waiting]:
+    runs = Run.objects.filter(pk__in=inline_ids(run_ids), state=Run.State.QUEUED).order_by()
+    yield from itertools.starmap(
+        _Waiting, runs.values_list("schedule", "pk", "queue", "job", "due_at")
+    )
+    schedules = Schedule.objects.filter(pk__in=inline_ids(schedule_ids), next_run_at__lt=now)
+    options = ("misfire_grace_seconds", "catchup_window_seconds", "start_deadline_seconds")
+    timing = ("kind", "interval_seconds", "cron_canonical", "timezone")
+    rows = schedules.order_by().values_list(
+        "pk", "queue", "job", "next_run_at", "misfire", *options, *timing
+    )
+    period = config.allowed_delay_seconds()
+    count_times = functools.cache(_count_times)
+    for pk, queue, job, due_at, misfire, grace, window, deadline, *rule in rows:
+        allowed = config.allowed_delay_seconds(grace)
+        limit = allowed if misfire == Schedule.Misfire.SKIP else window and max(window, allowed)
+        seconds = (now - due_at).total_seconds()
+        is_lost = seconds > (limit or seconds) or seconds > (deadline or seconds)
+        may_starve = _TREND_PERIODS < seconds / period <= _LONGEST_WAIT_PERIODS
+        if may_starve and not is_lost and misfire == Schedule.Misfire.RUN_LATEST:
+            is_lost = count_times(due_at, now, *rule) >= _STARVED_TIMES
+        yield _Waiting(pk, 0, queue, job, due_at, is_lost)
+
+
+def _count_times(
+    after: datetime, until: datetime, kind: str, interval_seconds: int | None, cron: str, zone: str
+) -> float:
+    """Estimate the number of scheduled times. Other kinds are at least a day apart."""
+    if kind == Schedule.Kind.INTERVAL and interval_seconds:
+        return (until - after).total_seconds() / interval_seconds
+    try:
+        rules = [timetable.build(kind=kind, cron=line, timezone=zone) for line in cron.splitlines()]
+    except TimetableError:
+        return 0
+    return sum(rule.count(after, until) for rule in rules)
+
+
+def _reached(
+    nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
+) -> dict[UUID, datetime]:
+    """Return each node's earliest due time among the runs that it has just started or finished."""
+    runs = Run.objects.filter(
+        Q(started_at__gte=since) | Q(finished_at__gte=since, started_at__isnull=False),
+        due_at__gte=oldest,
+        due_at__lte=newest,
+        node__in=[node.pk for node in nodes],
+        backfill=None,
+    )
+    return dict(runs.order_by().values_list("node").annotate(Min("due_at")))
+
+
+def _falling_behind(
+    waiting: Sequence[_Waiting], oldest: datetime, now: datetime, grace: timedelta
+) -> set[str]:
+    """Return the queues that had overdue work throughout the trend period, and keep getting more.
+
+    New work has then taken at least half of the places that became free. After a burst, it has not.
+    """
+    start = now - _TREND_PERIODS * grace
+    moments = [start + count * grace for count in range(_TREND_PERIODS)]
+    is_missed = Q(state=Run.State.SKIPPED, reason__in=Run.MISSED_REASONS)
+    counts = (
+        Count(
+            "schedule",
+            distinct=True,
+            filter=Q(due_at__lt=at - grace)
+            & (Q(started_at__gt=at) | Q(is_missed, finished_at__gt=at)),
+        )
+        for at in moments
+    )
+    runs = Run.objects.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
+    # For each moment, the schedules whose work was overdue then and has since left the queue.
+    rows = runs.values_list("queue").annotate(**{f"at_{n}": each for n, each in enumerate(counts)})
+    served = {queue: values for queue, *values in rows}
+    first_due: dict[str, datetime] = {}
+    arrived = defaultdict[str, set[int]](set)
+    for each in waiting:
+        first_due[each.queue] = min(each.due_at, first_due.get(each.queue, now))
+        if each.due_at >= start - grace:
+            arrived[each.queue].add(each.schedule_id)
+    return {
+        queue
+        for queue, schedules in arrived.items()
+        for values in [served.get(queue, [0] * _TREND_PERIODS)]
+        if 2 * len(schedules) >= values[0]
+        if all(n or first_due[queue] < at - grace for n, at in zip(values, moments, strict=True))
+    }

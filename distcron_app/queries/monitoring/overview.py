@@ -1,0 +1,326 @@
+"""The data of the dashboard's overview page."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import defaultdict
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from operator import attrgetter
+
+from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
+from distcron_app.models import FailureKey, Incident, Run, RunQuerySet, Schedule
+from distcron_app.models.failing import unresolved_misses
+from distcron_app.queries.chains.dropped_children import find_dropped
+from distcron_app.queries.cluster.nodes import Membership, unserved_queues
+from distcron_app.queries.history.failures import PERIOD_DAYS
+from distcron_app.queries.history.runs import BriefRun, newest_runs
+from distcron_app.queries.history.statistics import (
+    RECENT_PERIOD,
+    count_consecutive_failures,
+    median_duration_seconds,
+)
+from distcron_app.queries.locks import LockReport, possibly_stuck_locks
+from distcron_app.queries.monitoring.health import Health, failing_outcomes, read_health
+from distcron_app.queries.monitoring.schedule_summary import (
+    ScheduleFailures,
+    UpcomingTime,
+    count_failures,
+    recent_success_ids,
+    summarize_failures,
+    summarize_schedules,
+)
+from distcron_app.queries.monitoring.stalls import Cause, Lateness
+
+# Each list links to a page with the rest.
+_MAX_ROWS = 10
+_MAX_OVERDUE_ROWS = 3
+# Few enough to leave room for the upcoming runs on the first screen.
+_MAX_RUNNING_ROWS = 4
+_MAX_UPCOMING_ROWS = 7
+_MAX_PAUSED_NAMES = 3
+_RUNS_READ = 40  # per schedule, for the median duration and consecutive failures
+# Elapsed times are rounded to this step, so that unchanged polls can return 304.
+_STEP_SECONDS = 10
+_COLUMNS = (
+    *("schedule_name", "state", "reason", "error", "started_at", "finished_at", "over_limit_at"),
+    *("progress_percent", "progress_message", "concurrency_key", "owner_token"),
+    *("cancel_requested_at", "details"),
+    *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
+    *("node__name", "node__state", "node__started_at", "node__heartbeat_at", "node__expires_at"),
+)
+_MISSED_COLUMNS = ("schedule_name", "scheduled_at", "details", "schedule__timezone")
+# A run is slow if it takes this many times its schedule's median.
+_SLOW_FACTOR = 3
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleFailure:
+    """A job's failed runs, or its lost runs, with one error.
+
+    ``count`` covers the last day and the older runs that still make a schedule failing. ``run`` is
+    the latest, of a failing schedule if there is one. If a later run of its schedule succeeded,
+    ``consecutive`` is 0 and ``recovery_run_id`` is the first success. ``is_open`` means that its
+    schedule counts as failing.
+    """
+
+    run: Run
+    error: FailureKey
+    count: int
+    schedule_count: int
+    # The shortest period of the failures page that includes these runs.
+    days: int
+    consecutive: int
+    is_open: bool
+    recovery_run_id: int | None = None
+
+    @property
+    def consecutive_text(self) -> str:
+        """Format ``consecutive``, with a plus sign if every run that was read had failed."""
+        return f"{self.consecutive}+" if self.consecutive >= _RUNS_READ else str(self.consecutive)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RunProgress:
+    """An active run's elapsed time, and its schedule's median duration if known."""
+
+    run: Run
+    seconds: float
+    median_seconds: float | None
+
+    @property
+    def percent(self) -> int | None:
+        """Return the elapsed percentage of the median, or None if that is unknown or exceeded."""
+        if not self.median_seconds or self.seconds >= self.median_seconds:
+            return None
+        return round(100 * self.seconds / self.median_seconds)
+
+    @property
+    def is_slow(self) -> bool:
+        median = max(self.median_seconds or 0.0, _STEP_SECONDS)
+        return self.median_seconds is not None and self.seconds > _SLOW_FACTOR * median
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Overview:
+    """The overview's data. Lists of runs and schedules are truncated, except ``claimed``."""
+
+    health: Health
+    locks: LockReport
+    # Blocked schedules with the cause, except those in ``unserved`` queues.
+    blocked: Sequence[tuple[Schedule, str]]
+    numbers: Mapping[str, int]
+    active: Sequence[RunProgress]
+    upcoming: Sequence[UpcomingTime]
+    # Each is the latest outcome of its schedule.
+    successes: Sequence[Run]
+    failures: Sequence[ScheduleFailure]
+    # The runs of the last day that succeeded, and those that failed or were lost.
+    success_count: int
+    problem_count: int
+    # Overdue, invalid and automatically paused schedules.
+    broken: Sequence[Schedule]
+    # The schedules that were paused on purpose.
+    paused: Sequence[Schedule]
+    # All active runs, with the columns needed to assess their locks.
+    claimed: Sequence[Run]
+    has_silent_nodes: bool
+    # The number of overdue schedules if there are too many to list, otherwise 0.
+    many_overdue: int = 0
+    # Queues that no node serves, with how many active schedules are in each.
+    unserved: Sequence[tuple[str, int]] = ()
+    # The number of recipients with undelivered alerts.
+    unreached: int = 0
+    # Runs that an outage dropped, each with its last time, of schedules that have not run since.
+    missed: Sequence[tuple[Run, datetime]] = ()
+    has_more_missed: bool = False
+    # The latest chained run that each schedule has dropped.
+    dropped: Sequence[Run] = ()
+
+    @property
+    def failing(self) -> Sequence[ScheduleFailure]:
+        """Return the failures that no success has followed, and no user has acknowledged."""
+        return [each for each in self.failures if each.is_open and not each.recovery_run_id]
+
+    @property
+    def failing_count(self) -> int:
+        """Return how many schedules have failed and not succeeded since."""
+        return len(self.health.failing)
+
+    @property
+    def recovered(self) -> Sequence[ScheduleFailure]:
+        """Return the failures whose schedule has succeeded since."""
+        return [failure for failure in self.failures if failure.recovery_run_id]
+
+    @property
+    def unlisted_active_count(self) -> int:
+        return len(self.claimed) - len(self.active)
+
+    @property
+    def has_problem_rows(self) -> bool:
+        """Return whether the list of what needs attention has a row."""
+        of_schedules = (self.failing, self.broken, self.blocked, self.missed, self.many_overdue)
+        of_nodes = (self.unserved, self.unreached, self.health.checks["cannot_alert"])
+        return any(of_schedules) or any(of_nodes) or bool(self.dropped)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Return the headline's verdict, which is stricter than the health checks alone."""
+        return self.health.is_healthy and not self.has_problem_rows and not self.has_silent_nodes
+
+
+def overview(
+    members: Membership,
+    read_locks: Callable[[Sequence[Run], datetime], LockReport] = possibly_stuck_locks,
+) -> Overview:
+    """Return the overview's data. The number of queries does not grow with the number of rows."""
+    now = members.now
+    summary = summarize_schedules(now, _MAX_ROWS)
+    recent = summarize_failures(now)
+    outcomes = count_failures(failing_outcomes())
+    failing = {each.schedule_id or 0: each.latest_run_id for each in outcomes}
+    groups = _group_by_error(recent, outcomes, now)
+    success_ids = recent_success_ids(summary.counts["schedules"], _MAX_ROWS)
+    claimed, failed_runs, successes = _runs([*groups, *success_ids])
+    locks = read_locks(claimed, now)
+    health = read_health(members, locks, failing=failing)
+    running = claimed[:_MAX_RUNNING_ROWS]
+    ids = {run.schedule_id for run in (*running, *failed_runs.values())}
+    newest = newest_runs([pk for pk in ids if pk is not None], _RUNS_READ)
+    # Many overdue schedules usually share one cause, and would hide the other problems.
+    is_many = health.checks["overdue"] > _MAX_OVERDUE_ROWS
+    overdue_ids = [] if is_many else health.verdicts.ids(Incident.Problem.OVERDUE)
+    overdue = Schedule.objects.filter(pk__in=overdue_ids).order_by("next_run_at", "pk")
+    broken = [*overdue, *summary.invalid, *summary.auto_paused]
+    misses = unresolved_misses(Run).select_related("schedule").only(*_MISSED_COLUMNS)
+    missed = list(misses.order_by("-id")[: _MAX_ROWS + 1])
+    return Overview(
+        health=health,
+        locks=locks,
+        blocked=_blocked(health),
+        numbers={
+            **summary.counts,
+            "overdue": health.checks["overdue"],
+            "in_turn": len(health.verdicts.late_ids(Lateness.IN_TURN)),
+        },
+        active=[_progress(run, newest.get(run.schedule_id or 0, ()), now) for run in running],
+        upcoming=summary.upcoming[:_MAX_UPCOMING_ROWS],
+        successes=[run for run in successes if run.pk in success_ids],
+        failures=_failures(groups, failed_runs, newest, failing, now),
+        success_count=totals.count_successes(now - RECENT_PERIOD),
+        problem_count=sum(group.total for group in recent),
+        broken=broken[:_MAX_ROWS],
+        paused=summary.paused[:_MAX_PAUSED_NAMES],
+        many_overdue=health.checks["overdue"] if is_many else 0,
+        claimed=claimed,
+        has_silent_nodes=bool(members.silent),
+        unserved=unserved_queues(members.assigned),
+        unreached=health.checks["undelivered"],
+        missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
+        has_more_missed=len(missed) > _MAX_ROWS,
+        dropped=_dropped() if summary.has_chains else [],
+    )
+
+
+def _group_by_error(
+    recent: Sequence[ScheduleFailures], failing: Sequence[ScheduleFailures], now: datetime
+) -> dict[int, list[ScheduleFailures]]:
+    """Return the latest groups and those with failing schedules, by the run that shows each."""
+    since = now - RECENT_PERIOD
+    older = [each for each in failing if each.first_at is None or each.first_at < since]
+    groups = defaultdict[object, list[ScheduleFailures]](list)
+    for each in sorted([*recent, *older], key=lambda each: -each.latest_run_id):
+        # Without a fingerprint, nothing shows that two schedules have the same error.
+        groups[each.state, each.error, each.error.fingerprint or each.schedule_id].append(each)
+    failing_ids = {each.latest_run_id for each in failing}
+    listed, room = {}, _MAX_ROWS
+    for position, parts in enumerate(groups.values()):
+        ids = [each.latest_run_id for each in parts]
+        unresolved = failing_ids.intersection(ids)
+        if position < _MAX_ROWS or (unresolved and room > 0):
+            listed[max(unresolved or ids)] = parts
+            room -= bool(unresolved)
+    return listed
+
+
+def _blocked(health: Health) -> list[tuple[Schedule, str]]:
+    stalls, blocked = health.verdicts.stalls, health.verdicts.ids(Incident.Problem.BLOCKED)
+    ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE]
+    schedules = health.verdicts.schedules(ids[:_MAX_ROWS])
+    return [(schedule, stalls[schedule.pk].describe(schedule)) for schedule in schedules]
+
+
+def _dropped() -> list[Run]:
+    ids = sorted(find_dropped().values())[-_MAX_ROWS:]
+    return list(_with_columns(Run.objects.filter(pk__in=ids))) if ids else []
+
+
+def _runs(ended_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run], list[Run]]:
+    """Return all active runs, oldest first, and of the given runs the failures and the successes.
+
+    The failures are by id, and the success that finished last comes first.
+    """
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
+    others = Run.objects.filter(pk__in=ended_ids).exclude(state__in=Run.OPEN_STATES).order_by()
+    runs = sorted(
+        _with_columns(active).union(_with_columns(others), all=True), key=lambda run: run.pk
+    )
+    claimed = [run for run in runs if run.state in Run.ACTIVE_STATES]
+    failures = {run.pk: run for run in runs if run.state in Run.BROKEN_STATES}
+    successes = [run for run in runs if run.state == Run.State.SUCCEEDED and run.finished_at]
+    return claimed, failures, sorted(successes, key=attrgetter("finished_at"), reverse=True)
+
+
+def _with_columns(runs: RunQuerySet) -> RunQuerySet:
+    """Select only the displayed columns; a run joined with its schedule has 130."""
+    return runs.select_related("schedule", "node").only(*_COLUMNS)
+
+
+def _progress(run: Run, newest: Iterable[BriefRun], now: datetime) -> RunProgress:
+    seconds = (now - run.started_at).total_seconds() if run.started_at else 0.0
+    return RunProgress(
+        run=run,
+        seconds=max(0.0, seconds // _STEP_SECONDS * _STEP_SECONDS),
+        median_seconds=median_duration_seconds(newest),
+    )
+
+
+def _failures(
+    groups: Mapping[int, Sequence[ScheduleFailures]],
+    runs: Mapping[int, Run],
+    newest: Mapping[int, Sequence[BriefRun]],
+    failing: Container[int | None],
+    now: datetime,
+) -> list[ScheduleFailure]:
+    """Return the unresolved failures first, and of those the ones with the most schedules."""
+    failures = [
+        _failure(runs[pk], parts, newest.get(runs[pk].schedule_id or 0, ()), failing, now)
+        for pk, parts in groups.items()
+        if pk in runs
+    ]
+    return sorted(failures, key=lambda each: (not each.consecutive, -each.schedule_count))
+
+
+def _failure(
+    run: Run,
+    parts: Sequence[ScheduleFailures],
+    newest: Sequence[BriefRun],
+    failing: Container[int | None],
+    now: datetime,
+) -> ScheduleFailure:
+    later = (
+        other.pk for other in newest if other.state == Run.State.SUCCEEDED and other.pk > run.pk
+    )
+    recovery_run_id = min(later, default=None)
+    age = now - min(each.first_at or now for each in parts)
+    return ScheduleFailure(
+        run=run,
+        error=parts[0].error,
+        count=sum(each.total for each in parts),
+        schedule_count=len({each.schedule_id for each in parts}),
+        days=next((days for days in PERIOD_DAYS if age <= timedelta(days)), PERIOD_DAYS[-1]),
+        consecutive=0 if recovery_run_id else count_consecutive_failures(newest),
+        is_open=run.schedule_id in failing,
+        recovery_run_id=recovery_run_id,
+    )

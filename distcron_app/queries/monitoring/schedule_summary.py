@@ -1,0 +1,230 @@
+"""Counts and short lists of schedules and failures for the overview."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
+
+from django.db.models import Count, Exists, Max, Min, OuterRef, Q
+
+from distcron_app.conf import get_config
+from distcron_app.errors import TimetableError
+from distcron_app.models import ChainLink, FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
+from distcron_app.models.calendars import exclusions_of
+from distcron_app.models.environments import runs_here
+from distcron_app.models.job_targets import job_target
+from distcron_app.queries.history.statistics import RECENT_PERIOD
+from distcron_app.queries.scheduling.schedules import next_effective_run
+
+_DUE_SOON = timedelta(hours=1)
+# Bound the work of replacing upcoming times that a holiday calendar skips.
+_MAX_UPCOMING_GROUPS = 200
+_MAX_SKIPPING_SCHEDULES = 200
+# Bound the work of finding the runs after timed pauses.
+_MAX_RESUMING_SCHEDULES = 2000
+# Bound the search for recent successes, which costs three index lookups for each schedule.
+_MAX_SEARCHED_SCHEDULES = 200
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class UpcomingTime:
+    """A time at which ``count`` schedules are due. ``name`` is the first of their names.
+
+    ``schedule_id`` and ``timezone`` are only meaningful if ``count`` is 1. ``spread_seconds`` is
+    the longest start jitter.
+    """
+
+    at: datetime
+    count: int
+    schedule_id: int
+    name: str
+    timezone: str
+    spread_seconds: int
+
+    @property
+    def until(self) -> datetime:
+        """Return the end of the minute in which the last of them is due."""
+        last = self.at + timedelta(seconds=self.spread_seconds)
+        return last.replace(second=0, microsecond=0) + timedelta(minutes=1)
+
+    @property
+    def others(self) -> int:
+        """Return the number of schedules besides the named one."""
+        return self.count - 1
+
+
+class ScheduleFailures(NamedTuple):
+    """The failed runs, or the lost runs, of one schedule with one error."""
+
+    schedule_id: int | None
+    state: str
+    error: FailureKey
+    latest_run_id: int
+    total: int
+    first_at: datetime | None
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleSummary:
+    """``counts`` has the keys "schedules", "paused", "auto_paused", "invalid" and "soon".
+
+    ``paused`` schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
+    """
+
+    counts: Mapping[str, int]
+    has_chains: bool
+    invalid: Sequence[Schedule]
+    paused: Sequence[Schedule]
+    auto_paused: Sequence[Schedule]
+    upcoming: Sequence[UpcomingTime]
+
+
+def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
+    """Count the schedules by status, and list up to ``limit`` of each."""
+    active = Q(state=Schedule.State.ACTIVE) & runs_here()
+    paused = Q(state=Schedule.State.PAUSED) & runs_here()
+    is_automatic = Q(state_by=Schedule.SCHEDULER_ACTOR)
+    conditions = {
+        "paused": paused & ~is_automatic,
+        "auto_paused": paused & is_automatic,
+        "resuming": paused & Q(paused_until__isnull=False),
+        "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
+        "has_chains": Q(Exists(ChainLink.objects.order_by())),
+        "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
+    }
+    counts = Schedule.objects.aggregate(
+        schedules=Count("pk"),
+        **{status: Count("pk", filter=condition) for status, condition in conditions.items()},
+    )
+
+    def first(status: str) -> list[Schedule]:
+        schedules = Schedule.objects.filter(conditions[status]).order_by("name", "pk")
+        return list(schedules[:limit]) if counts[status] else []
+
+    cutoff = now - timedelta(seconds=get_config().allowed_delay_seconds())
+    upcoming = _upcoming(Schedule.objects.filter(active, next_run_at__gte=cutoff))
+    if counts.pop("resuming"):
+        resuming = Schedule.objects.filter(conditions["resuming"]).order_by("paused_until", "name")
+        if len(upcoming) >= limit > 0:
+            last = max(upcoming[limit - 1].at, now + _DUE_SOON)
+            resuming = resuming.filter(paused_until__lte=last)
+        resumed = list(_next_runs(resuming, _MAX_RESUMING_SCHEDULES))
+        counts["soon"] += sum(time.at <= now + _DUE_SOON for time in resumed)
+        upcoming = _merged([*upcoming, *resumed])
+    return ScheduleSummary(
+        counts=counts,
+        has_chains=bool(counts.pop("has_chains")),
+        invalid=first("invalid"),
+        paused=first("paused"),
+        auto_paused=first("auto_paused"),
+        upcoming=upcoming[:limit],
+    )
+
+
+def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
+    """Return the newest successful runs that are their schedule's latest outcome.
+
+    A frequent job takes one place, so it does not hide the nightly ones. Of many schedules, only
+    those with one of the newest runs are searched.
+    """
+    if schedule_count > _MAX_SEARCHED_SCHEDULES:
+        newest = Run.objects.order_by("-id").values_list("schedule", flat=True)
+        searched = set(newest[:_MAX_SEARCHED_SCHEDULES])
+    else:
+        searched = set(Schedule.objects.order_by().values_list("pk", flat=True))
+    own = Run.objects.filter(schedule=OuterRef("pk"))
+    states = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
+    latest = [own.filter(state=state).last_finished("pk") for state in states]
+    schedules = Schedule.objects.filter(runs_here(), pk__in=searched).order_by()
+    ids = []
+    for success, *failures in schedules.values_list(*latest):
+        if success and success > max(filter(None, failures), default=0):
+            ids.append(success)
+    return sorted(ids, reverse=True)[:limit]
+
+
+def summarize_failures(now: datetime) -> list[ScheduleFailures]:
+    """Return the unsilenced failures of the last day."""
+    runs = Run.objects.broken_since(now - RECENT_PERIOD)
+    return count_failures(runs.monitored().not_silenced())
+
+
+def count_failures(runs: RunQuerySet) -> list[ScheduleFailures]:
+    """Count failed and lost runs by schedule, state and error."""
+    groups = runs.order_by().annotate(target=job_target())
+    rows = groups.values_list("schedule_id", "state", "job", "target", "fingerprint").annotate(
+        Max("pk"), Count("pk"), Min("finished_at")
+    )
+    return [
+        ScheduleFailures(
+            pk, state, FailureKey(job, target, fingerprint or ""), latest, total, first
+        )
+        for pk, state, job, target, fingerprint, latest, total, first in rows
+    ]
+
+
+def _upcoming(planned: ScheduleQuerySet) -> list[UpcomingTime]:
+    """Return the times at which the schedules will next run, earliest first."""
+    groups = planned.order_by("next_run_at").values_list(
+        "next_run_at", "calendar_action", "calendar", "calendar__revision"
+    )
+    rows = groups.annotate(
+        Count("pk"), Min("id"), Min("name"), Min("timezone"), Max("spread_seconds")
+    )
+    times, skipping = [], Q()
+    for at, action, calendar, revision, count, pk, name, zone, spread in rows[
+        :_MAX_UPCOMING_GROUPS
+    ]:
+        if calendar and action == Schedule.Excluded.SKIP and _is_excluded(at, calendar, revision):
+            skipping |= Q(next_run_at=at, calendar=calendar, calendar_action=action)
+        else:
+            times.append(
+                UpcomingTime(
+                    at=at,
+                    count=count,
+                    schedule_id=pk,
+                    name=name,
+                    timezone=zone,
+                    spread_seconds=spread,
+                )
+            )
+    if skipping:
+        skipped = planned.filter(skipping).order_by("next_run_at", "name")
+        times += _next_runs(skipped, _MAX_SKIPPING_SCHEDULES)
+    return _merged(times)
+
+
+def _merged(times: Sequence[UpcomingTime]) -> list[UpcomingTime]:
+    merged: dict[datetime, UpcomingTime] = {}
+    for time in sorted(times, key=lambda time: (time.at, time.name)):
+        first = merged.setdefault(time.at, time)
+        if first is not time:
+            merged[time.at] = dataclasses.replace(
+                first,
+                count=first.count + time.count,
+                spread_seconds=max(first.spread_seconds, time.spread_seconds),
+            )
+    return list(merged.values())
+
+
+def _is_excluded(at: datetime, calendar_id: int, revision: UUID) -> bool:
+    try:
+        return bool(exclusions_of(calendar_id, revision).excluded(at))
+    except TimetableError:
+        return False  # The next sweep marks the calendar's schedules invalid.
+
+
+def _next_runs(schedules: ScheduleQuerySet, limit: int) -> Iterator[UpcomingTime]:
+    for schedule in schedules.select_related("calendar")[:limit]:
+        if at := next_effective_run(schedule):
+            yield UpcomingTime(
+                at=at,
+                count=1,
+                schedule_id=schedule.pk,
+                name=schedule.name,
+                timezone=schedule.timezone,
+                spread_seconds=schedule.spread_seconds,
+            )

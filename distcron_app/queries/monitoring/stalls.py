@@ -1,0 +1,520 @@
+"""Stalled schedules: invalid, overdue or blocked, so that no failed run reveals the problem.
+
+Every page, command, metric and alert takes its verdict from ``classify_schedules()``.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from django.db.models import BigIntegerField, Case, Exists, F, OuterRef, Q, QuerySet, Value, When
+from django.db.models.functions import Coalesce, Least
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from distcron_app.conf import Config, Environment, current_environment, get_config
+from distcron_app.database.compiled import Compiled, Placeholder, compiled
+from distcron_app.database.instants import InstantField
+from distcron_app.database.jit import without_jit
+from distcron_app.errors import TimetableError
+from distcron_app.lazy import deferred
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.attempts.execution import timeout_at
+from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
+from distcron_app.models.nodes import merge_queues
+from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.monitoring.moving_queues import awaiting_turn
+from distcron_app.queries.monitoring.queue_lines import leading_run_ids
+from distcron_app.queries.monitoring.unsynced import unsynced_schedules
+from distcron_app.queries.scheduling.reasons import translate_reason
+
+if TYPE_CHECKING:
+    from distcron_app.queries.locks import foreign
+else:
+    foreign = deferred("distcron_app.queries.locks.foreign")
+
+Problem = Incident.Problem
+
+# A timestamp further ahead than this means that the database clock was set back.
+CLOCK_TOLERANCE = timedelta(minutes=1)
+# A claimed run waits in a Celery queue that other tasks share, or for its worker to load.
+_CLAIMED_GRACE_PERIODS = 10
+_LOCK_WAIT_SECONDS = 2
+# The last run of a finished schedule can still be open.
+_WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
+
+
+class Cause(enum.IntEnum):
+    """Why a schedule is stalled. If several causes apply, the first one is reported."""
+
+    INVALID = enum.auto()
+    UNSYNCED = enum.auto()
+    LOST_PARENT = enum.auto()
+    UNSERVED_QUEUE = enum.auto()
+    FOREIGN_LOCK = enum.auto()
+    UNCLAIMED = enum.auto()
+    TIMEOUT = enum.auto()
+    NOT_STARTED = enum.auto()
+    CLOCK_STEP = enum.auto()
+    SKIPPED = enum.auto()
+
+
+class Lateness(enum.Enum):
+    """The verdict on a schedule that no node has claimed within the grace period."""
+
+    STALLED = "overdue"
+    IN_TURN = "in_turn"
+    IN_MAINTENANCE = "in_maintenance"
+
+
+_PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
+_WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
+_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
+_DESCRIPTIONS = {
+    Cause.UNSYNCED: gettext_lazy(
+        "The definition in the nodes' code is not synced. Restart any nodes that run old code. "
+        "Otherwise, run this with the deployed code: python manage.py schedulerctl sync"
+    ),
+    Cause.UNSERVED_QUEUE: gettext_lazy("No node serves the queue %(queue)s."),
+    Cause.FOREIGN_LOCK: gettext_lazy(
+        "The run waits for a lock that has outlived its run or belongs to another database. If "
+        "this persists, give each database its own NAMESPACE."
+    ),
+    Cause.UNCLAIMED: gettext_lazy(
+        "No node has claimed the scheduled run. Check that a node has the job %(job)s, a free "
+        "slot and access to the locks."
+    ),
+    Cause.TIMEOUT: gettext_lazy("Run %(run)s has exceeded its timeout and is still running."),
+    Cause.NOT_STARTED: gettext_lazy(
+        "Run %(run)s is due but has not started. Check that a node or Celery worker has the job "
+        "%(job)s and a free slot."
+    ),
+    Cause.CLOCK_STEP: gettext_lazy(
+        "The database clock was set back, so the next run is scheduled too far in the future. "
+        "If this persists, run: python manage.py schedulerctl replan %(key)s"
+    ),
+    Cause.SKIPPED: gettext_lazy(
+        "Several scheduled runs in a row could not start. See run %(run)s for the reason."
+    ),
+}
+
+
+class Stall(NamedTuple):
+    """One stalled schedule. ``run_id`` is the run that shows the problem, if there is one."""
+
+    schedule_id: int
+    cause: Cause
+    run_id: int | None
+    # The name and the alert of the node on which the schedule is still running, if it has one.
+    node_alert: tuple[str, str] | None = None
+    # The schedule's run that waits for a sent task, if it has one.
+    waiting_run_id: int | None = None
+    # The queue in which the run waits for a Celery worker, if it does.
+    celery_queue: str = ""
+    # The schedule's oldest run that a node is executing, if later runs cannot start.
+    running_run_id: int | None = None
+    lost_parent: LostParent | None = None
+    # The job of a run that has not started. The schedule may have another one by now.
+    job: str = ""
+    paused_nodes: tuple[Node, ...] = ()
+    # The schedule, if it is not synced. It may have no row.
+    unsynced: Schedule | None = None
+
+    @property
+    def problem(self) -> Incident.Problem:
+        """Return whether the schedule counts as invalid, overdue or blocked."""
+        return _PROBLEMS.get(self.cause, Problem.BLOCKED)
+
+    def describe(self, schedule: Schedule) -> str:
+        """Return the cause as a sentence in the active language."""
+        if self.cause == Cause.INVALID:
+            return translate_reason(schedule.state_reason) or _("invalid")
+        if self.cause == Cause.LOST_PARENT:
+            return str(self.lost_parent)
+        values = {"queue": schedule.queue, "job": self.job or schedule.job, "run": self.run_id}
+        text = str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
+        paused = {node.name for node in self.paused_nodes if node.serves(schedule.queue)}
+        for name in sorted(paused):
+            text += " " + _("Node %(name)s is paused.") % {"name": name}
+        if self.waiting_run_id is not None:
+            remedy = _(
+                "Run %(run)s is waiting for the result of its task. If the task is gone, cancel "
+                "that run. To limit the wait, give the schedule a timeout."
+            )
+            text = f"{text} {remedy % {'run': self.waiting_run_id}}"
+        if self.running_run_id is not None:
+            remedy = _(
+                "Run %s is still running. If it hangs, cancel it, and then force it to stop."
+            )
+            text = f"{text} {remedy % self.running_run_id}"
+        if self.celery_queue:
+            remedy = _(
+                "A run is waiting in the Celery queue %s. If another environment or project "
+                "shares that queue, give each its own broker or queue."
+            )
+            text = f"{text} {remedy % self.celery_queue}"
+        if self.node_alert is None:
+            return text
+        report = _("The schedule is still running on node %(node)s, which reports: %(alert)s.")
+        return f"{text} {report % {'node': self.node_alert[0], 'alert': self.node_alert[1]}}"
+
+
+class Verdicts(NamedTuple):
+    """The stalled schedules and the late ones, by id. A schedule can be both."""
+
+    stalls: Mapping[int, Stall] = {}
+    late: Mapping[int, Lateness] = {}
+
+    def ids(self, problem: str) -> list[int]:
+        """Return the invalid, the overdue or the blocked schedules."""
+        causes = {each for each in Cause if _PROBLEMS.get(each, Problem.BLOCKED) == problem}
+        return [pk for pk, stall in self.stalls.items() if stall.cause in causes]
+
+    def schedules(self, ids: Collection[int]) -> list[Schedule]:
+        """Return these stalled schedules, including those that have no row. One query."""
+        unsaved = [self.stalls[pk].unsynced for pk in ids if pk < 0]
+        return [*filter(None, unsaved), *Schedule.objects.filter(pk__in=ids)]
+
+    @property
+    def unsynced_keys(self) -> list[str]:
+        return sorted(stall.unsynced.key for stall in self.stalls.values() if stall.unsynced)
+
+    def late_ids(self, lateness: Lateness) -> list[int]:
+        return [pk for pk, each in self.late.items() if each is lateness]
+
+    def state_of(self, pk: int) -> str:
+        """Return "blocked", the value of a ``Lateness``, or ""."""
+        if pk in self.stalls and self.stalls[pk].problem == Problem.BLOCKED:
+            return Problem.BLOCKED.value
+        return self.late[pk].value if pk in self.late else ""
+
+
+@without_jit()
+def classify_schedules(members: Membership, config: Config | None = None) -> Verdicts:
+    """Find the stalled and the late schedules. Takes two queries, and more to confirm suspects."""
+    config = config or get_config()
+    rows = _read_candidates(members.assigned, members.now, config)
+    unsynced = {
+        each.pk: Stall(each.pk, Cause.UNSYNCED, None, unsynced=each)
+        for each in (() if members.maintenance else unsynced_schedules(members, config))
+    }
+    if not rows:
+        return Verdicts(unsynced)
+    candidates = defaultdict[int, list[tuple[int, int]]](list)
+    for cause, pk, run_id in sorted(rows):
+        candidates[cause].append((pk, run_id))
+    _excuse_deploys(candidates, members, config)
+    stalls = unsynced | _confirm(candidates, members, config)
+    excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
+    unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
+    return Verdicts(stalls, {pk: Lateness.STALLED if pk in stalls else excuse for pk in unclaimed})
+
+
+def _excuse_deploys(
+    candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
+) -> None:
+    """Remove the late work that old nodes may be leaving to the new code of a deploy."""
+    # A run that waits for a new Celery worker makes the schedule skip its next ones.
+    causes = (*_WAITING, Cause.SKIPPED) if config.celery_queues else _WAITING
+    ids = {pk for cause in causes for pk, _run in candidates[cause]}
+    if not (ids and members.claiming):
+        return
+    recent = Schedule.objects.from_code().filter(
+        pk_in(ids), updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds)
+    )
+    grace = timedelta(seconds=config.allowed_delay_seconds())
+    excused: set[tuple[Cause, int]] = set()
+    for each in recent.only("job", "queue", "updated_at", "next_run_at").order_by():
+        was_late = each.next_run_at is not None and each.next_run_at < each.updated_at - grace
+        nodes = [node for node in members.claiming if node.serves(each.queue)]
+        if not was_late and any(
+            node.started_at < each.updated_at or not node.may_run(each.job, each.queue)
+            for node in nodes
+        ):
+            excused |= {(cause, each.pk) for cause in _WAITING}
+        if each.queue in config.celery_queues:
+            excused.add((Cause.SKIPPED, each.pk))
+    for cause in causes:
+        candidates[cause] = [row for row in candidates[cause] if (cause, row[0]) not in excused]
+
+
+def _confirm(
+    candidates: Mapping[int, list[tuple[int, int]]], members: Membership, config: Config
+) -> dict[int, Stall]:
+    """Return the stalls among the candidates, which are (schedule id, run id or 0) by cause."""
+    now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
+    in_turn = awaiting_turn(
+        [pk for pk, _run in candidates[Cause.UNCLAIMED]],
+        [run_id for _pk, run_id in candidates[Cause.NOT_STARTED]],
+        members,
+        config,
+    )
+    suspects: dict[int, dict[int, int]] = {cause: {} for cause in Cause}
+    for cause in Cause:
+        if members.maintenance and cause in _EXPECTED_IN_MAINTENANCE:
+            continue
+        for pk, run_id in candidates[cause]:
+            if cause not in _WAITING or (pk, run_id) not in in_turn:
+                suspects[cause].setdefault(pk, run_id)
+    suspects[Cause.CLOCK_STEP] = dict.fromkeys(_delayed(list(suspects[Cause.CLOCK_STEP]), now), 0)
+    if waiting := suspects[Cause.FOREIGN_LOCK]:
+        suspects[Cause.FOREIGN_LOCK] = {pk: waiting[pk] for pk in foreign.held_up(waiting)}
+    suspects[Cause.SKIPPED] = _skipping(
+        list(suspects[Cause.SKIPPED]), config.blocked_after_skips, now - grace
+    )
+    lost = lost_parents(suspects[Cause.LOST_PARENT])
+    suspects[Cause.LOST_PARENT] = dict.fromkeys(lost, 0)
+    stalls: dict[int, Stall] = {}
+    for cause in Cause:
+        for pk, run_id in suspects[cause].items():
+            stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
+    _add_node_alerts(stalls, members)
+    _add_running_runs(stalls)
+    _add_unstarted_runs(stalls)
+    _add_paused_nodes(stalls, members)
+    return stalls
+
+
+def may_have_stalls(now: datetime, config: Config) -> bool:
+    """Return False only if no schedule is stalled. It needs no ``Membership``.
+
+    Only for nodes, whose connections have JIT compilation off.
+    """
+    # Nodes that wait for a trigger are left out, which can only add suspects.
+    rows = _served_queues().rows()
+    if not rows or any(unsynced for _queues, unsynced in rows):
+        return True
+    return bool(_read_candidates(merge_queues([queues for queues, _unsynced in rows]), now, config))
+
+
+@compiled
+def _served_queues() -> QuerySet[Any]:
+    return Node.objects.accepting().order_by().values_list("queues", "unsynced")
+
+
+def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
+    """Add what may keep a run from ending, such as another schedule that blocks its event loop."""
+    alerts = {node.pk: (node.name, node.alert) for node in members.alive if node.alert}
+    held = {pk for pk, stall in stalls.items() if stall.cause in (Cause.TIMEOUT, Cause.SKIPPED)}
+    if alerts and held:
+        running = Run.objects.filter(state=Run.State.RUNNING, node__in=alerts).order_by()
+        for pk, node_id in running.values_list("schedule", "node"):
+            if pk in held:
+                stalls[pk] = stalls[pk]._replace(node_alert=alerts[node_id])
+
+
+def _add_running_runs(stalls: dict[int, Stall]) -> None:
+    if held := {pk for pk, stall in stalls.items() if stall.cause == Cause.SKIPPED}:
+        running = Run.objects.filter(state=Run.State.RUNNING).order_by("-pk")
+        for pk, run_id, node_id in running.values_list("schedule", "pk", "node"):
+            if pk in held and node_id is None:
+                stalls[pk] = stalls[pk]._replace(waiting_run_id=run_id)
+            elif pk in held:
+                stalls[pk] = stalls[pk]._replace(running_run_id=run_id)
+
+
+def _add_paused_nodes(stalls: dict[int, Stall], members: Membership) -> None:
+    nodes = (*members.alive, *members.waiting)
+    if paused := tuple(node for node in nodes if node.pk in members.paused):
+        for pk, stall in stalls.items():
+            if stall.cause in _WAITING:
+                stalls[pk] = stall._replace(paused_nodes=paused)
+
+
+def _add_unstarted_runs(stalls: dict[int, Stall]) -> None:
+    causes = (Cause.NOT_STARTED, Cause.SKIPPED)
+    if held := {pk for pk, stall in stalls.items() if stall.cause in causes}:
+        shown = {stalls[pk].run_id or 0 for pk in held}
+        runs = Run.objects.order_by().values_list("schedule", "pk", "job", "queue", "state", "node")
+        rows = runs.filter(state=Run.State.CLAIMED, node=None).union(runs.filter(pk_in(shown)))
+        for pk, run_id, job, queue, state, node_id in rows.order_by():
+            if pk in held and run_id in shown:
+                stalls[pk] = stalls[pk]._replace(job=job)
+            if pk in held and state == Run.State.CLAIMED and node_id is None:
+                stalls[pk] = stalls[pk]._replace(celery_queue=queue)
+
+
+def _limits(now: datetime, config: Config) -> dict[str, Any]:
+    """Return the parameters of ``_candidates()``.
+
+    They are plain values, so that the planner can estimate how few rows they select.
+    """
+    claimed_seconds = _CLAIMED_GRACE_PERIODS * config.misfire_grace_seconds
+    return {
+        "late": now - timedelta(seconds=config.allowed_delay_seconds()),
+        "very_late": now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds)),
+        "ahead": now + CLOCK_TOLERANCE,
+        # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
+        "locked_out": now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS)),
+    }
+
+
+def _read_candidates(
+    served: frozenset[str] | None, now: datetime, config: Config
+) -> list[tuple[Any, ...]]:
+    """Return rows of (cause, schedule id, run id or 0)."""
+    # If any run of a backlog is stalled, its first ones are.
+    ids = leading_run_ids()
+    levels, environment = tuple(config.strict_levels), current_environment()
+    if ids is None:
+        query = _all_candidates(served, levels, environment)
+    else:
+        query = Compiled(_candidates(served, levels, environment, Run.objects.filter(pk_in(ids))))
+    return query.rows(**_limits(now, config))
+
+
+@compiled
+def _all_candidates(
+    served: frozenset[str] | None, levels: tuple[str, ...], environment: Environment
+) -> Any:
+    return _candidates(served, levels, environment, Run.objects.all())
+
+
+def _candidates(
+    served: frozenset[str] | None,
+    levels: tuple[str, ...],
+    environment: Environment,
+    leading: RunQuerySet,
+) -> Any:
+    """``levels`` are the strict lock levels, and ``leading`` has the open runs to look at."""
+    late = Placeholder("late", InstantField())
+    very_late = Placeholder("very_late", InstantField())
+    ahead = Placeholder("ahead", InstantField())
+    locked_out = Placeholder("locked_out", InstantField())
+    here = Schedule.objects.here(environment)
+    active = here.filter(state=Schedule.State.ACTIVE)
+    runs = leading.filter(schedule__state__in=_WATCHED_STATES)
+    runs = runs.monitored().own()
+    claimed = runs.filter(
+        Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
+    )
+    future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
+    # Only these can be held up; reading the history of every schedule would be slow.
+    busy = here.filter(pk__in=leading.active().values("schedule"))
+    constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
+    strict = active.filter(lock_level__in=levels, next_run_at__lt=locked_out)
+    strict_runs = (
+        leading.here()
+        .monitored()
+        .begun_or_due()
+        .not_held()
+        .filter(
+            state__in=[Run.State.QUEUED, Run.State.CLAIMED],
+            node=None,
+            due_at__lt=locked_out,
+            schedule__lock_level__in=levels,
+        )
+    )
+    parts = [
+        _rows(Cause.LOST_PARENT, without_parent(here)),
+        _rows(Cause.FOREIGN_LOCK, strict),
+        _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
+        _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),
+        _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
+        _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
+        _rows(Cause.NOT_STARTED, _unclaimed(runs, late), run="pk"),
+        _rows(Cause.NOT_STARTED, claimed, run="pk"),
+        _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
+        _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
+        _rows(Cause.SKIPPED, _last_held_up(busy)),
+        _rows(Cause.SKIPPED, _last_held_up(constrained)),
+    ]
+    invalid = _rows(Cause.INVALID, here.filter(state=Schedule.State.INVALID))
+    return invalid.union(*parts, all=True).order_by()
+
+
+def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
+    columns = {
+        "stall_cause": Value(cause.value),
+        "stall_schedule": F("schedule_id" if queryset.model is Run else "pk"),
+        "stall_run": F(run) if run else Value(0, BigIntegerField()),
+    }
+    return queryset.order_by().annotate(**columns).values_list(*columns)
+
+
+def _unclaimed(runs: Any, late: Placeholder) -> Any:
+    """Return queued runs that are overdue although no other run is in their way."""
+    # A run that waited for its predecessor or in a pause gets the grace period from its end.
+    overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()
+    overdue = overdue.exclude(schedule__state_at__gt=late)
+    own = Run.objects.filter(schedule=OuterRef("schedule"))
+    # One lookup for each state. For NOT EXISTS, MySQL may read the whole table.
+    for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
+        ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
+        overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
+    return overdue.startable()
+
+
+def _history() -> Any:
+    """Return the runs of the outer query's schedule that started or were held up, newest first."""
+    runs = Run.objects.of_schedule(OuterRef("pk")).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
+    # Other skips, such as holidays, neither extend nor end a streak.
+    held_up = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.EXPIRED])
+    return runs.filter(Q(attempt__gt=0) | held_up)
+
+
+def _last_held_up(queryset: Any) -> Any:
+    # The search would pass over every run of a schedule that has only manual ones.
+    is_follower = Exists(ChainLink.objects.filter(follower=OuterRef("pk")).order_by())
+    is_automatic = ~Q(kind=Schedule.Kind.MANUAL) | Q(runs_planned__gt=0) | Q(is_follower)
+    last_attempt = Case(When(is_automatic, then=_history().newest("attempt")))
+    return queryset.alias(last_attempt=last_attempt).filter(last_attempt=0)
+
+
+def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[int, int]:
+    """Return schedules whose last ``limit`` runs, and all since ``since``, did not start.
+
+    The values are the ids of their newest runs.
+    """
+    if not (suspects and limit):
+        return {}
+    runs = _history()
+    active: Any = Schedule.objects.filter(
+        pk__in=set(suspects) - _within_timeout(suspects, since), state__in=_WATCHED_STATES
+    )
+    return dict(
+        active.exclude(state_at__gt=since)
+        .alias(
+            by_count=runs.newest(skip=limit - 1),
+            by_age=runs.filter(due_at__lt=since).newest(),
+        )
+        .annotate(first=Least("by_count", "by_age"))
+        # Not NOT EXISTS, which PostgreSQL turns into a scan of all runs.
+        .alias(started=runs.filter(attempt__gt=0, id__gte=OuterRef("first")).newest())
+        .filter(by_count__isnull=False, by_age__isnull=False, started__isnull=True)
+        .order_by("pk")
+        .values_list("pk", runs.newest())
+    )
+
+
+def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:
+    """Return the schedules whose attempts are all loading, or within the time allowed for them."""
+    active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
+    active = active.exclude(state=Run.State.CLAIMED, node=None)
+    within, others = set(), set()
+    for run in active.select_related("schedule").defer("arguments", "checkpoint", "result"):
+        ends_at = since if run.state == Run.State.CLAIMED else timeout_at(run)
+        if ends_at is not None and ends_at >= since:
+            within.add(run.schedule_id or 0)
+        else:
+            others.add(run.schedule_id or 0)
+    return within - others
+
+
+def _delayed(ids: Collection[int], now: datetime) -> set[int]:
+    """Return those schedules whose next run is later than their timetable says."""
+    schedules = Schedule.objects.select_related("calendar").in_bulk(ids)
+    return {pk for pk, schedule in schedules.items() if _is_delayed(schedule, now)}
+
+
+def _is_delayed(schedule: Schedule, now: datetime) -> bool:
+    try:
+        expected = schedule.first_after(now + CLOCK_TOLERANCE)
+    except TimetableError:
+        return False
+    return bool(expected and schedule.next_run_at and schedule.next_run_at > expected)

@@ -1,0 +1,66 @@
+"""Schedules that the running code defines, but that no sync has stored as it defines them."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from distcron_app.clock import EPOCH
+from distcron_app.conf import Config, current_environment
+from distcron_app.jobs.definitions import default_name
+from distcron_app.lifecycle.unsynced import MISSING, Entry, stored_states
+from distcron_app.models import Node, Schedule
+from distcron_app.queries.cluster.nodes import Membership
+
+
+def unsynced_schedules(members: Membership, config: Config) -> list[Schedule]:
+    """Return those for which the deploy allowance is over. No query unless a node reports one.
+
+    A schedule without a row is an unsaved stand-in, with a negative id that follows from its key.
+    Its alert can then be stored like any other.
+    """
+    entries = {
+        key: entry for key, entry, stalls_at in _agreed(members, config) if stalls_at <= members.now
+    }
+    states = stored_states(entries)
+    keys = [key for key, entry in entries.items() if states.get(key) == entry["state"]]
+    missing = [_stand_in(key, entries[key]) for key in keys if states[key] == MISSING]
+    return [*Schedule.objects.filter(key__in=keys), *missing]
+
+
+def stall_times(members: Membership, config: Config) -> list[datetime]:
+    """Return when the deploy allowance ends for each schedule that the nodes report."""
+    return [stalls_at for _key, _entry, stalls_at in _agreed(members, config)]
+
+
+def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, datetime]]:
+    """Yield the entries that every node of the schedule's queue reports.
+
+    If the nodes disagree, some of them run other code, and nothing shows which code is current.
+    """
+    running = (node for node in members.alive if node.takes_runs)
+    nodes = [node for node in (*running, *members.waiting) if node.is_here]
+    if any(node.unsynced is None for node in nodes):
+        return  # A node of an earlier release would close the alert of a schedule without a row.
+    reports = {node: _report(node) for node in nodes}
+    reported = {key: entry for report in reports.values() for key, entry in report.items()}
+    allowance = timedelta(seconds=config.deploy_allowance_seconds)
+    for key, entry in sorted(reported.items()):
+        queue = Schedule(**entry["fields"]).queue
+        if all(key in reports[node] for node in nodes if node.serves(queue)):
+            yield key, entry, datetime.fromisoformat(entry["since"]) + allowance
+
+
+def _report(node: Node) -> dict[str, Entry]:
+    """Return the node's entries, without those that the newer code on its host may explain."""
+    entries: dict[str, Entry] = node.unsynced or {}
+    if node.code_changed_at is None:
+        return entries
+    return {key: entry for key, entry in entries.items() if entry["state"] == MISSING}
+
+
+def _stand_in(key: str, entry: Entry) -> Schedule:
+    number = zlib.crc32(f"{current_environment().stamp} {key}".encode())
+    fields = {"name": default_name(key)} | entry["fields"]
+    return Schedule(pk=-1 - number, key=key, created_at=EPOCH, **fields)

@@ -1,0 +1,1 @@
+"""Queries about schedules: finding them, their changes, and the runs that they will start."""

@@ -1,6 +1,6 @@
 """Release the ``lock()`` leases of killed jobs, which would otherwise last for their TTL.
 
-A job's process reports each lease to its node's fork server (see ``workers.held_locks``). That
+A job's process reports each lease to its node's fork server (see ``fork_server.held_locks``). That
 hands them to ``release()`` once the worker and everything that it started have exited. A report
 that is lost only means that the lock expires.
 """

@@ -2,7 +2,7 @@
 
 ``native`` starts, stops and watches processes, reads their pipes and wakes the loop. ``files`` has
 the calls of file locks. Each is one of two modules with the same names, and the POSIX one documents
-them. A node's workers and its parent each have a ``windows`` module that builds on these.
+them. A node's workers and its parent have their own Windows modules, which build on these.
 
 Every module of the app must be importable on every system. This package imports no Django on
 POSIX, because the fork server and the parent of ``--with`` use it.

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.scheduler.workers.pool import MAX_STARTING
+from distcron_app.scheduler.workers.node_side.pool import MAX_STARTING
 from distcron_app.scheduler.workers.processes import process_children
 from distcron_app.scheduler.workers.spawning import loading_limit
 

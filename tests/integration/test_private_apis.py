@@ -48,7 +48,9 @@ from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.logging import log_files
-from distcron_app.scheduler.workers import dedicated, forking, pool_job
+from distcron_app.scheduler.workers import pool_job
+from distcron_app.scheduler.workers.fork_safety import forking
+from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.testing import run_job
 from distcron_app.transfer import calls, celery_beat_settings
 from distcron_app.transfer.scheduler_tables import UnsupportedRow

@@ -59,9 +59,9 @@ from distcron_app.scheduler.once import OneShotScheduler
 from distcron_app.scheduler.sleeping import Sleep, SleepingScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers import PoolBroken, ProcessPool
-from distcron_app.scheduler.workers.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.startup import start_workers
 from distcron_app.scheduler.workers.spawning import worker_command
-from distcron_app.scheduler.workers.startup import start_workers
 from distcron_app.transfer.sync import sync_after_migrate
 
 logger = logging.getLogger("distcron.scheduler")

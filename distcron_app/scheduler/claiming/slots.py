@@ -10,7 +10,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers import ProcessPool
-from distcron_app.scheduler.workers.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 
 # Runs are claimed for at most this much time ahead, at the recent execution rate.
 CLAIM_AHEAD_SECONDS = 0.5

@@ -35,7 +35,7 @@ from distcron_app.scheduler.workers import (
     WorkerEvent,
 )
 from distcron_app.scheduler.workers.events import Growing
-from distcron_app.scheduler.workers.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 
 
 class RunSupervisor:

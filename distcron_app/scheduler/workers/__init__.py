@@ -1,8 +1,12 @@
 """Worker processes, which execute the attempts that a node has claimed.
 
-A fork server starts the workers, so that one that dies can be replaced at any time.
-Assignments and outcomes cross in batches over one socket per worker; see ``pool``. A run uses
-either a thread of a shared worker or a separate process, which can be killed on its own.
+A fork server starts the workers, so that one that dies can be replaced at any time. Assignments and
+outcomes cross in batches over one socket per worker. A run uses either a thread of a shared worker
+or a separate process, which can be killed on its own.
+
+Code belongs to the process that runs it: ``node_side``, ``fork_server`` or ``worker_side``. The
+modules here, and ``fork_safety``, serve several processes. ``spawning`` must keep its path, because
+the nodes of earlier releases name it in the command that starts a worker.
 """
 
 from distcron_app.scheduler.workers.events import (
@@ -22,8 +26,8 @@ from distcron_app.scheduler.workers.events import (
     WorkerEvent,
     decode_event,
 )
-from distcron_app.scheduler.workers.forking import unsafe_to_fork
-from distcron_app.scheduler.workers.pool import ProcessPool
+from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.progress import ProgressReporter
 
 __all__ = [

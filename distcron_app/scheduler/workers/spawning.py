@@ -20,12 +20,12 @@ from distcron_app.platforms.origin import (
     original_invocation,
     python_command,
 )
-from distcron_app.scheduler.workers.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.fresh_worker import FreshWorker
-from distcron_app.scheduler.workers.loop_worker import LoopWorker
-from distcron_app.scheduler.workers.server import SPAWN_VARIABLE, WorkerKind
-from distcron_app.scheduler.workers.worker import SharedWorker
+from distcron_app.scheduler.workers.fork_server.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker
+from distcron_app.scheduler.workers.worker_side.fresh_worker import FreshWorker
+from distcron_app.scheduler.workers.worker_side.loop_worker import LoopWorker
+from distcron_app.scheduler.workers.worker_side.worker import SharedWorker
 
 
 def worker_command(*, from_command_line: bool) -> Invocation | None:
@@ -72,7 +72,7 @@ def import_urlconf() -> None:
 def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) -> None:
     """Serve the node on ``link`` until it asks the worker to stop."""
     if not IS_POSIX:
-        from distcron_app.scheduler.workers.windows_worker import WindowsWorker
+        from distcron_app.scheduler.workers.worker_side.windows_worker import WindowsWorker
 
         WindowsWorker(link, options).run()
     elif kind == "unlock":

@@ -17,7 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.reuse import hooks
 from distcron_app.jobs.context import use_context
 from distcron_app.jobs.execution import connections as job_connections
-from distcron_app.scheduler.workers import forking
+from distcron_app.scheduler.workers.fork_safety import forking
 from tests import services
 from tests.services import wait_for
 from tests.unit.jobs.registered_jobs import assignment

@@ -15,7 +15,7 @@ from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.scheduler.workers.timeouts import Deadlines
+from distcron_app.scheduler.workers.node_side.timeouts import Deadlines
 from tests.clock import ManualClock
 from tests.unit.jobs.assignments import assignment
 from tests.unit.jobs.contexts import build

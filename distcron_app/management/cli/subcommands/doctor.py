@@ -138,7 +138,7 @@ def _check_start_method() -> list[Finding]:
     """
     if not IS_POSIX or "schedulerctl" not in sys.orig_argv or setting_errors():
         return []
-    from distcron_app.scheduler.workers.startup import find_hazards
+    from distcron_app.scheduler.workers.node_side.startup import find_hazards
 
     with contextlib.suppress(Exception):  # a node would not start, and the other checks say why
         run_checks()  # which import the URLconf, and Pillow for an ImageField

@@ -38,16 +38,20 @@ from distcron_app.scheduler.workers.events import (
     WorkerEvent,
     decode_event,
 )
-from distcron_app.scheduler.workers.forking import unsafe_to_fork
-from distcron_app.scheduler.workers.forkserver import Launcher, fork_server, spawn_server
-from distcron_app.scheduler.workers.handle import SHARED_KINDS, StopRequest, WorkerHandle
-from distcron_app.scheduler.workers.loop_handle import LoopHandle
-from distcron_app.scheduler.workers.process_queue import ProcessQueue
+from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
+from distcron_app.scheduler.workers.fork_server.server import WorkerKind
+from distcron_app.scheduler.workers.node_side.handle import SHARED_KINDS, StopRequest, WorkerHandle
+from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
+from distcron_app.scheduler.workers.node_side.process_queue import ProcessQueue
+from distcron_app.scheduler.workers.node_side.server_client import (
+    Launcher,
+    fork_server,
+    spawn_server,
+)
+from distcron_app.scheduler.workers.node_side.timeouts import FLUSH_SECONDS, TimeoutEnforcer
+from distcron_app.scheduler.workers.node_side.worker_list import RECALL_SECONDS, WorkerList
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
-from distcron_app.scheduler.workers.server import WorkerKind
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
-from distcron_app.scheduler.workers.timeouts import FLUSH_SECONDS, TimeoutEnforcer
-from distcron_app.scheduler.workers.worker_list import RECALL_SECONDS, WorkerList
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 # Single-use processes that are kept ready once one has been needed: a fork costs milliseconds,

@@ -6,7 +6,7 @@ import math
 from typing import Any
 
 from distcron_app.scheduler.workers.events import Broken, Died, WorkerEvent
-from distcron_app.scheduler.workers.handle import WorkerHandle
+from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 
 # A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
 UNRESPONSIVE_SECONDS = 30.0

@@ -30,13 +30,14 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_records import RecordHandler
-from distcron_app.scheduler.workers import forking, worker_signals
-from distcron_app.scheduler.workers.children import ChildTracker
+from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.events import describe_fault
+from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.ipc import EventSender, FrameReader
-from distcron_app.scheduler.workers.leaks import LeakDetector
 from distcron_app.scheduler.workers.progress import ProgressReporter
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.worker_side.children import ChildTracker
+from distcron_app.scheduler.workers.worker_side.leaks import LeakDetector
 
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4

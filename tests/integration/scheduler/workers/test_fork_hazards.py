@@ -201,7 +201,7 @@ def directory(tmp_path_factory):
 def hazards(directory):
     cases = {key: code for key, (code, _expected) in CASES.items()}
     cases["workers"] = "read_in_two_workers()"
-    paths = [str(Path(__file__).parents[3]), str(directory), str(directory / "site-packages")]
+    paths = [str(Path(__file__).parents[4]), str(directory), str(directory / "site-packages")]
     program = f"import sys; sys.path[:0] = {paths!r}\n{PROGRAM}"
     command = [sys.executable, "-c", program, json.dumps(cases)]
     output = subprocess.check_output(command, cwd=directory, text=True, timeout=120)

@@ -17,6 +17,7 @@ from distcron_app.jobs.context import current_context
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.leftovers import DETACH_SECONDS, kill_note
+from distcron_app.scheduler.workers.fork_server.detached_processes import SpareRequests
 from distcron_app.scheduler.workers.processes import (
     ProcessTable,
     has_children,
@@ -25,7 +26,6 @@ from distcron_app.scheduler.workers.processes import (
     session_of,
     thread_children,
 )
-from distcron_app.scheduler.workers.sparing import SpareRequests
 
 _EVENTS = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"})
 _OPEN_EVENTS = frozenset({"open", "socket.__new__"})

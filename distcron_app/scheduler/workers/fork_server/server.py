@@ -4,7 +4,7 @@ It is either a fork of the node, which forks workers, or a new interpreter, whic
 Requests are JSON lines on a control socket, with the worker's end of its link as a passed file
 descriptor. Only the fork server signals workers: as their parent, it knows that a pid has not
 been reused. A worker's exit is reported after everything it started has been killed, except for
-the detached processes of successful runs (see ``sparing``).
+the detached processes of successful runs (see ``detached_processes``).
 
 If the node dies, the control socket closes and the fork server kills all workers. It leads its own
 session, so that it survives a SIGKILL to the node's process group long enough to do so. It then
@@ -27,9 +27,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from distcron_app.scheduler.workers import processes, worker_signals
-from distcron_app.scheduler.workers.error_pipes import ErrorPipes
-from distcron_app.scheduler.workers.held_locks import HeldLocks
-from distcron_app.scheduler.workers.sparing import SparedProcesses
+from distcron_app.scheduler.workers.fork_server.detached_processes import SparedProcesses
+from distcron_app.scheduler.workers.fork_server.error_pipes import ErrorPipes
+from distcron_app.scheduler.workers.fork_server.held_locks import HeldLocks
 
 # shared: jobs in threads. dedicated: one job at a time. own: one job, then it exits.
 # unlock: no job; it releases the locks that it reads from its link.

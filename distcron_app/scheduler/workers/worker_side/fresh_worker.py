@@ -8,10 +8,10 @@ from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
-from distcron_app.scheduler.workers import forking
-from distcron_app.scheduler.workers.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.forking import join_threads
+from distcron_app.scheduler.workers.fork_safety import forking
+from distcron_app.scheduler.workers.fork_safety.forking import join_threads
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker
 
 
 class FreshWorker(DedicatedWorker):

@@ -9,8 +9,12 @@ from django.utils.translation import gettext as _
 
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
-from distcron_app.scheduler.workers.forking import close_connections, evident_hazards, fork_hazards
-from distcron_app.scheduler.workers.pool import ProcessPool
+from distcron_app.scheduler.workers.fork_safety.forking import (
+    close_connections,
+    evident_hazards,
+    fork_hazards,
+)
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 
 
 class Started(NamedTuple):

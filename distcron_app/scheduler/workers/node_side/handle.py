@@ -17,11 +17,11 @@ from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.context import SHUTDOWN, TIMEOUT, WORKER_DIED
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.platforms import SIGKILL, native
-from distcron_app.scheduler.workers.children import with_kill_note
 from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
-from distcron_app.scheduler.workers.growth import GrowthMonitor
+from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.ipc import WorkerConnection
-from distcron_app.scheduler.workers.server import WorkerKind
+from distcron_app.scheduler.workers.node_side.growth import GrowthMonitor
+from distcron_app.scheduler.workers.worker_side.children import with_kill_note
 
 # Time for a worker to flush its buffers and exit, before it is killed.
 EXIT_SECONDS = 30.0

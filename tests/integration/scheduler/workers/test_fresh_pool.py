@@ -10,9 +10,9 @@ from django.db import OperationalError
 from distcron_app import lifecycle
 from distcron_app.models import Run
 from distcron_app.platforms.origin import Invocation
-from distcron_app.scheduler.workers.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.ipc import encode
-from distcron_app.scheduler.workers.pool import LOAD_CRASHES
+from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.pool import LOAD_CRASHES
 from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.pools import assignment, collect
 
@@ -74,13 +74,13 @@ def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tm
 
 
 def test_a_project_that_hangs_fails_the_run(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
     assert "took too long" in end_of(start("import signal; signal.pause()")).cause
 
 
 def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
-    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
     assert "not started" in end_of(pool).outcome.error

@@ -17,10 +17,10 @@ from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.platforms import IS_POSIX
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import Ended, WorkerEvent
-from distcron_app.scheduler.workers.forkserver import spawn_server
-from distcron_app.scheduler.workers.handle import WorkerHandle
-from distcron_app.scheduler.workers.pool import ProcessPool
-from distcron_app.scheduler.workers.windows import WindowsLauncher
+from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
+from distcron_app.scheduler.workers.node_side.server_client import spawn_server
+from distcron_app.scheduler.workers.node_side.windows_launcher import WindowsLauncher
 from distcron_app.scheduler.workers.worker_options import UPGRADED
 
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from distcron_app.scheduler.workers import growth
 from distcron_app.scheduler.workers.events import Growing
+from distcron_app.scheduler.workers.node_side import growth
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
 from distcron_app.platforms import windows
-from distcron_app.scheduler.workers.forking import join_threads
-from distcron_app.scheduler.workers.fresh_worker import final_output
-from distcron_app.scheduler.workers.worker import Worker
+from distcron_app.scheduler.workers.fork_safety.forking import join_threads
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.worker_side.fresh_worker import final_output
+from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 # Holds the handle of the event with which the node interrupts the job.
 INTERRUPT_VARIABLE = "DISTCRON_INTERRUPT_EVENT"

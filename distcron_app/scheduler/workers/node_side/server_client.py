@@ -11,9 +11,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import deferred
 from distcron_app.platforms.origin import Invocation, python_command
-from distcron_app.scheduler.workers import forking
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
-from distcron_app.scheduler.workers.server import Server, WorkerKind, WorkerMain, run_and_exit
+from distcron_app.scheduler.workers.fork_safety import forking
+from distcron_app.scheduler.workers.fork_server.server import (
+    Server,
+    WorkerKind,
+    WorkerMain,
+    run_and_exit,
+)
 
 if TYPE_CHECKING:
     from distcron_app.locks.orphans import release as release_locks
@@ -22,8 +27,8 @@ else:
 
 _SERVER_EXITED = "The workers' fork server exited. Restart the node."
 # Skips the __init__.py of the server's packages, which import Django: 20 MB that it does not need.
-_EMPTY_PACKAGES = f"""from importlib.util import find_spec, module_from_spec
-for name in "distcron_app", {__package__!r}:
+_EMPTY_PACKAGES = """from importlib.util import find_spec, module_from_spec
+for name in "distcron_app", "distcron_app.scheduler.workers":
     sys.modules[name] = module_from_spec(find_spec(name))
 """
 

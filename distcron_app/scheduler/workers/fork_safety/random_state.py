@@ -6,7 +6,7 @@ import gc
 import sys
 from random import Random, SystemRandom
 
-from distcron_app.scheduler.workers.trial_fork import holds_in_fork
+from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork
 
 
 def has_repeating_generator() -> bool:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from distcron_app.clock import Clock
-from distcron_app.scheduler.workers.handle import WorkerHandle
-from distcron_app.scheduler.workers.loop_handle import LoopHandle
-from distcron_app.scheduler.workers.server import WorkerKind
+from distcron_app.scheduler.workers.fork_server.server import WorkerKind
+from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
+from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
 
 # Prefetched runs are recalled if their worker ends no job, or they get no process, for this long.
 RECALL_SECONDS = 0.25

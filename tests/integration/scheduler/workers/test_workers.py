@@ -37,8 +37,8 @@ from distcron_app.scheduler.workers import (
     UnsafeToFork,
     unsafe_to_fork,
 )
-from distcron_app.scheduler.workers.forkserver import spawn_server
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
+from distcron_app.scheduler.workers.node_side.server_client import spawn_server
 from tests.cost import hang_guard
 from tests.integration.concurrency import count_running
 from tests.integration.scheduler.pools import (
@@ -766,8 +766,8 @@ def test_killing_a_shared_worker_ends_its_statements(pool, how):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("program", [["/bin/false"], ["/bin/sleep", "600"]], ids=["exits", "hangs"])
 def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
-    monkeypatch.setattr("distcron_app.scheduler.workers.pool.START_SECONDS", 0.0)
-    monkeypatch.setattr("distcron_app.scheduler.workers.pool.CHECK_SECONDS", 0.05)
+    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.START_SECONDS", 0.0)
+    monkeypatch.setattr("distcron_app.scheduler.workers.node_side.pool.CHECK_SECONDS", 0.05)
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool._connect(spawn_server(Invocation(program, dict(os.environ)), None), is_spawning=True)
     try:

@@ -1,0 +1,1 @@
+"""The node's side of its workers: the pool, its record of each worker, and timeouts."""

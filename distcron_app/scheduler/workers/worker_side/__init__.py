@@ -1,0 +1,1 @@
+"""The code that runs inside a worker process. It must not import ``node_side``."""

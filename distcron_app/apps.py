@@ -22,9 +22,10 @@ if TYPE_CHECKING:
     from distcron_app.models import loading
     from distcron_app.operations import permission_labels, roles
     from distcron_app.queries.history import last_success
-    from distcron_app.transfer import code_schedules, sync
+    from distcron_app.transfer import sync
+    from distcron_app.transfer.from_code import code_schedules
 else:
-    code_schedules = deferred("distcron_app.transfer.code_schedules")
+    code_schedules = deferred("distcron_app.transfer.from_code.code_schedules")
     last_success = deferred("distcron_app.queries.history.last_success")
     loading = deferred("distcron_app.models.loading")
     pauses = deferred("distcron_app.lifecycle.pauses")

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from distcron_app.queries.history import runs as run_queries
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
-    from distcron_app.transfer import deploy_problems
+    from distcron_app.transfer.from_code import deploy_problems
     from distcron_app.views.actions import results
     from distcron_app.views.actions import schedules as selection
 else:
@@ -81,7 +81,7 @@ else:
     schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     picker = deferred("distcron_app.forms.chains")
     lost_parents = deferred("distcron_app.queries.chains.lost_parents")
-    deploy_problems = deferred("distcron_app.transfer.deploy_problems")
+    deploy_problems = deferred("distcron_app.transfer.from_code.deploy_problems")
     results = deferred("distcron_app.views.actions.results")
     selection = deferred("distcron_app.views.actions.schedules")
 

@@ -1,8 +1,10 @@
 """Import and export schedules.
 
-Each source (a document, a crontab or another scheduler's tables) is read into ``ImportEntry``
-entries, which ``import_schedules()`` saves. An untranslatable entry carries a problem, and one that
-loses something in translation carries a note.
+Each source is read into ``ImportEntry`` entries, which ``import_schedules()`` saves. An entry that
+cannot be translated carries a problem, and one that loses something in translation carries a note.
+
+The subpackages read crontabs, other schedulers and definitions in code. The modules here read
+export documents, and validate and save the entries of every source.
 """
 
 from typing import TYPE_CHECKING
@@ -13,8 +15,8 @@ from distcron_app.timetable.crontab import disabled_lines
 if TYPE_CHECKING:
     from distcron_app.transfer.allowlists import runs_anything
     from distcron_app.transfer.calendars import import_calendars
-    from distcron_app.transfer.crontab_export import as_crontab
-    from distcron_app.transfer.crontabs import ParsedCrontab, read_crontab
+    from distcron_app.transfer.crontab.crontab_export import as_crontab
+    from distcron_app.transfer.crontab.crontabs import ParsedCrontab, read_crontab
     from distcron_app.transfer.documents import (
         VERSION,
         editable_text,
@@ -25,7 +27,11 @@ if TYPE_CHECKING:
     )
     from distcron_app.transfer.importer import COLUMNS, ImportEntry, ImportResult, import_schedules
     from distcron_app.transfer.loading import parse_document
-    from distcron_app.transfer.scheduler_tables import SchedulerSource, celery_beat, django_q
+    from distcron_app.transfer.other_schedulers.scheduler_tables import (
+        SchedulerSource,
+        celery_beat,
+        django_q,
+    )
 
 __all__ = [
     "COLUMNS",
@@ -56,8 +62,8 @@ lazy.exports(
     {
         "allowlists": ["runs_anything"],
         "calendars": ["import_calendars"],
-        "crontab_export": ["as_crontab"],
-        "crontabs": ["ParsedCrontab", "read_crontab"],
+        "crontab.crontab_export": ["as_crontab"],
+        "crontab.crontabs": ["ParsedCrontab", "read_crontab"],
         "documents": [
             "VERSION",
             "editable_text",
@@ -68,6 +74,6 @@ lazy.exports(
         ],
         "importer": ["COLUMNS", "ImportEntry", "ImportResult", "import_schedules"],
         "loading": ["parse_document"],
-        "scheduler_tables": ["SchedulerSource", "celery_beat", "django_q"],
+        "other_schedulers.scheduler_tables": ["SchedulerSource", "celery_beat", "django_q"],
     },
 )

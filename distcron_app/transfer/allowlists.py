@@ -17,8 +17,8 @@ from distcron_app.jobs.commands.shell_environment import (
 from distcron_app.jobs.secrets.masking import masked_arguments
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
+from distcron_app.transfer.crontab.wrappers import WRAPPER_PROGRAMS
 from distcron_app.transfer.importer import ImportEntry
-from distcron_app.transfer.wrappers import WRAPPER_PROGRAMS
 
 _INTERPRETER = re.compile(r"(python|pypy|perl|ruby|php|node)[\d.]*")
 _OTHER_LAUNCHERS = frozenset({"find", "xargs", "awk", "ssh", "manage.py", "django-admin"})

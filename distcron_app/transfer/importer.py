@@ -49,8 +49,8 @@ from distcron_app.operations.saving import (
 )
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
-from distcron_app.transfer.checked import Checked
 from distcron_app.transfer.link_updates import update_links
+from distcron_app.transfer.validated_values import Checked
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
 
 Outcome = Literal["created", "changed", "unchanged", "refused"]

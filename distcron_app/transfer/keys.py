@@ -11,9 +11,9 @@ from django.utils.text import slugify
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.models import Schedule
-from distcron_app.transfer.commands import ASSIGNMENT, SHELL_WORDS, Step
-from distcron_app.transfer.shell_syntax import ShellSyntaxError, tokenize
-from distcron_app.transfer.wrappers import unwrap
+from distcron_app.transfer.crontab.commands import ASSIGNMENT, SHELL_WORDS, Step
+from distcron_app.transfer.crontab.shell_syntax import ShellSyntaxError, tokenize
+from distcron_app.transfer.crontab.wrappers import unwrap
 
 _INTERPRETER = re.compile(r"(python|pypy|perl|ruby|php|node)[\d.]*|manage\.py|django-admin|\$.*")
 _LEADING_WORDS = frozenset({"then", "else", "do", "{", "!"})

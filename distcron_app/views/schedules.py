@@ -58,7 +58,7 @@ from distcron_app.queries.scheduling.schedules import (
     schedule_warnings,
 )
 from distcron_app.timetable.text import TimetableWarning
-from distcron_app.transfer.deploy_problems import problems_of
+from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import sparklines, trends
 from distcron_app.views.lookups import schedule_or_404

@@ -16,7 +16,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.models import Schedule
 from distcron_app.testing import frozen_clock, run_due, run_job, run_until
-from distcron_app.transfer.calls import UnsupportedRow, job_columns
+from distcron_app.transfer.other_schedulers.calls import UnsupportedRow, job_columns
 from tests.code import Code
 from tests.integration.schedulerctl import ctl
 

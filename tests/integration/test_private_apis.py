@@ -52,8 +52,8 @@ from distcron_app.scheduler.workers import pool_job
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.testing import run_job
-from distcron_app.transfer import calls, celery_beat_settings
-from distcron_app.transfer.scheduler_tables import UnsupportedRow
+from distcron_app.transfer.other_schedulers import calls, celery_beat_settings
+from distcron_app.transfer.other_schedulers.scheduler_tables import UnsupportedRow
 from tests.celery_apps import forget_celery_apps
 from tests.code import Code
 from tests.docs import ROOT

@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.transfer import SchedulerSource, celery_beat, django_q
-from distcron_app.transfer.source_changes import SourceChanges, find_changes
+from distcron_app.transfer.other_schedulers.source_changes import SourceChanges, find_changes
 
 _COMMANDS = {"import-celery-beat": celery_beat, "import-django-q": django_q}
 _MAX_LISTED = 5  # entries named in one finding

@@ -28,7 +28,7 @@ from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.run_explanations import describe_unserved_queue
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.transfer.deploy_problems import sync_advice
+from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
 _MAX_RETENTION_CHECKS = 200  # schedules with unlimited retention; each costs an index scan
 _MAX_LISTED = 5  # findings per code, followed by a count of the rest

@@ -30,7 +30,7 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_cod
 from distcron_app.management.cli.width import printable
 from distcron_app.models import Schedule
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
-from distcron_app.transfer.deploy_problems import DeployProblem, find_problems
+from distcron_app.transfer.from_code.deploy_problems import DeployProblem, find_problems
 
 logger = logging.getLogger("distcron.sync")
 

@@ -11,8 +11,8 @@ Nodes never sync at start-up: a node with older code would undo a newer release'
 """
 
 from distcron_app.jobs.defined import defined_keys
-from distcron_app.transfer.code_comparison import SyncOutcome
-from distcron_app.transfer.code_schedules import check_definitions
+from distcron_app.transfer.from_code.code_comparison import SyncOutcome
+from distcron_app.transfer.from_code.code_schedules import check_definitions
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from distcron_app.transfer.sync.synchronizer import (
     SyncActor,

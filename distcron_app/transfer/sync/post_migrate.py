@@ -16,7 +16,7 @@ from distcron_app.conf import get_config
 from distcron_app.db import database_option, db_alias, is_separate
 from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule, wakeups
-from distcron_app.transfer.deploy_problems import code_problems, jobs_missing_after_deploy
+from distcron_app.transfer.from_code.deploy_problems import code_problems, jobs_missing_after_deploy
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 
 if TYPE_CHECKING:

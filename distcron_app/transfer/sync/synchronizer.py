@@ -26,15 +26,15 @@ from distcron_app.operations.pauses import prepare_pause, prepare_resume
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit
 from distcron_app.queries.chains.lost_parents import followers_warning
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
-from distcron_app.transfer.code_comparison import (
+from distcron_app.transfer.from_code.code_comparison import (
     SyncOutcome,
     compare,
     is_applied,
     overridden_fields,
     sync_errors,
 )
-from distcron_app.transfer.code_links import after_problems
-from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
+from distcron_app.transfer.from_code.code_links import after_problems
+from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

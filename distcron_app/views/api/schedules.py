@@ -25,7 +25,7 @@ from distcron_app.queries.serializers import (
     serialize_schedule,
 )
 from distcron_app.transfer import COLUMNS
-from distcron_app.transfer.deploy_problems import problems_of
+from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery

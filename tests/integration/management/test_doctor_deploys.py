@@ -22,7 +22,7 @@ from distcron_app.conf.routes import page_url
 from distcron_app.db import db_alias
 from distcron_app.models import Schedule
 from distcron_app.queries.cluster.old_code import find_old_code
-from distcron_app.transfer.deploy_problems import sync_advice
+from distcron_app.transfer.from_code.deploy_problems import sync_advice
 from distcron_app.transfer.sync import sync_after_migrate
 from tests.code import Code
 from tests.factories import make_node, make_run, make_schedule

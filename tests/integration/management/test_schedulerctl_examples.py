@@ -23,7 +23,7 @@ from distcron_app.lifecycle import nodes, restarts
 from distcron_app.management.cli.registry import ALIASES, NAMES
 from distcron_app.management.cli.subcommands.schema import document_schemas
 from distcron_app.models import Node, NodeRestart, Schedule
-from distcron_app.transfer import scheduler_tables
+from distcron_app.transfer.other_schedulers import scheduler_tables
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.import_builders import tables_of
 from tests.integration.schedulerctl import ctl, node_that_finishes

@@ -21,7 +21,7 @@ from distcron_app import job
 from distcron_app.management.cli.progress import Progress
 from distcron_app.models import AuditEntry, Calendar, ChainLink, Schedule
 from distcron_app.timetable.events import Event
-from distcron_app.transfer import scheduler_tables
+from distcron_app.transfer.other_schedulers import scheduler_tables
 from tests.factories import make_invoice_schedule
 from tests.integration.import_builders import tables_of
 from tests.integration.schedulerctl import Answer, ctl

@@ -3,7 +3,7 @@
 import pytest
 
 from distcron_app.models import AuditEntry, ChainLink, Schedule
-from distcron_app.transfer import scheduler_tables
+from distcron_app.transfer.other_schedulers import scheduler_tables
 from tests.factories import make_schedule
 from tests.integration.import_builders import import_file, outcomes, run_import, tables_of
 from tests.integration.schedulerctl import ctl

@@ -18,8 +18,8 @@ from distcron_app.timetable.fields import fields
 from distcron_app.timetable.grammar import FIELDS
 from distcron_app.timetable.translation import from_celery, from_croniter
 from distcron_app.transfer import parse_document, to_yaml
-from distcron_app.transfer.celery_beat_tasks import CRONTAB_FIELDS
-from distcron_app.transfer.shell_syntax import expand, tokenize
+from distcron_app.transfer.crontab.shell_syntax import expand, tokenize
+from distcron_app.transfer.other_schedulers.celery_beat_tasks import CRONTAB_FIELDS
 
 seeded = settings(derandomize=True, max_examples=80)
 

@@ -37,7 +37,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.transfer.deploy_problems import code_problems
+from distcron_app.transfer.from_code.deploy_problems import code_problems
 
 logger = logging.getLogger("distcron.sync")
 

@@ -55,7 +55,7 @@ from distcron_app.queries.serializers import (
     serialize_run_details,
     serialize_schedule,
 )
-from distcron_app.transfer.deploy_problems import problems_of
+from distcron_app.transfer.from_code.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")
 EXAMPLES = ("invoice-close", "88122 --json")

@@ -52,7 +52,7 @@ from distcron_app.queries.monitoring.health import (
 from distcron_app.queries.monitoring.stalls import Lateness
 from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
-from distcron_app.transfer.deploy_problems import sync_advice
+from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")

@@ -15,7 +15,7 @@ from distcron_app.timetable import canonical
 from distcron_app.timetable.crontab import CrontabLine, continues_expression
 from distcron_app.timetable.text.warnings import cron_warnings
 from distcron_app.transfer.allowlists import missing_entries, runs_anything
-from distcron_app.transfer.commands import (
+from distcron_app.transfer.crontab.commands import (
     SHELL_WORDS,
     ProgramNotFound,
     Translation,
@@ -24,7 +24,7 @@ from distcron_app.transfer.commands import (
     as_shell_script,
     find_program,
 )
-from distcron_app.transfer.shell_syntax import (
+from distcron_app.transfer.crontab.shell_syntax import (
     UNKNOWN,
     BeyondLimit,
     NeedsShell,

@@ -15,7 +15,7 @@ from distcron_app.jobs.registry import masked_arguments
 from distcron_app.models import Schedule
 from distcron_app.timetable.translation import to_debian
 from distcron_app.transfer.allowlists import is_secret
-from distcron_app.transfer.commands import ASSIGNMENT, CRON_PATH
+from distcron_app.transfer.crontab.commands import ASSIGNMENT, CRON_PATH
 
 
 def as_crontab(schedules: Iterable[Schedule], *, manage: str) -> tuple[list[str], int]:

@@ -7,7 +7,7 @@ from django.db import connection
 
 from distcron_app.management.commands import schedulerctl
 from distcron_app.models import Schedule
-from distcron_app.transfer import scheduler_tables
+from distcron_app.transfer.other_schedulers import scheduler_tables
 from tests.factories import make_schedule
 from tests.integration.import_builders import outcomes, report, run_import, tables_of
 from tests.integration.set_based import count_statements

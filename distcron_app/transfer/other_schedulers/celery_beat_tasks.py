@@ -20,7 +20,7 @@ from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK, EXTRA_OPTIONS
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.timetable.translation import from_celery
-from distcron_app.transfer.calls import (
+from distcron_app.transfer.other_schedulers.calls import (
     Draft,
     UnsupportedRow,
     check_length,

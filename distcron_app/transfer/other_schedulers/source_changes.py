@@ -18,12 +18,16 @@ from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.transfer.calls import Draft
-from distcron_app.transfer.celery_beat_tasks import BACKEND_CLEANUP
 from distcron_app.transfer.importer import import_batch
+from distcron_app.transfer.other_schedulers.calls import Draft
+from distcron_app.transfer.other_schedulers.celery_beat_tasks import BACKEND_CLEANUP
+from distcron_app.transfer.other_schedulers.row_matching import (
+    imported_schedules,
+    match_rows,
+    settings_id,
+)
+from distcron_app.transfer.other_schedulers.scheduler_tables import SchedulerSource
 from distcron_app.transfer.removals import unpaused
-from distcron_app.transfer.row_matching import imported_schedules, match_rows, settings_id
-from distcron_app.transfer.scheduler_tables import SchedulerSource
 
 # django-q moves these with every run.
 _MOVING_FIELDS = frozenset({"interval_anchor", "calendar_date", "max_runs", "starts_at"})

@@ -23,19 +23,23 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
 from distcron_app.transfer.allowlists import missing_entries
-from distcron_app.transfer.calls import Draft, UnsupportedRow
-from distcron_app.transfer.celery_beat_settings import has_settings, static_entries, translate_entry
-from distcron_app.transfer.celery_beat_tasks import CRONTAB_FIELDS, translate_task
-from distcron_app.transfer.django_q_schedules import translate_schedule
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.keys import KeyAllocator
-from distcron_app.transfer.removals import removed_schedules
-from distcron_app.transfer.row_matching import (
+from distcron_app.transfer.other_schedulers.calls import Draft, UnsupportedRow
+from distcron_app.transfer.other_schedulers.celery_beat_settings import (
+    has_settings,
+    static_entries,
+    translate_entry,
+)
+from distcron_app.transfer.other_schedulers.celery_beat_tasks import CRONTAB_FIELDS, translate_task
+from distcron_app.transfer.other_schedulers.django_q_schedules import translate_schedule
+from distcron_app.transfer.other_schedulers.row_matching import (
     imported_schedules,
     match_rows,
     settings_id,
     source_record,
 )
+from distcron_app.transfer.removals import removed_schedules
 
 # A separate registry avoids clashes with the packages' models if they are installed.
 _TABLES = Apps()

@@ -16,7 +16,7 @@ from distcron_app.models import AuditEntry, ChainLink, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.testing import frozen_clock, run_due
 from distcron_app.transfer import sync
-from distcron_app.transfer.deploy_problems import code_problems
+from distcron_app.transfer.from_code.deploy_problems import code_problems
 from tests.code import Code
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new, url

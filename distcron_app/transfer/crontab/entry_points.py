@@ -11,7 +11,7 @@ from pathlib import Path
 from django.conf import settings
 from django.core.management import get_commands
 
-from distcron_app.transfer.shell_syntax import UNKNOWN
+from distcron_app.transfer.crontab.shell_syntax import UNKNOWN
 
 _PYTHON = re.compile(r"(python|pypy)[\d.]*|\0")
 _SCRIPTS = frozenset({"manage.py", "django-admin", "django-admin.py"})

@@ -19,8 +19,8 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.timetable.crontab import CrontabLine
-from distcron_app.transfer.entry_points import manage_call, may_call_manage
-from distcron_app.transfer.shell_syntax import (
+from distcron_app.transfer.crontab.entry_points import manage_call, may_call_manage
+from distcron_app.transfer.crontab.shell_syntax import (
     MAX_WORD_LENGTH,
     UNKNOWN,
     BeyondLimit,
@@ -31,7 +31,7 @@ from distcron_app.transfer.shell_syntax import (
     simple_commands,
     tokenize,
 )
-from distcron_app.transfer.wrappers import Wrapped, unwrap
+from distcron_app.transfer.crontab.wrappers import Wrapped, unwrap
 
 CRON_PATH = "/usr/bin:/bin"
 ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)

@@ -14,8 +14,13 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.tasks.celery_app import project_app
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.private_apis import has_private
-from distcron_app.transfer.calls import Draft, UnsupportedRow, find_job, with_own_job
-from distcron_app.transfer.celery_beat_tasks import (
+from distcron_app.transfer.other_schedulers.calls import (
+    Draft,
+    UnsupportedRow,
+    find_job,
+    with_own_job,
+)
+from distcron_app.transfer.other_schedulers.celery_beat_tasks import (
     BACKEND_CLEANUP,
     CRONTAB_FIELDS,
     ROUTING_FIELDS,

@@ -13,7 +13,7 @@ from distcron_app.formatting import field_error
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import Schedule
 from distcron_app.operations.saving import keep_arguments
-from distcron_app.transfer.code_schedules import COLUMNS, CodeSchedule
+from distcron_app.transfer.from_code.code_schedules import COLUMNS, CodeSchedule
 
 SyncOutcome = Literal[
     "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"

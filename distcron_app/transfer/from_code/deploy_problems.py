@@ -19,9 +19,9 @@ from distcron_app.jobs.defined import defined_keys
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
 from distcron_app.queries.cluster.old_code import is_foreign
-from distcron_app.transfer.code_comparison import compare, is_applied, sync_errors
-from distcron_app.transfer.code_links import after_problems
-from distcron_app.transfer.code_schedules import CodeSchedule, code_schedules
+from distcron_app.transfer.from_code.code_comparison import compare, is_applied, sync_errors
+from distcron_app.transfer.from_code.code_links import after_problems
+from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
 _MAX_KEYS = 3  # named for each unknown job
 

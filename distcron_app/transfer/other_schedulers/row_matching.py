@@ -9,7 +9,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.transfer.calls import Draft
+from distcron_app.transfer.other_schedulers.calls import Draft
 
 # From the most to the least certain. An id alone is not enough, because a rebuilt table reuses
 # ids. The last four also find schedules that were imported without a source record.

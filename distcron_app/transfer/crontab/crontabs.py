@@ -18,9 +18,14 @@ from distcron_app.jobs.definitions import default_name
 from distcron_app.models import Schedule
 from distcron_app.timetable.crontab import read_lines
 from distcron_app.transfer.allowlists import is_secret
-from distcron_app.transfer.commands import Step
-from distcron_app.transfer.crontab_entries import Entry, not_allowed, read_entry
-from distcron_app.transfer.crontab_matching import PIPE, Matches, keeps_positions, source_record
+from distcron_app.transfer.crontab.commands import Step
+from distcron_app.transfer.crontab.crontab_entries import Entry, not_allowed, read_entry
+from distcron_app.transfer.crontab.crontab_matching import (
+    PIPE,
+    Matches,
+    keeps_positions,
+    source_record,
+)
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.keys import KeyAllocator, command_name
 from distcron_app.transfer.removals import removal_warning

@@ -1,0 +1,1 @@
+"""Translate the schedules of celery beat and django-q, and match them with earlier imports."""

@@ -18,7 +18,7 @@ from django.http import QueryDict
 from distcron_app import timetable
 from distcron_app.admin.preview import build_preview
 from distcron_app.forms import TIMING_FIELDS
-from distcron_app.management.cli.console import Console, OutputOptions, Stream
+from distcron_app.management.cli.output.console import Console, OutputOptions, Stream
 from distcron_app.management.cli.subcommands.next import handle as show_occurrences
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 from distcron_app.queries import run_explanations

@@ -6,8 +6,8 @@ import pytest
 from django.urls import reverse
 
 from distcron_app.forms.actions import PauseForm
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import integer_between, seconds
+from distcron_app.management.cli.output import times
 from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
 from distcron_app.timetable import zone

@@ -8,7 +8,7 @@ from distcron_app.admin.display import display_zone
 from distcron_app.forms.actions import common_zone
 from distcron_app.lifecycle.claims import claim_loading
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
-from distcron_app.management.cli.times import zone_for_times
+from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.models.zones import zone_or_default
 

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from distcron_app.clock import Clock
-from distcron_app.management.cli.progress import defer_interrupt
+from distcron_app.management.cli.output.progress import defer_interrupt
 from distcron_app.stop_signals import StopCounter
 
 

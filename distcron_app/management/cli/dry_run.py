@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator
 
 from distcron_app.db import atomic, connection
-from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.output.console import Console
 
 
 @contextlib.contextmanager

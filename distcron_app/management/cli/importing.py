@@ -23,11 +23,15 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     named_value,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit, Notice
-from distcron_app.management.cli.import_report import ImportSource, show_report
 from distcron_app.management.cli.lookup import actor_kwargs, actor_name, permitted_user
-from distcron_app.management.cli.progress import Progress, current_command_line, defer_interrupt
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.import_report import ImportSource, show_report
+from distcron_app.management.cli.output.progress import (
+    Progress,
+    current_command_line,
+    defer_interrupt,
+)
 from distcron_app.operations import actions
 from distcron_app.operations.actor import REASON_LENGTH, Actor
 from distcron_app.transfer import ImportResult, SchedulerSource, files

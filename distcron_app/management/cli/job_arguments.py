@@ -13,7 +13,7 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter
-from distcron_app.management.cli.times import zone_for_times
+from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
 

@@ -16,10 +16,10 @@ from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import object_id
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
-from distcron_app.management.cli.times import parse_since
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.times import parse_since
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.operations.actions import Action, MissingPermission
 from distcron_app.platforms import user_id

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Maintenance, Node, Run, RunQuerySet
 
 # Nodes claim until their next sweep. It is due within 3 s, and claims can put it off for 2 s more.

@@ -16,8 +16,8 @@ from distcron_app.management.cli.arguments import (
     add_django_flags,
     add_output_flags,
 )
+from distcron_app.management.cli.output.width import wrap
 from distcron_app.management.cli.registry import ALIASES, GROUPS, NAMES, Subcommand, load_subcommand
-from distcron_app.management.cli.width import wrap
 
 
 def add_subcommands(parser: CommandParser, words: Collection[str] | None = None) -> None:

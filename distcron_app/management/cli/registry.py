@@ -13,7 +13,7 @@ from typing import Any, Protocol, cast
 from django.core.management.base import CommandParser
 
 from distcron_app.language import gettext_lazy
-from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.output.console import Console
 from distcron_app.queries.json_schema import Schemas
 
 GROUPS = (

@@ -11,13 +11,11 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import (
     add_shared_filters,
     add_yes,
     filter_text,
 )
-from distcron_app.management.cli.console import Column, Console
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
@@ -26,7 +24,9 @@ from distcron_app.management.cli.lookup import (
     run_argument,
     since_option,
 )
-from distcron_app.management.cli.progress import current_command_line, work_through
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Column, Console
+from distcron_app.management.cli.output.progress import current_command_line, work_through
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count

@@ -17,12 +17,12 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import TimetableError
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import named_value
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
-from distcron_app.management.cli.width import wrap
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.width import wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc

@@ -11,8 +11,8 @@ from django.conf import settings
 from django.utils.translation import gettext as _
 
 from distcron_app.lazy import deferred
-from distcron_app.management.cli import times
-from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import wakeups
 
 if TYPE_CHECKING:

@@ -13,15 +13,15 @@ from django.utils.translation import ngettext
 
 from distcron_app import operations
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import states, times
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     SCHEDULE_FILTERS,
     filter_schedules,
     find_schedules,
 )
-from distcron_app.management.cli.progress import current_command_line, work_through
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.progress import current_command_line, work_through
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count

@@ -28,13 +28,14 @@ from distcron_app.stop_signals import exit_on_stop_signals
 
 # A spawned worker imports this module too, and needs none of these.
 if TYPE_CHECKING:
-    from distcron_app.management.cli import arguments, node, node_options
-    from distcron_app.management.cli.node_options import NodeOptions
+    from distcron_app.management.cli import arguments
+    from distcron_app.management.node import assembly, node_options
+    from distcron_app.management.node.node_options import NodeOptions
     from distcron_app.management.parent import alert_sender, launch, lifeline, sources
 else:
     arguments = deferred("distcron_app.management.cli.arguments")
-    node = deferred("distcron_app.management.cli.node")
-    node_options = deferred("distcron_app.management.cli.node_options")
+    assembly = deferred("distcron_app.management.node.assembly")
+    node_options = deferred("distcron_app.management.node.node_options")
     alert_sender = deferred("distcron_app.management.parent.alert_sender")
     launch = deferred("distcron_app.management.parent.launch")
     lifeline = deferred("distcron_app.management.parent.lifeline")
@@ -71,7 +72,7 @@ class Command(BaseCommand):
         if self._role.sends_alert:
             raise SystemExit(alert_sender.send_from_project())
         if self._role.stopped_id:
-            raise SystemExit(node.stop_sleeper(self._role.stopped_id))
+            raise SystemExit(assembly.stop_sleeper(self._role.stopped_id))
         native.use_utf8_output()
         self._from_command_line = True
         super().run_from_argv(argv)
@@ -165,7 +166,7 @@ class Command(BaseCommand):
         with contextlib.ExitStack() as stack:
             if IS_POSIX and self._writes_to_standard_streams(parsed):
                 stack.enter_context(self._relayed_log(options))
-            stack.enter_context(node.errors_reported(options.role))
+            stack.enter_context(assembly.errors_reported(options.role))
             return super().execute(*args, **parsed)
 
     def check(self, *args: Any, **options: Any) -> None:
@@ -192,9 +193,11 @@ class Command(BaseCommand):
             )
         config = _config(options)
         console = (
-            self._log if self._relay else node.create_console(self.stdout, options, config.label)
+            self._log
+            if self._relay
+            else assembly.create_console(self.stdout, options, config.label)
         )
-        if code := node.run(config, console, self._relay, options):
+        if code := assembly.run(config, console, self._relay, options):
             raise SystemExit(code)
 
     @functools.cached_property
@@ -257,7 +260,7 @@ class Command(BaseCommand):
         """Relay all output from the system checks on, including an error that ends the command."""
         stderr = self.stderr
         self._relay = relay = LogRelay(as_json=options.log == "json")
-        self._log = node.create_console(self.stdout, options, options.name or "", relay.events)
+        self._log = assembly.create_console(self.stdout, options, options.name or "", relay.events)
         relay.install(self._log.format)
         self.stderr = OutputWrapper(cast(TextIO, relay.stderr))
         try:

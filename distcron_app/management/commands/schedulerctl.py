@@ -19,8 +19,8 @@ from django.utils.translation import gettext as _
 
 import distcron_app
 from distcron_app.management.cli.arguments import add_output_flags, set_argparse_language
-from distcron_app.management.cli.console import Console, OutputOptions, Stream, wants_colour
 from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, Notice, errors_as_exits
+from distcron_app.management.cli.output.console import Console, OutputOptions, Stream, wants_colour
 from distcron_app.management.cli.parser import add_subcommands
 from distcron_app.management.cli.registry import ALIASES, NAMES, load_subcommand
 from distcron_app.management.cli.standstill import delays_reported

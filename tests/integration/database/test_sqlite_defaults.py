@@ -19,7 +19,7 @@ from distcron_app.database import sqlite
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.management.cli.banner import print_banner
+from distcron_app.management.node.banner import print_banner
 from distcron_app.models import Calendar, Schedule
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.transactional import run_in_transaction

@@ -7,7 +7,7 @@ import pytest
 from distcron_app.checks.doctor import diagnose
 from distcron_app.conf import get_config
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.management.cli.banner import print_banner
+from distcron_app.management.node.banner import print_banner
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl

@@ -12,7 +12,7 @@ from django.db import connection
 
 from distcron_app import operations
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import times
+from distcron_app.management.cli.output import times
 from distcron_app.management.cli.subcommands import tail
 from distcron_app.models import AuditEntry, Run, RunOutput
 from tests.factories import make_invoice_schedule, make_past_run

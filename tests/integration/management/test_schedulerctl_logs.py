@@ -11,8 +11,8 @@ import pytest
 from django.core.management.base import OutputWrapper
 from django.db import connection, transaction
 
-from distcron_app.management.cli import run_display
-from distcron_app.management.cli.run_display import appended_text
+from distcron_app.management.cli.output import run_display
+from distcron_app.management.cli.output.run_display import appended_text
 from distcron_app.management.cli.subcommands import logs
 from distcron_app.models import Run, RunOutput
 from tests.factories import make_invoice_schedule, make_past_run

@@ -23,7 +23,7 @@ from django.test import override_settings
 from distcron_app import lifecycle, operations
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import PruneOptions
-from distcron_app.management.cli import progress
+from distcron_app.management.cli.output import progress
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl

@@ -10,8 +10,8 @@ import pytest
 from django.core.management.base import OutputWrapper
 
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli import times, width
-from distcron_app.management.cli.console import Cell, Column, Console, OutputOptions, Stream
+from distcron_app.management.cli.output import times, width
+from distcron_app.management.cli.output.console import Cell, Column, Console, OutputOptions, Stream
 
 NOW = datetime(2027, 3, 13, 12, 0, tzinfo=UTC)
 

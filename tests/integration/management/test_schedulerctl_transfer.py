@@ -18,7 +18,7 @@ from django.core.management import call_command
 from django.test import override_settings
 
 from distcron_app import job
-from distcron_app.management.cli.progress import Progress
+from distcron_app.management.cli.output.progress import Progress
 from distcron_app.models import AuditEntry, Calendar, ChainLink, Schedule
 from distcron_app.timetable.events import Event
 from distcron_app.transfer.other_schedulers import scheduler_tables

@@ -17,7 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import last_consecutive_failure
-from distcron_app.management.cli import times
+from distcron_app.management.cli.output import times
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries import run_explanations
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper, SweepResult

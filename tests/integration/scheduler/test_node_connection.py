@@ -7,7 +7,7 @@ from django.db import close_old_connections, connection
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app import lifecycle
-from distcron_app.management.cli import node
+from distcron_app.management.node import assembly
 from distcron_app.models import Run
 from tests.factories import make_node
 
@@ -18,7 +18,7 @@ def test_it_is_kept_even_if_django_would_close_it_after_a_request(
     monkeypatch: pytest.MonkeyPatch, seconds: int | None
 ) -> None:
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", seconds)
-    node._use_persistent_connections()
+    assembly._use_persistent_connections()
     connection.close()
     connection.ensure_connection()
     assert connection.close_at is None
@@ -31,7 +31,7 @@ def test_it_is_kept_even_if_django_would_close_it_after_a_request(
 def test_a_pool_decides_for_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"pool": True})
-    node._use_persistent_connections()
+    assembly._use_persistent_connections()
     assert connection.settings_dict["CONN_MAX_AGE"] == 0
 
 

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from distcron_app import job
-from distcron_app.management.cli.progress import Progress
+from distcron_app.management.cli.output.progress import Progress
 from distcron_app.models import Calendar, ChainLink, Schedule
 from distcron_app.transfer import COLUMNS, to_yaml
 from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report

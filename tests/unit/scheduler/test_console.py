@@ -14,8 +14,8 @@ import pytest
 from django.core.management.base import OutputWrapper
 
 from distcron_app.lifecycle import SkippedRun
-from distcron_app.management.cli.node import create_console
-from distcron_app.management.cli.node_options import NodeOptions
+from distcron_app.management.node.assembly import create_console
+from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.scheduler.logging.event_fields import skip_fields
 from distcron_app.scheduler.logging.event_text import EventFormatter
 from tests.messages import assert_mentions

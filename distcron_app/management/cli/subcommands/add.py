@@ -25,9 +25,9 @@ from distcron_app.management.cli.arguments import (
     add_user,
     named_value,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import REFUSED, USAGE, Exit
 from distcron_app.management.cli.job_arguments import merge_arguments
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
     add_set_flag,
     assignments,

@@ -12,10 +12,10 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import find_schedule, since_option
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import AuditEntry
 from distcron_app.queries.json_schema import (
     AUDIT_ENTRY,

@@ -12,7 +12,6 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app import operations
 from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,
@@ -20,13 +19,14 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     integer_between,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
     find_schedule,
 )
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Backfill, Schedule
 from distcron_app.operations import (

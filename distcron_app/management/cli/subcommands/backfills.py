@@ -13,7 +13,6 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
     add_django_flags,
@@ -24,7 +23,6 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     object_id,
 )
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import (
@@ -32,7 +30,9 @@ from distcron_app.management.cli.lookup import (
     authorize,
     find_schedule,
 )
-from distcron_app.management.cli.progress import bar
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.progress import bar
 from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import (

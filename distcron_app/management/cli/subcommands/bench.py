@@ -15,8 +15,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import get_backend, named_lock_name, new_owner_token
 from distcron_app.management.cli.arguments import seconds
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, Exit
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import NUMBER, STRING, Schemas, array, record
 from distcron_app.timetable import build

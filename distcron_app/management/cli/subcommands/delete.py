@@ -14,13 +14,13 @@ from distcron_app.management.cli.arguments import (
     add_user,
     add_yes,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
     find_schedules,
 )
+from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.json_schema import (

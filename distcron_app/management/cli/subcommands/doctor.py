@@ -31,11 +31,11 @@ from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.locks import close_backends
-from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import seconds
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, USAGE, Exit
-from distcron_app.management.cli.width import display_width, pad, wrap
+from distcron_app.management.cli.output import states
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.width import display_width, pad, wrap
 from distcron_app.platforms import IS_POSIX
 from distcron_app.queries.json_schema import (
     DIAGNOSIS,

@@ -17,11 +17,11 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     seconds,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.node_lookup import find_node
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions

@@ -22,9 +22,9 @@ from distcron_app.management.cli.arguments import (
     add_timezone,
     add_user,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedule
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
     add_set_flag,
     assignments,

@@ -9,8 +9,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_reason, add_user
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.silence import add_failure_arguments, find_failure
 from distcron_app.operations import actions
 from distcron_app.queries.history.failures import job_silences

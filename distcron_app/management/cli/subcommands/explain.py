@@ -11,10 +11,10 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import EPOCH
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import times
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedule
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Schedule
 from distcron_app.parsing.instants import read_datetime, read_relative
 from distcron_app.queries.json_schema import (

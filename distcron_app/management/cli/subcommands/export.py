@@ -9,8 +9,8 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.lookup import find_schedules
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import OBJECT, Schemas, array, record
 from distcron_app.transfer import VERSION, export_document, to_yaml

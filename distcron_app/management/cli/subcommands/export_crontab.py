@@ -11,8 +11,8 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import PARTIAL, Exit
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.export import schedules_to_export
 from distcron_app.queries.json_schema import COUNT, STRING, Schemas, array, record
 from distcron_app.transfer import as_crontab

@@ -12,11 +12,11 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import add_since
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import find_schedule, since_option
-from distcron_app.management.cli.run_display import schedule_key
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.run_display import schedule_key
 from distcron_app.queries.history.failures import (
     FailureGroup,
     failure_groups,

@@ -10,9 +10,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import integer_between
-from distcron_app.management.cli.console import Cell, Column, Console
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.queries.json_schema import COUNT, DATETIME, Schemas, array, record
 from distcron_app.queries.scheduling import forecast

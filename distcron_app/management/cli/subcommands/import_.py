@@ -11,9 +11,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, INTERRUPTED, PARTIAL, Exit
-from distcron_app.management.cli.import_report import IMPORT_REPORT, ImportSource, show_report
 from distcron_app.management.cli.importing import (
     add_import_flags,
     apply_with_progress,
@@ -22,6 +20,12 @@ from distcron_app.management.cli.importing import (
     import_actor,
     read_input,
     review_plan,
+)
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.import_report import (
+    IMPORT_REPORT,
+    ImportSource,
+    show_report,
 )
 from distcron_app.management.cli.schedule_fields import warn_about_old_nodes, warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction

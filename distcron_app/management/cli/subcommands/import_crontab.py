@@ -13,9 +13,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_timezone
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
-from distcron_app.management.cli.import_report import IMPORT_REPORT, ImportSource
 from distcron_app.management.cli.importing import (
     STDIN,
     add_import_flags,
@@ -25,6 +23,8 @@ from distcron_app.management.cli.importing import (
     pause_reason,
     read_input,
 )
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.import_report import IMPORT_REPORT, ImportSource
 from distcron_app.parsing import decode_text
 from distcron_app.parsing.text import encoding_warnings
 from distcron_app.queries.json_schema import Schemas

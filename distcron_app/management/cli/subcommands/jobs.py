@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.jobs.commands.command_names import allowed_commands, without_prefix
 from distcron_app.jobs.commands.command_parser import describe_command
 from distcron_app.jobs.registry import Job, all_jobs
-from distcron_app.management.cli.console import Column, Console
+from distcron_app.management.cli.output.console import Column, Console
 from distcron_app.queries.json_schema import (
     JOB,
     STRING,

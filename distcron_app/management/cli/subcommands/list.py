@@ -11,10 +11,10 @@ from django.utils.translation import gettext_lazy, pgettext
 
 from distcron_app.formatting import format_duration, format_logged_errors, format_relative
 from distcron_app.jobs.commands.command_names import shown_name
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import SCHEDULE, Schemas, array, record

@@ -17,7 +17,6 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate, format_duration
 from distcron_app.locks import level_problem
-from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
     add_django_flags,
@@ -29,10 +28,11 @@ from distcron_app.management.cli.arguments import (
     add_watch,
     add_yes,
 )
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
-from distcron_app.management.cli.watch import watch
+from distcron_app.management.cli.output import states
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.watch import watch
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.queries import locks as lock_queries

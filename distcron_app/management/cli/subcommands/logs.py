@@ -12,11 +12,11 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_run, run_argument
-from distcron_app.management.cli.run_display import appended_text, outcome_message
-from distcron_app.management.cli.width import display_width
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.run_display import appended_text, outcome_message
+from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import Run, RunOutput
 from distcron_app.queries.history.attempts import attempt_output
 from distcron_app.queries.json_schema import RUN, STRING, Schemas, record

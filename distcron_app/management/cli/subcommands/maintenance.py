@@ -10,7 +10,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,
@@ -18,11 +17,12 @@ from distcron_app.management.cli.arguments import (
     add_user,
     seconds,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.maintenance_wait import WaitResult, name_runs, wait_until_idle
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Maintenance
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import (

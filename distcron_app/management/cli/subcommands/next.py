@@ -16,11 +16,11 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_timezone, integer_between
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedule
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.schedule_fields import (
     describe_timing,
     validate_cron_lines,

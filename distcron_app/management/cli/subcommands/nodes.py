@@ -13,12 +13,12 @@ from django.utils.translation import gettext_lazy
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import add_watch
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, Exit
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.watch import watch
 from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
-from distcron_app.management.cli.watch import watch
 from distcron_app.models import Node
 from distcron_app.queries.cluster.node_pauses import ignored_pauses, serialize_pause
 from distcron_app.queries.cluster.nodes import read_membership

@@ -23,10 +23,10 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     integer_between,
 )
-from distcron_app.management.cli.console import Column, Console
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
-from distcron_app.management.cli.progress import current_command_line, defer_interrupt
+from distcron_app.management.cli.output.console import Column, Console
+from distcron_app.management.cli.output.progress import current_command_line, defer_interrupt
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import (
     BOOLEAN,

@@ -10,11 +10,11 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_reason, add_selection, add_until
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
-from distcron_app.management.cli.times import zone_for_times
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.parsing.instants import end_before_day

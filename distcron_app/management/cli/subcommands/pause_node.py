@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,
@@ -20,10 +19,11 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     seconds,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Node
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses

@@ -20,14 +20,18 @@ from distcron_app.management.cli.arguments import (
     add_yes,
     integer_between,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
     find_schedule,
 )
-from distcron_app.management.cli.progress import Progress, current_command_line, defer_interrupt
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.progress import (
+    Progress,
+    current_command_line,
+    defer_interrupt,
+)
 from distcron_app.models import Run
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import (

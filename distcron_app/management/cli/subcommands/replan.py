@@ -9,13 +9,13 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
     find_schedules,
 )
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.state_changes import STATE_CHANGE
 from distcron_app.operations import actions
 from distcron_app.queries.json_schema import Schemas

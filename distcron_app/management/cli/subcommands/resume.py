@@ -10,8 +10,8 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import operations
 from distcron_app.management.cli.arguments import add_reason, add_selection
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule

@@ -13,10 +13,10 @@ from distcron_app.management.cli.arguments import (
     add_reason,
     add_user,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
+from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.json_schema import BOOLEAN, NODE_RESUMED, Schemas, record

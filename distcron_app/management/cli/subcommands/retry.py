@@ -9,10 +9,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user, filter_text
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
-from distcron_app.management.cli.run_display import show_run
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.run_display import show_run
 from distcron_app.management.cli.run_selection import (
     RUN_BATCH,
     add_run_selection,

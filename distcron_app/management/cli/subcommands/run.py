@@ -14,7 +14,6 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.errors import ScheduleBusy
 from distcron_app.formatting import format_approximate
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_reason,
@@ -22,7 +21,6 @@ from distcron_app.management.cli.arguments import (
     named_value,
     seconds,
 )
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import FAILED, REFUSED, TIMED_OUT, USAGE, Exit, busy_message
 from distcron_app.management.cli.job_arguments import merge_arguments
@@ -31,8 +29,10 @@ from distcron_app.management.cli.lookup import (
     authorize,
     find_schedule,
 )
-from distcron_app.management.cli.progress import bar
-from distcron_app.management.cli.run_display import outcome_message, show_run
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.progress import bar
+from distcron_app.management.cli.output.run_display import outcome_message, show_run
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions

@@ -15,8 +15,8 @@ from distcron_app.management.cli.arguments import (
     integer_between,
     object_id,
 )
-from distcron_app.management.cli.console import Column, Console
-from distcron_app.management.cli.run_display import RUN_COLUMNS, run_row, schedule_key
+from distcron_app.management.cli.output.console import Column, Console
+from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
 from distcron_app.management.cli.run_selection import add_run_filters, run_search
 from distcron_app.models import Run
 from distcron_app.queries.json_schema import (

@@ -9,8 +9,8 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.registry import NAMES, load_subcommand
 from distcron_app.queries.json_schema import Schema, Schemas, record
 from distcron_app.queries.serializers import JSON_VERSION

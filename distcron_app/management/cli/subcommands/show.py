@@ -17,11 +17,11 @@ from distcron_app.formatting import format_duration, format_logged_errors, forma
 from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
 from distcron_app.lifecycle import audit
-from distcron_app.management.cli import states, times
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs
-from distcron_app.management.cli.run_display import RUN_COLUMNS, run_row, schedule_key
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
 from distcron_app.management.cli.schedule_fields import describe_timing
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUMNS

@@ -10,9 +10,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli import times
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.lookup import (
@@ -22,6 +20,8 @@ from distcron_app.management.cli.lookup import (
     run_argument,
     until_option,
 )
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.queries.history.failures import error_of

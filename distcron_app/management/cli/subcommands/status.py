@@ -21,12 +21,12 @@ from distcron_app.db import connection
 from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.locks import get_backend
-from distcron_app.management.cli import states
 from distcron_app.management.cli.arguments import add_watch
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
+from distcron_app.management.cli.output import states
+from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.management.cli.output.watch import watch
 from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
-from distcron_app.management.cli.watch import watch
 from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.cluster.versions import shorten_names

@@ -12,9 +12,9 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import operations
 from distcron_app.management.cli.arguments import add_dry_run, add_user
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.cluster.versions import old_node_warning
 from distcron_app.queries.json_schema import BOOLEAN, LINK_CHANGE, STRING, Schemas, array, record

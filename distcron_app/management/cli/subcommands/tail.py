@@ -17,18 +17,18 @@ from distcron_app.clock import Clock
 from distcron_app.formatting import format_duration
 from distcron_app.jobs.output.output_lines import LEVELS, level_of
 from distcron_app.jobs.output.redraws import last_states
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs, since_option
-from distcron_app.management.cli.run_display import (
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.run_display import (
     appended_text,
     error_summary,
     outcome_message,
     schedule_key,
 )
-from distcron_app.management.cli.width import pad
+from distcron_app.management.cli.output.width import pad
 from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
 from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.json_schema import (

@@ -14,9 +14,9 @@ from django.utils.translation import gettext_lazy
 from distcron_app.conf import Config, get_config, is_email_address
 from distcron_app.conf.recipients import resolve_recipients
 from distcron_app.management.cli.arguments import add_user
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.alerts import AlertDelivery, configured_recipients

@@ -14,7 +14,6 @@ from django.utils.translation import gettext_lazy
 from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli import states, times
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
     add_django_flags,
@@ -24,10 +23,11 @@ from distcron_app.management.cli.arguments import (
     add_until,
     integer_between,
 )
-from distcron_app.management.cli.console import Cell, Column, Console
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user, until_option
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import ApiToken
 from distcron_app.models.relations import related_rows
 from distcron_app.models.users import with_users

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.management.cli.node_options import NodeOptions
-from distcron_app.management.cli.project_files import ProjectFiles, code_directories
+from distcron_app.management.node.node_options import NodeOptions
+from distcron_app.management.node.project_files import ProjectFiles, code_directories
 from distcron_app.platforms.origin import Invocation, original_invocation
 from distcron_app.platforms.releases import ReleaseLink, find_release_links
 from distcron_app.scheduler.liveness.heartbeat import CodeState

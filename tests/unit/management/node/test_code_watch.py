@@ -9,9 +9,9 @@ import types
 import pytest
 
 from distcron_app.conf import get_config
-from distcron_app.management.cli import code_watch, project_files
-from distcron_app.management.cli.code_watch import CodeWatch
-from distcron_app.management.cli.project_files import ProjectFiles, code_directories
+from distcron_app.management.node import code_watch, project_files
+from distcron_app.management.node.code_watch import CodeWatch
+from distcron_app.management.node.project_files import ProjectFiles, code_directories
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
 from tests.services import wait_for

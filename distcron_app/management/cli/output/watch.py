@@ -10,9 +10,9 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli import times
-from distcron_app.management.cli.console import Console
 from distcron_app.management.cli.exits import Exit
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 
 _HOME = "\x1b[H"
 _CLEAR_SCREEN = "\x1b[2J"

@@ -9,8 +9,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.formatting import format_duration, format_logged_errors
-from distcron_app.management.cli import states, times
-from distcron_app.management.cli.console import Cell, Column, Console
+from distcron_app.management.cli.output import states, times
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Run
 from distcron_app.queries import run_explanations
 from distcron_app.queries.serializers import serialize_run

@@ -11,7 +11,7 @@ from django.conf import settings
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.console import Cell, Column, Console
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import (
     BOOLEAN,

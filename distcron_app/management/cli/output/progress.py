@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.management.cli import times
-from distcron_app.management.cli.console import Console
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.console import Console
 from distcron_app.stop_signals import StopCounter
 from distcron_app.timetable.text.phrases import group_digits
 

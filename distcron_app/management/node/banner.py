@@ -25,9 +25,9 @@ from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
 from distcron_app.locks import LockBackend
-from distcron_app.management.cli import times
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
-from distcron_app.management.cli.width import printable
+from distcron_app.management.cli.output import times
+from distcron_app.management.cli.output.width import printable
 from distcron_app.models import Schedule
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
 from distcron_app.transfer.from_code.deploy_problems import DeployProblem, find_problems

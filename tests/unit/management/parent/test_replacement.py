@@ -12,7 +12,7 @@ from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.plan import HotRestartPlan
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import find_release_links
-from tests.unit.scheduler.fake_children import Family
+from tests.unit.management.parent.fake_children import Family
 
 
 @pytest.fixture

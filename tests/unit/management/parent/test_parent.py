@@ -8,7 +8,7 @@ import pytest
 from distcron_app.management.parent import lifeline
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.platforms.origin import Invocation
-from tests.unit.scheduler.fake_children import Family
+from tests.unit.management.parent.fake_children import Family
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.lazy import deferred
 from distcron_app.management.cli.exits import REFUSED, Exit
-from distcron_app.management.cli.width import (
+from distcron_app.management.cli.output.width import (
     display_width,
     encodable,
     pad,

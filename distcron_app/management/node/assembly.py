@@ -38,11 +38,11 @@ from distcron_app.locks import (
     level_problem,
     pooling_problem,
 )
-from distcron_app.management.cli.banner import print_banner, require_migrations
-from distcron_app.management.cli.code_watch import code_watched
-from distcron_app.management.cli.console import supports_utf8, wants_colour
-from distcron_app.management.cli.node_options import NodeOptions
-from distcron_app.management.cli.width import encodable
+from distcron_app.management.cli.output.console import supports_utf8, wants_colour
+from distcron_app.management.cli.output.width import encodable
+from distcron_app.management.node.banner import print_banner, require_migrations
+from distcron_app.management.node.code_watch import code_watched
+from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.management.parent import alert_sender, system
 from distcron_app.management.parent.lifeline import Role
 from distcron_app.management.parent.sleeper import describe_sleep

@@ -1,0 +1,1 @@
+"""Terminal output for the management commands: tables, progress, times, states and reports."""

@@ -31,7 +31,7 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
-from distcron_app.database.failures import lock_advice
+from distcron_app.database.error_kinds import lock_advice
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob

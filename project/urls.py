@@ -9,7 +9,7 @@ from django.urls import include, path
 from django.views import defaults
 from django.views.generic import RedirectView
 
-from distcron_app.database.failures import (
+from distcron_app.database.error_kinds import (
     is_outage,
 )
 from distcron_app.views.metrics import metrics

@@ -6,7 +6,7 @@ import os
 
 from django.db import DatabaseError
 
-from distcron_app.database.failures import is_rejection
+from distcron_app.database.error_kinds import is_rejection
 from distcron_app.db import connection
 
 # A copy has the same data, and a copied disk even the same server id. The start time differs.

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from django.db import DatabaseError
 
-from distcron_app.database.failures import is_rejection
+from distcron_app.database.error_kinds import is_rejection
 
 logger = logging.getLogger("distcron.database")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from distcron_app.database.failures import is_contention, is_outage
+from distcron_app.database.error_kinds import is_contention, is_outage
 
 
 def log_failure(logger: logging.Logger, outage_event: str, error: BaseException) -> None:

@@ -16,7 +16,7 @@ from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment, get_config
 from distcron_app.database.bulk import inline_ids, insert_instances
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.jobs.context import ParentRun

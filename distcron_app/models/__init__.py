@@ -25,7 +25,6 @@ from distcron_app.models.calendars import (
 from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart, find_path
 from distcron_app.models.dashboard import Dashboard
 from distcron_app.models.deletions import DeletedSchedule as DeletedSchedule
-from distcron_app.models.failures import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.idempotency import IdempotencyKey
 from distcron_app.models.incidents import Incident
 from distcron_app.models.incidents import ParallelIncident as ParallelIncident
@@ -47,6 +46,7 @@ from distcron_app.models.schedule_fields import (
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.schedules import Schedule
 from distcron_app.models.scopes import SCOPE_BUCKETS, ScopeLock, scope_bucket
+from distcron_app.models.silences import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.timetables import timetable_of
 from distcron_app.models.tokens import ApiToken
 from distcron_app.models.totals import LAG_BUCKETS, RunTotal, ScheduleCounts

@@ -17,7 +17,7 @@ from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.conf.routes import page_url
 from distcron_app.database.bulk import inline_ids
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.database.plans import (
     ByIndex,
@@ -35,12 +35,12 @@ from distcron_app.models.environments import (
     starts_here,
     unless_label,
 )
-from distcron_app.models.failures import FailureSilence, JobSilence
 from distcron_app.models.fields import HistoryKey
 from distcron_app.models.indexes import OneValueIndex, UniqueIndex
 from distcron_app.models.job_targets import job_target
 from distcron_app.models.nodes import Node
 from distcron_app.models.schedules import Schedule
+from distcron_app.models.silences import FailureSilence, JobSilence
 
 # Sorts after every priority.
 _LAST_RANK = 1000

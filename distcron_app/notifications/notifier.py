@@ -20,7 +20,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
-from distcron_app.database.kept import KeptConnection
+from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.database.rejections import cause_of
 from distcron_app.db import connection
 from distcron_app.models import Node, Notification

@@ -17,7 +17,7 @@ from django.db import Error
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.database.kept import connection_released
+from distcron_app.database.persistent_connection import connection_released
 from distcron_app.models import NotificationLook, Run
 from distcron_app.notifications import http
 

@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import Channel, Config
-from distcron_app.database.kept import connection_released
+from distcron_app.database.persistent_connection import connection_released
 from distcron_app.notifications import http
 from distcron_app.notifications.messages import Message
 from distcron_app.notifications.payloads import payloads

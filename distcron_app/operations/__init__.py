@@ -31,7 +31,6 @@ if TYPE_CHECKING:
         move_to_zone,
         plan_zone_move,
     )
-    from distcron_app.operations.failures import end_silence, silence_failure
     from distcron_app.operations.jitter import spread, spreadable
     from distcron_app.operations.locks import LockRelease, earlier_release, release_lock
     from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
@@ -73,6 +72,7 @@ if TYPE_CHECKING:
         retry_runs,
         run_now,
     )
+    from distcron_app.operations.silences import end_silence, silence_failure
     from distcron_app.operations.tokens import authenticate_token, create_token, revoke_token
 
 __all__ = [
@@ -165,7 +165,7 @@ lazy.exports(
             "move_to_zone",
             "plan_zone_move",
         ],
-        "failures": ["end_silence", "silence_failure"],
+        "silences": ["end_silence", "silence_failure"],
         "jitter": ["spread", "spreadable"],
         "locks": ["LockRelease", "earlier_release", "release_lock"],
         "maintenance": ["begin_maintenance", "end_maintenance"],

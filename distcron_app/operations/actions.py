@@ -23,7 +23,6 @@ from distcron_app.operations import (
     alerts,
     backfills,
     edits,
-    failures,
     forced_stops,
     jitter,
     locks,
@@ -38,6 +37,7 @@ from distcron_app.operations import (
     restarts,
     reverts,
     runs,
+    silences,
     steps,
 )
 from distcron_app.operations.actor import InvalidInput as InvalidInput
@@ -391,24 +391,24 @@ CHANGE_PARTITIONS = Action(
 # Alerts
 SILENCE = Action(
     label=_("Silence"),
-    operation=failures.silence_failure,
+    operation=silences.silence_failure,
     permission=permissions.SILENCE_FAILURE,
     requires_reason=True,
 )
 END_SILENCE = Action(
     label=_("End silence"),
-    operation=failures.end_silence,
+    operation=silences.end_silence,
     permission=permissions.SILENCE_FAILURE,
 )
 SILENCE_JOB = Action(
     label=_("Silence"),
-    operation=failures.silence_job_error,
+    operation=silences.silence_job_error,
     permission=permissions.SILENCE_FAILURE,
     requires_reason=True,
 )
 END_JOB_SILENCE = Action(
     label=_("End silence"),
-    operation=failures.end_job_silence,
+    operation=silences.end_job_silence,
     permission=permissions.SILENCE_FAILURE,
 )
 SEND_TEST_ALERT = Action(

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from django.db import DatabaseError
 
 from distcron_app.clock import Clock
-from distcron_app.database.failures import is_lock_timeout
+from distcron_app.database.error_kinds import is_lock_timeout
 from distcron_app.database.rejections import Settle, write_apart
 from distcron_app.database.rowlocks import locked_keys
 from distcron_app.models import Run

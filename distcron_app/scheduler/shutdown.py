@@ -11,7 +11,7 @@ from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
-from distcron_app.database.failures import is_outage
+from distcron_app.database.error_kinds import is_outage
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.models import Run
 from distcron_app.scheduler.liveness.health import NodeHealth

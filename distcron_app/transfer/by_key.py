@@ -8,7 +8,7 @@ from typing import TypeVar
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, IntegrityError
 
-from distcron_app.database.failures import is_rejection
+from distcron_app.database.error_kinds import is_rejection
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction, load_calendars, lock_schedules
 from distcron_app.transfer.values import comparable

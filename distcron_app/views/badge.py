@@ -12,7 +12,7 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from distcron_app.database.failures import is_missing_migration, is_outage
+from distcron_app.database.error_kinds import is_missing_migration, is_outage
 from distcron_app.database.instants import database_now
 from distcron_app.database.pending_migration import migration_advice
 from distcron_app.language import in_own_language

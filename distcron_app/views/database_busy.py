@@ -10,7 +10,7 @@ from django.db import OperationalError, connections, transaction  # noqa: TID251
 from django.http import HttpRequest, HttpResponse, HttpResponseBase
 from django.template.loader import render_to_string
 
-from distcron_app.database.failures import is_sqlite_locked, lock_advice
+from distcron_app.database.error_kinds import is_sqlite_locked, lock_advice
 from distcron_app.database.sqlite import reserving_writes
 from distcron_app.language import in_own_language
 

@@ -16,7 +16,7 @@ from distcron_app.checks.doctor import OK, Finding
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
-from distcron_app.database.failures import is_missing_migration, is_outage
+from distcron_app.database.error_kinds import is_missing_migration, is_outage
 from distcron_app.database.pending_migration import migration_advice
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import ConfigurationError

@@ -29,7 +29,7 @@ from django.views.decorators.csrf import csrf_protect
 
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.failures import (
+from distcron_app.database.error_kinds import (
     is_contention,
     is_missing_migration,
     is_outage,

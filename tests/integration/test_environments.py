@@ -35,7 +35,7 @@ from distcron_app.queries.run_explanations import explain_run
 from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.scheduler.due import DueReader
-from distcron_app.scheduler.due.leftovers import RECHECK_SECONDS
+from distcron_app.scheduler.due.other_environments import RECHECK_SECONDS
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import frozen_clock, run_due, run_until
 from distcron_app.views.cache import clear_caches

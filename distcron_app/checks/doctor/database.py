@@ -19,7 +19,7 @@ from distcron_app.checks.doctor.database_rules import (
 )
 from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
-from distcron_app.database.failures import (
+from distcron_app.database.error_kinds import (
     describe_failure,
     is_outage,
 )

@@ -11,7 +11,7 @@ from django.db import models
 
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.database.compiled import compiled
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule

@@ -11,7 +11,7 @@ from django.core.management.base import CommandError
 from django.db import InterfaceError, InternalError, OperationalError, ProgrammingError
 from django.utils.translation import gettext as _
 
-from distcron_app.database.failures import (
+from distcron_app.database.error_kinds import (
     describe_failure,
     hang_advice,
     is_contention,

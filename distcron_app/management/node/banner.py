@@ -18,7 +18,7 @@ from distcron_app.checks.doctor.notifications import check_alerting
 from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.database.failures import describe_failure, unapplied_migrations
+from distcron_app.database.error_kinds import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
 from distcron_app.database.sqlite import options_advice
 from distcron_app.db import connection, database_option

@@ -11,7 +11,7 @@ from typing import Any
 from django.db.models import Count, Max, Min, Subquery
 from django.db.models.functions import Coalesce
 
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import (
     Deployment,

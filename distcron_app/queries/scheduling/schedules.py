@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet

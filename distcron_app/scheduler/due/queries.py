@@ -24,7 +24,7 @@ from django.db.models.lookups import Exact
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
-from distcron_app.database.exact import ExactText
+from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.db import connection
 from distcron_app.jobs import registry

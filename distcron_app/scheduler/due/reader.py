@@ -19,8 +19,8 @@ from distcron_app.models import Schedule
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.scheduler.due.cache import ScheduleCache
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
-from distcron_app.scheduler.due.leftovers import Leftovers, first_elsewhere
 from distcron_app.scheduler.due.locked import LockedWork, locked_queued_runs, locked_schedules
+from distcron_app.scheduler.due.other_environments import Leftovers, first_elsewhere
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     ScheduleFilter,

@@ -10,7 +10,12 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
-from distcron_app.database.failures import describe_failure, is_contention, is_outage, is_unwritable
+from distcron_app.database.error_kinds import (
+    describe_failure,
+    is_contention,
+    is_outage,
+    is_unwritable,
+)
 from distcron_app.database.rejections import escaped
 from distcron_app.db import connection
 from distcron_app.errors import ConfigurationError

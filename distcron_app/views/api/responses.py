@@ -16,7 +16,7 @@ from django.http import Http404, HttpRequest, HttpResponse, UnreadablePostError
 from django.utils.log import log_response
 from django.utils.translation import gettext as _
 
-from distcron_app.database.failures import (
+from distcron_app.database.error_kinds import (
     is_contention,
     is_missing_migration,
     is_outage,

@@ -14,7 +14,7 @@ from functools import partial
 from distcron_app import operations, schedules
 from distcron_app.lifecycle import node_pauses
 from distcron_app.models import AuditEntry, FailureKey, Schedule
-from distcron_app.operations import actions, failures
+from distcron_app.operations import actions, silences
 from tests.factories import make_node, make_past_run
 
 SETUP = {"actor": "setup", "via": "cli", "reason": "setup"}
@@ -135,7 +135,7 @@ def silenced(schedule):
 
 def job_silenced(schedule):
     error = FailureKey(schedule.job, "", ERROR)
-    failures.silence_job_error(error, until=datetime.fromisoformat(LATER), **SETUP)
+    silences.silence_job_error(error, until=datetime.fromisoformat(LATER), **SETUP)
     return failed(schedule)
 
 

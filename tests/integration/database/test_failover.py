@@ -8,7 +8,7 @@ from django.contrib.auth.models import Group
 from django.db import DatabaseError, connection
 
 from distcron_app.database import failover
-from distcron_app.database.kept import KeptConnection
+from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.jobs.execution.connections import reconnect_if_read_only
 from distcron_app.locks.database import DatabaseLockBackend
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from django.db import connection
 
-from distcron_app.database.kept import KeptConnection
+from distcron_app.database.persistent_connection import KeptConnection
 
 
 @pytest.mark.every_database

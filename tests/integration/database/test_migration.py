@@ -11,7 +11,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 
 from distcron_app.database import migration as yielding
-from distcron_app.database.failures import unapplied_migrations
+from distcron_app.database.error_kinds import unapplied_migrations
 from distcron_app.models import Run
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import started_run

@@ -11,7 +11,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from distcron_app import operations
 from distcron_app.checks.doctor.database import check_database
-from distcron_app.database.failures import describe_failure
+from distcron_app.database.error_kinds import describe_failure
 from distcron_app.database.reporting import log_failure
 from distcron_app.management.cli.exits import Exit, errors_as_exits
 from distcron_app.models import Schedule

@@ -28,7 +28,7 @@ from distcron_app.models import (
 from distcron_app.notifications import scanner
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.pings import ping_fleet
-from distcron_app.operations import edits, failures
+from distcron_app.operations import edits, silences
 from distcron_app.operations.pruning import prune_one_offs
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
@@ -84,7 +84,7 @@ class TestRecipients:
             schedule = make_schedule("close")
             ended(schedule)
             scanner.scan(get_config())
-            failures.silence_job_error(ERROR, until=database_now() + HOUR, reason="x", **AUTHOR)
+            silences.silence_job_error(ERROR, until=database_now() + HOUR, reason="x", **AUTHOR)
             assert mails() == []
             wait(HOUR)
             ended(schedule)
@@ -133,9 +133,9 @@ class TestRecipients:
         def silence(fingerprint):
             options = {"until": database_now() + HOUR, "reason": "x", **AUTHOR}
             if by_job:
-                failures.silence_job_error(ERROR._replace(fingerprint=fingerprint), **options)
+                silences.silence_job_error(ERROR._replace(fingerprint=fingerprint), **options)
             else:
-                failures.silence_failure(schedule, fingerprint, **options)
+                silences.silence_failure(schedule, fingerprint, **options)
 
         schedule = make_schedule()
         mails()
@@ -331,7 +331,7 @@ class TestDeletedSchedule:
         ended(make_schedule(notify="nobody"))
         ended(make_schedule(notify_on="lost"))
         silenced, until = make_schedule(), database_now() + HOUR
-        failures.silence_failure(silenced, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
+        silences.silence_failure(silenced, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
         ended(silenced)
         ended(one_off("once"), "skipped", reason="expired")
         Schedule.objects.all().delete()

@@ -210,7 +210,8 @@ def _is_further_database(item, tier):
 
 def _depends_on_database(item):
     is_marked = any(map(item.get_closest_marker, ("every_database", "databases")))
-    return is_marked or (item.path.parent.name in SQL_PACKAGES and uses_database(item))
+    package = item.path.relative_to(TESTS).parts[1]
+    return is_marked or (package in SQL_PACKAGES and uses_database(item))
 
 
 def _directory_of(path):

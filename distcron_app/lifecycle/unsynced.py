@@ -1,7 +1,7 @@
 """Note the schedules that a node's code defines, but that do not run as it defines them.
 
 Only a node knows the code that it runs, so it stores them in ``Node.unsynced``.
-``queries.unsynced`` decides which of them are stalls.
+``queries.monitoring.unsynced`` decides which of them are stalls.
 """
 
 from __future__ import annotations

@@ -876,7 +876,7 @@ class RunDay(PrimaryModel):
     timed = models.PositiveBigIntegerField(_("runs with a duration"), default=0)
     total_seconds = models.FloatField(_("total duration (seconds)"), default=0.0)
     longest_seconds = models.FloatField(_("longest duration (seconds)"), default=0.0)
-    # The latest scheduled time among the successes that count in ``queries.last_success``.
+    # The latest scheduled time among the successes that count in ``queries.history.last_success``.
     last_success_at = InstantField(null=True, editable=False)
 
     class Meta:

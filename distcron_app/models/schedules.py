@@ -114,8 +114,8 @@ class Schedule(Policies):
     REPEATING_DELIVERIES = (Delivery.AT_LEAST_ONCE, Delivery.TRANSACTIONAL)
     # The stored row, if the caller of clean() has read it already.
     known_row: Schedule | None = None
-    # The schedules that start this one, if ``queries.parents`` has loaded them. The prefix keeps
-    # it apart from a project's annotations.
+    # The schedules that start this one, if ``queries.chains.parents`` has loaded them. The prefix
+    # keeps it apart from a project's annotations.
     distcron_parents: Sequence[chain_text.Parent] | None = None
 
     id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")

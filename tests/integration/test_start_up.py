@@ -18,7 +18,12 @@ START_UP = {
     *("apps", "clock", "compat", "errors", "formatting", "language", "lazy", "private_apis"),
     *("admin", "conf", "database", "db", "jobs", "models", "platforms", "urls"),
     *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
-    *("queries.reasons", "queries.shutdowns", "timetable.fields", "timetable.limits"),
+    *(
+        "queries.scheduling.reasons",
+        "queries.history.shutdowns",
+        "timetable.fields",
+        "timetable.limits",
+    ),
     *("views.access", "views.converters", "views.routing"),
 }
 ADMIN_PAGES = {"admin.actions", "admin.preview", "admin.schedule_actions"}
@@ -26,7 +31,12 @@ ADMIN_PAGES = {"admin.actions", "admin.preview", "admin.schedule_actions"}
 CHECKS = {
     *START_UP,
     *("checks.locks", "forms", "locks", "parsing", "templatetags", "timetable"),
-    *("operations.actor", "operations.permissions", "operations.saving", "transfer.code_schedules"),
+    *(
+        "operations.actor",
+        "operations.permissions",
+        "operations.saving",
+        "transfer.from_code.code_schedules",
+    ),
 }
 LIBRARIES = {"celery", "croniter", "dateutil", "django_redis", "icalendar", "redis", "yaml"}
 

@@ -1,7 +1,7 @@
 """Find the secrets in a management command's arguments, however its parser lets them be spelled.
 
 The parser is only inspected, because invalid lines need masking too. Whether a word is secret
-depends only on it and on the words before it, which ``queries.command_search`` relies on.
+depends only on it and on the words before it, which ``command_search`` relies on.
 """
 
 from __future__ import annotations

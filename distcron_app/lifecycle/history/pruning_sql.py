@@ -23,7 +23,7 @@ RUN_VERSION = "CAST(r.finished_at AS CHAR(40))"
 _STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
 _SUMS = (*_STATES, "timed", "total_seconds")
 _COLUMNS = ", ".join(("schedule_id", "day", *_SUMS, "longest_seconds", "last_success_at"))
-# The time that a run contributes to ``queries.last_success``. A chained run inherits it.
+# The time that a run contributes to ``queries.history.last_success``. A chained run inherits it.
 # The chain start of a manual run has no schedule.
 _SUCCESS_AT = """CASE state WHEN 'succeeded' THEN coalesce(scheduled_at, (
     SELECT c.scheduled_at FROM distcron_chainstart c

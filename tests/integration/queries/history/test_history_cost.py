@@ -22,10 +22,10 @@ SHORT_SECONDS = 31 * 86_400
 # Lowered, so that the short history reaches them too.
 LIMITS = (
     "admin.read_only.COUNT_LIMIT",
-    "queries.run_search.MAX_SCANNED_RUNS",
-    "queries.run_search.MAX_SEARCHED_RUNS",
-    "queries.runs._MAX_RECENT_RUNS",
-    "queries.failures.MAX_RECURRENCES",
+    "queries.history.run_search.MAX_SCANNED_RUNS",
+    "queries.history.run_search.MAX_SEARCHED_RUNS",
+    "queries.history.runs._MAX_RECENT_RUNS",
+    "queries.history.failures.MAX_RECURRENCES",
 )
 # In the short history, a page may not be full yet.
 SLACK_ROWS = 500

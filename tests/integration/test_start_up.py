@@ -77,7 +77,7 @@ def own(modules: set[str]) -> set[str]:
 
 
 def outside(modules: set[str], allowed: set[str]) -> list[str]:
-    parents = {name.partition(".")[0] for name in allowed}
+    parents = {name.rsplit(".", depth)[0] for name in allowed for depth in (1, 2)}
     prefixes = tuple(f"{name}." for name in allowed)
     return sorted(name for name in own(modules) - parents if not f"{name}.".startswith(prefixes))
 

@@ -64,6 +64,24 @@ def instant_reader() -> Callable[[datetime | None], Any]:
     return lambda value: _INSTANT.from_db_value(value, None, database)
 
 
+def row_reader(model: type[Model], names: Sequence[str]) -> Callable[[Row], list[Any]]:
+    """Return a function that converts a cursor's values of these fields, as the ORM would."""
+    database = connections[db_alias()]
+    steps = []
+    for index, field in enumerate(_fields(model, names)):
+        column = field.cached_col
+        converters = database.ops.get_db_converters(column) + column.get_db_converters(database)
+        steps += [(index, convert, column) for convert in converters]
+
+    def read(row: Row) -> list[Any]:
+        values = list(row)
+        for index, convert, column in steps:
+            values[index] = convert(values[index], column, database)
+        return values
+
+    return read
+
+
 def lock_rows(
     model: type[Model], columns: Iterable[str], ids: Iterable[int], *, skip_locked: bool = False
 ) -> list[Row]:

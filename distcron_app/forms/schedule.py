@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partialmethod
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
@@ -38,6 +39,7 @@ from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
+from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.operations.permissions import key_permissions
 
 if TYPE_CHECKING:
@@ -196,11 +198,16 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             return _("%s (copy)") % name[:180]
         return name
 
-    def clean_fail_on_logged_error(self) -> bool:
-        """Keep the value if a program omits it. A page with the checkbox posts a hidden input."""
-        field = self["fail_on_logged_error"]
-        is_posted = field.html_name in self.data or field.html_initial_name in self.data
-        return bool(self.cleaned_data[field.name] if is_posted else field.initial)
+    def _is_omitted(self, name: str) -> bool:
+        """Return whether a program has left a field out of its post.
+
+        A browser omits an unchecked box too, but it then posts the field's hidden initial value.
+        """
+        posted = (self.add_prefix(name), self.add_initial_prefix(name))
+        return self.is_bound and not any(each in self.data for each in posted)
+
+    def _keep_if_omitted(self, name: str) -> Any:
+        return self[name].initial if self._is_omitted(name) else self.cleaned_data[name]
 
     def clean_key(self) -> str:
         """Return the key, or generate one if it is blank or was copied by "Save as new"."""
@@ -244,8 +251,9 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_lock_level_choices()
         self._offer_default_overlap()
         self.initial["seen_version"] = self.instance.version
-        if checkbox := self.fields.get("fail_on_logged_error"):
-            checkbox.show_hidden_initial = True
+        for name in self.fields.keys() & KEPT_IF_OMITTED:
+            self.fields[name].show_hidden_initial = True
+            self.fields[name].required &= not self._is_omitted(name)
         if key := cast("forms.CharField | None", self.fields.get("key")):
             key.required = False
             if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
@@ -338,6 +346,10 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             return _label(registry.get(name))
         except UnknownJob:
             return _("%s (not registered)") % name
+
+
+for _name in KEPT_IF_OMITTED:
+    setattr(ScheduleForm, f"clean_{_name}", partialmethod(ScheduleForm._keep_if_omitted, _name))
 
 
 def _app_of(job: registry.Job) -> str:

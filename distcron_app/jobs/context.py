@@ -92,6 +92,10 @@ class _SharedState:
             return self.stop
 
 
+# The order in which nodes and workers of every release exchange the fields of ``ParentRun``.
+_PARENT_WIRE = ("run_id", "attempt", "schedule_key", "state", "reason", "scheduled_at", "result")
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ParentRun:
     """A snapshot of the run that triggered this one in a chain.
@@ -110,13 +114,13 @@ class ParentRun:
 
     def to_wire(self) -> list[Any]:
         """Serialize to a JSON-compatible list."""
-        values = [getattr(self, field.name) for field in dataclasses.fields(self)]
+        values = [getattr(self, name) for name in _PARENT_WIRE]
         return [value.isoformat() if isinstance(value, datetime) else value for value in values]
 
     @classmethod
     def from_wire(cls, wire: list[Any]) -> ParentRun:
         """Deserialize the result of ``to_wire``."""
-        values = dict(zip((f.name for f in dataclasses.fields(cls)), wire, strict=True))
+        values = dict(zip(_PARENT_WIRE, wire, strict=True))
         return cls(**{**values, "scheduled_at": datetime.fromisoformat(values["scheduled_at"])})
 
 

@@ -170,7 +170,8 @@ def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:
     with atomic():
         rows = lock_available(unanswered).order_by("pk")
         messages = [
-            CeleryMessage(*row) for row in rows.values_list("pk", "owner_token", "queue")[:_BATCH]
+            CeleryMessage(run_id=pk, owner_token=owner_token, queue=queue)
+            for pk, owner_token, queue in rows.values_list("pk", "owner_token", "queue")[:_BATCH]
         ]
         Run.objects.filter(pk__in=[each.run_id for each in messages]).update(
             claimed_at=DatabaseNow()

@@ -36,8 +36,7 @@ class Skip:
 class ScheduleSnapshot(NamedTuple):
     """The schedule fields that are needed to execute a run.
 
-    Every query derives its columns from this list. Name a new field after its column in Schedule,
-    and add it at the end.
+    Every query derives its columns from this list. Name a new field after its column in Schedule.
     """
 
     schedule_id: int

@@ -29,7 +29,8 @@ _EXPIRING_PARTS = frozenset({"redis", "redlock"})
 def report_held(lease: Lease, level: str, hold_until: float) -> None:
     """Report a lease whose minimum hold ends at the monotonic time ``hold_until``."""
     if not _EXPIRING_PARTS.isdisjoint(get_config().levels.get(level, ())):
-        _send(lease, {"pid": os.getpid(), "lease": lease, "level": level, "hold_until": hold_until})
+        sent = [lease.name, lease.owner_token, lease.expires_at]
+        _send(lease, {"pid": os.getpid(), "lease": sent, "level": level, "hold_until": hold_until})
 
 
 def report_released(lease: Lease) -> None:
@@ -39,7 +40,8 @@ def report_released(lease: Lease) -> None:
 def release(reports: Iterable[Mapping[str, Any]]) -> None:
     """Release the locks that still have these owners, after their minimum holds. Never raise."""
     for report in reports:
-        lease = Lease(*report["lease"])
+        name, owner_token, expires_at = report["lease"]
+        lease = Lease(name=name, owner_token=owner_token, expires_at=expires_at)
         hold_ms = math.ceil((report["hold_until"] - Clock().monotonic()) * 1000)
         try:
             backends = part_backends(report["level"])

@@ -52,6 +52,9 @@ DEFINED_FIELDS = (
     "runbook_url",
     "environments",
 )
+# Options that are newer than the form and the API. A post or a PUT that omits one keeps its stored
+# value, because the program that sends it may not know the option.
+KEPT_IF_OMITTED = ("fail_on_logged_error",)
 # Editable in the admin even if the schedule is defined in code.
 OVERRIDABLE_FIELDS = ("arguments", "notes")
 EDITABLE_FIELDS = (

@@ -36,6 +36,15 @@ class Audience(NamedTuple):
     notify: str
     notify_on: str
 
+    def to_json(self) -> list[Any]:
+        """Return the list that a parent keeps, and may pass to a process of another release."""
+        return [self.due_timestamp, self.notify, self.notify_on]
+
+    @classmethod
+    def from_json(cls, values: Sequence[Any]) -> Audience:
+        due_timestamp, notify, notify_on = values
+        return cls(due_timestamp=due_timestamp, notify=notify, notify_on=notify_on)
+
 
 def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> list[Audience]:
     """Return the schedules' own recipients for a node with these queues, the earliest first.

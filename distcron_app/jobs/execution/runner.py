@@ -1,7 +1,8 @@
 """Execute one attempt in the calling thread.
 
-``execute()`` turns an Assignment into an Outcome and never propagates a job's exceptions. Both are
-serialized as lists between processes. Writing run state and scheduling retries is up to the caller.
+``execute()`` turns an Assignment into an Outcome and never propagates a job's exceptions. Writing
+run state and scheduling retries is up to the caller. ``scheduler.workers.wire`` sends both records
+between processes.
 """
 
 from __future__ import annotations
@@ -9,13 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import dataclasses
 import functools
 import inspect
 import os
 import subprocess
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
 
@@ -72,9 +72,6 @@ _TIMED_OUT = RunTimedOut.__name__
 _NOT_MAIN_THREAD = "only works in main thread"
 
 _UNLIMITED = contextlib.nullcontext()
-# Cached because many runs share a scheduled time.
-_format_datetime = functools.lru_cache(256)(datetime.isoformat)
-_parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
 
 
 # Named tuples are faster to create than frozen dataclasses, and each run needs both.
@@ -106,36 +103,11 @@ class Assignment(NamedTuple):
     dedicated_process: bool = False
     recovered_from: EarlierAttempt | None = None
     parent: ParentRun | None = None
-    # The pool sends this outside ``to_wire``, in a message that older workers ignore.
     fail_on_logged_error: bool = False
 
     def __repr__(self) -> str:
         # The other fields may contain secrets.
         return f"Assignment(run_id={self.run_id}, job={self.job!r}, attempt={self.attempt})"
-
-    def to_wire(self) -> list[Any]:
-        """Serialize to a JSON-compatible list, omitting the optional fields if all are unset."""
-        if self[_EXTRAS:] == _NO_EXTRAS:
-            wire = list(self[:_EXTRAS])
-        else:
-            wire = list(self[:-1])
-            if self.recovered_from is not None:
-                wire[-2] = dataclasses.asdict(self.recovered_from)
-            if self.parent is not None:
-                wire[-1] = self.parent.to_wire()
-        wire[_SCHEDULED_AT_INDEX] = _format_datetime(self.scheduled_at)
-        return wire
-
-    @classmethod
-    def from_wire(cls, wire: list[Any]) -> Assignment:
-        """Deserialize the result of ``to_wire``. Modifies ``wire``."""
-        wire[_SCHEDULED_AT_INDEX] = _parse_datetime(wire[_SCHEDULED_AT_INDEX])
-        if len(wire) > _EXTRAS:
-            if wire[-2] is not None:
-                wire[-2] = EarlierAttempt(**wire[-2])
-            if wire[-1] is not None:
-                wire[-1] = ParentRun.from_wire(wire[-1])
-        return cls(*wire)
 
     def context(
         self,
@@ -184,12 +156,6 @@ Transact = Callable[[Assignment, JobContext, Callable[[], OutcomeFields]], Outco
 TRANSACTIONAL = "transactional"
 
 
-_SCHEDULED_AT_INDEX = Assignment._fields.index("scheduled_at")
-# The index of the first field that ``to_wire`` may omit.
-_EXTRAS = Assignment._fields.index("transaction_lock")
-_NO_EXTRAS = tuple(Assignment._field_defaults[name] for name in Assignment._fields[_EXTRAS:])
-
-
 class Outcome(NamedTuple):
     """The result of an attempt. All text is masked, sanitized and limited in length.
 
@@ -223,30 +189,6 @@ class Outcome(NamedTuple):
     # The job's own log records of level ERROR and above.
     logged_error_count: int = 0
     first_logged_error: str = ""
-
-    def to_wire(self, *, with_logged_errors: bool = True) -> Sequence[Any]:
-        """Serialize to a sequence, omitting the optional fields if all are unset."""
-        if self[_DETAILS:] == _NO_DETAILS:
-            return self[:_DETAILS]
-        return self if with_logged_errors and self.logged_error_count else self[:_LOGGED]
-
-    @classmethod
-    def from_wire(cls, wire: Iterable[Any]) -> Outcome:
-        """Deserialize the result of ``to_wire``."""
-        outcome = cls(*wire)
-        return (
-            outcome._replace(exceptions=tuple(outcome.exceptions))
-            if outcome.exceptions
-            else outcome
-        )
-
-
-# The index of the first field that ``to_wire`` may omit.
-_DETAILS = Outcome._fields.index("reason")
-_NO_DETAILS = tuple(Outcome._field_defaults[name] for name in Outcome._fields[_DETAILS:])
-_LOGGED = Outcome._fields.index("logged_error_count")
-# The fields that the nodes and workers of every release know.
-COMMON_FIELDS = (*Assignment._fields[:-1], *Outcome._fields[:_LOGGED])
 
 
 def execute(

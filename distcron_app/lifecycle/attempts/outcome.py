@@ -248,7 +248,10 @@ def _finish_postgres(reports: Sequence[Finished]) -> dict[int, Accepted]:
                 ),
             },
         )
-        return {run_id: Accepted(*flags) for run_id, *flags in cursor.fetchall()}
+        return {
+            run_id: Accepted(is_late=is_late, is_followed=is_followed)
+            for run_id, is_late, is_followed in cursor.fetchall()
+        }
 
 
 def _unless_all_default(values: list[str | None], default: str | None) -> list[str | None]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -20,6 +19,7 @@ from distcron_app.database.bulk import (
     insert_rows,
     instant_reader,
     lock_rows,
+    row_reader,
     update_rows,
 )
 from distcron_app.db import connection
@@ -128,17 +128,18 @@ def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
         *map(connection.ops.quote_name, columns),
     )
     claims, as_utc = {}, instant_reader()
+    read_snapshot = row_reader(Schedule, SNAPSHOT_COLUMNS)
     for row in lock_rows(Schedule, selected, by_id, skip_locked=True):
         digest, state, version, next_run_at, *row = row
         fencing_token, runs_planned, max_runs, state_reason, *row = row
-        pk, key, name, job, arguments, *others, fail_on_logged_error = row[: len(SNAPSHOT_COLUMNS)]
-        others.append(bool(fail_on_logged_error))  # MySQL returns 0 or 1
+        schedule = ScheduleSnapshot._make(read_snapshot(row[: len(SNAPSHOT_COLUMNS)]))
+        pk = schedule.schedule_id
         decision = by_id[pk]
         seen = (Schedule.State.ACTIVE, decision.version, decision.seen_next_run_at)
         if (state, version, as_utc(next_run_at)) == seen and decision.digest in (None, digest):
             claims[pk] = _Claim(
                 decision=decision,
-                schedule=ScheduleSnapshot(pk, key, name, job, json.loads(arguments), *others),
+                schedule=schedule,
                 policy=_overlap_policy(*row[len(SNAPSHOT_COLUMNS) :]),
                 fencing_token=fencing_token + 1,
                 runs_planned=runs_planned,

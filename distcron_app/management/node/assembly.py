@@ -260,7 +260,8 @@ def _report_ready(config: Config, options: NodeOptions) -> None:
 def _report_audiences(config: Config, link: int | None) -> None:
     """Tell the parent whom to alert if the next node cannot start. It keeps the last list."""
     with contextlib.suppress(DatabaseError, InterfaceError):
-        system.report_to_parent(link, audiences=find_audiences(config.queues))
+        audiences = [each.to_json() for each in find_audiences(config.queues)]
+        system.report_to_parent(link, audiences=audiences)
 
 
 def _tune_gc() -> None:

@@ -139,7 +139,8 @@ def send_from_project() -> int:
         limit_connections()
         failure = request["failure"]
         failed_at = datetime.fromisoformat(failure["since"]) if failure else None
-        request["audiences"] = node_alerts.find_audiences(request.get("queues", ()), failed_at)
+        found = node_alerts.find_audiences(request.get("queues", ()), failed_at)
+        request["audiences"] = [each.to_json() for each in found]
         if failure and request.get("parent_id"):
             _fail_restarts(request)
     _send(request, get_valid_config(), load_error="")
@@ -148,7 +149,7 @@ def send_from_project() -> int:
 
 def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
     log, failure = ParentLog(**request["log"]), request["failure"]
-    audiences = [node_alerts.Audience(*each) for each in request.get("audiences", ())]
+    audiences = [node_alerts.Audience.from_json(each) for each in request.get("audiences", ())]
     alert = node_alerts.NodeAlert(
         key=request["key"],
         node=log.node_name,

@@ -49,5 +49,7 @@ def take_role() -> Role:
         parent_id=hot.get("parent", ""),
         parent_started_at=hot.get("started_at"),
         restart_id=hot.get("restart"),
-        release=tuple(ReleaseLink(*link) for link in hot.get("release", ())),
+        release=tuple(
+            ReleaseLink(path=path, target=target) for path, target in hot.get("release", ())
+        ),
     )

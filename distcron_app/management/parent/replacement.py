@@ -180,7 +180,7 @@ class Replacer:
         role = {
             "parent": hot.parent_id,
             "restart": restart_id,
-            "release": links,
+            "release": [[link.path, link.target] for link in links],
             "started_at": hot.started_at,
         }
         command.environment[lifeline.HOT_RESTART_VARIABLE] = json.dumps(role)

@@ -127,8 +127,9 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
     duration = SecondsBetween("started_at", "finished_at")
     runs = in_range.order_by().values_list("pk", "state", duration, "schedule")
     # Sort here: there are few rows, and no database merges many ranges cheaply.
-    for *run, schedule_id in sorted(runs, reverse=True):
-        by_schedule.setdefault(schedule_id, []).append(BriefRun(*run))
+    for pk, state, seconds, schedule_id in sorted(runs, reverse=True):
+        run = BriefRun(pk=pk, state=state, duration_seconds=seconds)
+        by_schedule.setdefault(schedule_id, []).append(run)
     return by_schedule
 
 

@@ -69,6 +69,8 @@ _CACHED_COLUMNS = (
     *_SNAPSHOT_COLUMNS,
     Microseconds(synced_at()),
 )
+_ID = _CACHED_COLUMNS.index("id")
+_ARGUMENTS = SNAPSHOT_COLUMNS.index("arguments")
 
 
 class ScheduleCache:
@@ -96,15 +98,16 @@ class ScheduleCache:
     def _refresh(self, ids: Collection[int]) -> None:
         rows = _read_schedules(ids)
         # One schedule id for each set of rules that is not cached yet.
-        if samples := {row[0]: row[4] for row in rows if row[0] not in self._rules}:
+        if samples := {row[0]: row[_ID] for row in rows if row[0] not in self._rules}:
             self._rules |= _read_rules(samples.values())
         parse = functools.cache(json.loads)
         for rules_key, digest, version, concurrency_key, *values, synced in rows:
-            pk, key, name, job, arguments, *others = values
             rules = self._rules.get(rules_key)
             if rules is None:
                 continue  # edited between the two queries
-            snapshot = ScheduleSnapshot(pk, key, name, job, parse(arguments), *others)
+            values[_ARGUMENTS] = parse(values[_ARGUMENTS])
+            snapshot = ScheduleSnapshot._make(values)
+            pk, job = snapshot.schedule_id, snapshot.job
             scope = render_key(concurrency_key, job, snapshot.arguments) if concurrency_key else ""
             lock_name = ""
             if is_exclusive(rules.overlap, rules.max_active):

@@ -47,23 +47,13 @@ from distcron_app.scheduler.due.types import (
     QueuedRun,
 )
 
-_QUEUED_COLUMNS = (
-    "pk",
-    "schedule_id",
-    "due_at",
-    "attempt",
-    "now",
-    "priority",
-    "concurrency_key",
-    "schedule__lock_level",
-    "schedule__overlap",
-    "schedule__max_active",
-    "job",
-    "pending",
-    "trigger",
-    "recoveries",
-    "synced_at",
-)
+_RENAMED_COLUMNS = {
+    "lock_level": "schedule__lock_level",
+    "overlap": "schedule__overlap",
+    "max_active": "schedule__max_active",
+    "is_jitter_pending": "pending",
+}
+_QUEUED_COLUMNS = tuple(_RENAMED_COLUMNS.get(name, name) for name in QueuedRun._fields)
 
 
 class ScheduleFilter(NamedTuple):

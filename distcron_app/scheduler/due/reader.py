@@ -190,11 +190,7 @@ class DueReader:
         now, preloaded, self._preloaded = self._database_time, self._preloaded, []
         if connection.vendor != "postgresql":
             return []
-        return [
-            DueSchedule._make((*row[:-1], now))
-            for row in preloaded
-            if row.calendar_revision is None
-        ]
+        return [row._replace(now=now) for row in preloaded if row.calendar_revision is None]
 
     def keep_preloaded(self, rows: list[DueSchedule]) -> None:
         """Put back preloaded rows that have not been claimed yet."""
@@ -322,7 +318,15 @@ class DueReader:
         if rows:
             self._queried_time, self._queried_at = now, queried_at
         found = [
-            DueSchedule(pk, cached, times[next_run_at], fencing, planned, revision, now)
+            DueSchedule(
+                pk=pk,
+                cached=cached,
+                next_run_at=times[next_run_at],
+                fencing_token=fencing,
+                runs_planned=planned,
+                calendar_revision=revision,
+                now=now,
+            )
             for pk, digest, fencing, planned, revision, next_run_at, _now in rows
             # A schedule that was edited between the two queries is read again next time.
             if (cached := known.get(pk)) is not None and cached.digest == digest

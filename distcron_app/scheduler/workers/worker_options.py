@@ -4,14 +4,23 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from distcron_app.jobs.execution.runner import COMMON_FIELDS, Transact
+from distcron_app.jobs.execution.runner import Transact
 from distcron_app.lazy import deferred
+from distcron_app.scheduler.workers.wire import COMMON_FIELDS
 
-# A spawned worker loads the code that is on disk, which may be newer than the node's.
+# A spawned worker loads the code on disk, which may be of another release than its node's. It
+# serves the node only if it knows the node's protocol.
 _PROTOCOL = " ".join(("2", *COMMON_FIELDS))
-# Its nodes send fewer commands and options, and know no "broken" event.
-_PREVIOUS_PROTOCOL = f"1{_PROTOCOL[1:]}"
+_PREVIOUS_PROTOCOL = " ".join(("1", *COMMON_FIELDS))
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
+# Released workers read these options by position, so the list must never change. Every other
+# option follows them in a dict, which those workers ignore.
+_POSITIONAL = (
+    *("threads", "output_limit_bytes", "transact"),
+    *("relays_log", "is_fresh", "reports_logged_errors"),
+)
+# What a worker assumes about a node that is too old to send these options.
+_IF_OMITTED = {"reports_logged_errors": False, "reports_extras": False}
 
 
 class WorkerOptions(NamedTuple):
@@ -22,25 +31,30 @@ class WorkerOptions(NamedTuple):
     transact: Transact | None
     # The node reads the workers' standard streams; see ``log_relay``.
     relays_log: bool = False
-    reports_leaks: bool = True
     is_fresh: bool = False
+    # The node understands the "broken" event, an outcome's logged errors, and its named fields.
+    reports_leaks: bool = True
     reports_logged_errors: bool = True
+    reports_extras: bool = True
 
     def to_json(self) -> list[Any]:
         """Serialize the options for a spawned worker."""
-        path = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
-        flags = self.relays_log, self.is_fresh, self.reports_logged_errors
-        return [_PROTOCOL, self.threads, self.output_limit_bytes, path, *flags]
+        options = self._asdict()
+        if self.transact:
+            options["transact"] = f"{self.transact.__module__}.{self.transact.__qualname__}"
+        positional = [options.pop(name) for name in _POSITIONAL]
+        return [_PROTOCOL, *positional, options]
 
     @classmethod
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
-        if values[0] not in (_PROTOCOL, _PREVIOUS_PROTOCOL):
+        protocol, *sent = values
+        if protocol not in (_PROTOCOL, _PREVIOUS_PROTOCOL):
             raise SystemExit(UPGRADED)
-        threads, output_limit_bytes, path = values[1:4]
-        is_current = values[0] == _PROTOCOL
-        transact = path and deferred(":".join(path.rsplit(".", 1)))
-        # Older nodes do not send the last values, and their workers ignore them.
-        relays_log, is_fresh = is_current and values[4], any(values[5:6])
-        flags = relays_log, is_current, is_fresh, any(values[6:7])
-        return cls(threads, output_limit_bytes, transact, *flags)
+        options: dict[str, Any] = {**_IF_OMITTED, "reports_leaks": protocol == _PROTOCOL}
+        options.update(zip(_POSITIONAL, sent, strict=False))
+        if len(sent) > len(_POSITIONAL):
+            options.update(sent[len(_POSITIONAL)])
+        if path := options["transact"]:
+            options["transact"] = deferred(":".join(path.rsplit(".", 1)))
+        return cls(**{name: value for name, value in options.items() if name in cls._fields})

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle import audit
 from distcron_app.models import EDITABLE_FIELDS, OVERRIDABLE_FIELDS, Schedule
+from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries import run_explanations
@@ -122,8 +123,7 @@ class ScheduleDetail(Endpoint):
         payload: dict[str, Any] = {"changed": ()}
         if not self.is_replay:
             schedule = self._lock(key)
-            # A PUT from a client that predates this option must not silence the schedule's alerts.
-            kept = {"fail_on_logged_error": schedule.fail_on_logged_error} if replace else {}
+            kept = {name: getattr(schedule, name) for name in KEPT_IF_OMITTED} if replace else {}
             fields = _writable_fields({**kept, **self.body}, schedule)
             saved = _save(self, key, fields, mode="update", replace=replace)
             payload = {"changed": saved.changed, **_warnings(saved)}

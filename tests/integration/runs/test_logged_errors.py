@@ -1,6 +1,5 @@
 """The errors that a job logs, and ``fail_on_logged_error``."""
 
-import hashlib
 import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -14,10 +13,8 @@ from django.db import transaction
 
 from distcron_app import current_context, job, schedules
 from distcron_app.errors import LoggedError
-from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
 from distcron_app.testing import run_due, run_job, run_until
 from tests.cost import at_most_calls
 from tests.factories import make_user
@@ -347,15 +344,3 @@ def test_the_interfaces_read_and_write_the_option(admin_client, admin_user, tmp_
     assert exported() is True
     admin_client.post(page, inputs(admin_client.get(page).text) | {"_saveasnew": "1"})
     assert schedules.get("backup-2").fail_on_logged_error is True
-
-
-def test_a_spawned_worker_and_its_node_may_be_of_different_releases():
-    options = WorkerOptions(1, 0, None).to_json()
-    assert hashlib.sha256(options[0].encode()).hexdigest().startswith("3b10e9708b30")
-    assert WorkerOptions.from_json(options).reports_logged_errors is True
-    assert WorkerOptions.from_json(options[:6]).reports_logged_errors is False
-    outcome = Outcome(1, 1, "succeeded", logged_error_count=1)
-    assert Outcome.from_wire(outcome.to_wire()) == outcome
-    assert len(outcome.to_wire(with_logged_errors=False)) == 15
-    assignment = Assignment(1, 1, "key", "job", {}, NINE, 1, 1, own_process=True, **STRICT)
-    assert len(assignment.to_wire()) == 20

@@ -19,9 +19,8 @@ from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_line import load_command
-from distcron_app.jobs.context import EarlierAttempt
 from distcron_app.jobs.execution.error_text import fingerprint
-from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
 from tests.unit.jobs.assignments import assignment, raising, run
@@ -496,16 +495,10 @@ def test_async_orm_uses_the_connection_of_this_thread():
     assert not Group.objects.filter(name="async").exists()
 
 
-# Wire and demo jobs
+# Chains and demo jobs
 
 
-def test_assignment_survives_the_wire():
-    earlier = EarlierAttempt(number=1, reason="node_died", checkpoint={"page": 3})
-    given = assignment(arguments={"name": "👋"}, recovered_from=earlier, last_checkpoint=[1])
-    assert Assignment.from_wire(json.loads(json.dumps(given.to_wire()))) == given
-
-
-def test_the_parent_run_survives_the_wire_and_reaches_the_job():
+def test_the_parent_run_reaches_the_job():
     parent = ParentRun(
         run_id=4,
         attempt=2,
@@ -516,7 +509,6 @@ def test_the_parent_run_survives_the_wire_and_reaches_the_job():
         result={"rows": [1, None]},
     )
     given = assignment(parent=parent)
-    assert Assignment.from_wire(json.loads(json.dumps(given.to_wire()))) == given
     assert given.context().parent == parent
     assert given.context().idempotency_key == "3:after:4:2"
 
@@ -542,11 +534,6 @@ def test_follower_says_if_its_parents_result_was_masked(not_secret):
     else:
         assert outcome.result == "••••/in"
         assert "run 4 (load)" in outcome.output and "not_secret" in outcome.output
-
-
-def test_outcome_survives_the_wire():
-    outcome = run(raising(ValueError("é")))
-    assert Outcome.from_wire(json.loads(json.dumps(outcome))) == outcome
 
 
 def demo(demo_name: str, *, run_id: int = 1, **arguments) -> Outcome:

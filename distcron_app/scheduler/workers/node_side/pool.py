@@ -52,6 +52,7 @@ from distcron_app.scheduler.workers.node_side.timeouts import FLUSH_SECONDS, Tim
 from distcron_app.scheduler.workers.node_side.worker_list import RECALL_SECONDS, WorkerList
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
+from distcron_app.scheduler.workers.wire import assignment_commands, decode_outcome
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 # Single-use processes that are kept ready once one has been needed: a fork costs milliseconds,
@@ -117,7 +118,12 @@ class ProcessPool:
         relays_log: bool = False,
         clock: Clock | None = None,
     ) -> None:
-        self._options = WorkerOptions(threads, output_limit_bytes, transact, relays_log)
+        self._options = WorkerOptions(
+            threads=threads,
+            output_limit_bytes=output_limit_bytes,
+            transact=transact,
+            relays_log=relays_log,
+        )
         self._processes = processes
         self._slots = processes * threads
         self._max_runs = max_runs
@@ -605,10 +611,8 @@ class ProcessPool:
 
     def _send(self, worker: WorkerHandle, assignments: Iterable[Assignment]) -> None:
         batch = [each for each in assignments if each.run_id not in self._reserved]
-        if run_ids := [each.run_id for each in batch if each.fail_on_logged_error]:
-            worker.connection.send("fail_on_logged_error", run_ids)
-        if batch:
-            worker.connection.send("run", [each.to_wire() for each in batch])
+        for command, payload in assignment_commands(batch):
+            worker.connection.send(command, payload)
 
     def _unplace(self, run_id: int) -> None:
         """Take a reserved run from wherever it waits."""
@@ -677,7 +681,7 @@ class ProcessPool:
         """Apply a worker's message; return an event if it also concerns the node."""
         match message:
             case ["ended", *fields]:
-                return self._handle_outcome(worker, Outcome.from_wire(fields))
+                return self._handle_outcome(worker, decode_outcome(fields))
             case ["returned", run_ids]:
                 returned = worker.returned(run_ids)
                 for run_id in run_ids:

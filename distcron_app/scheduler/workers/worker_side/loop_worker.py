@@ -56,9 +56,7 @@ class LoopWorker(Worker):
         self._loop.call_soon_threadsafe(self._loop.stop)
 
     def _handle(self, command: str, payload: list[Any]) -> None:
-        if command == "run":
-            self._accept([self._create_context(Assignment.from_wire(wire)) for wire in payload])
-        elif command == "interrupt":
+        if command == "interrupt":
             if scope := self._scopes.get(payload[0]):
                 scope.interrupt()
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)

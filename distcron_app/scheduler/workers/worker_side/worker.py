@@ -35,6 +35,7 @@ from distcron_app.scheduler.workers.events import describe_fault
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.ipc import EventSender, FrameReader
 from distcron_app.scheduler.workers.progress import ProgressReporter
+from distcron_app.scheduler.workers.wire import AssignmentReader, encode_outcome
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.children import ChildTracker
 from distcron_app.scheduler.workers.worker_side.leaks import LeakDetector
@@ -58,8 +59,7 @@ class Worker(abc.ABC):
         self._work: queue.SimpleQueue[Assignment | None] = queue.SimpleQueue()
         self._events = EventSender(link)
         self._contexts: dict[int, JobContext] = {}
-        # The runs of the next "run" command that have this option.
-        self._fail_on_logged_error: set[int] = set()
+        self._assignments = AssignmentReader()
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
         self._leaks = LeakDetector(link, self._clock)
@@ -111,11 +111,9 @@ class Worker(abc.ABC):
         os._exit(0)
 
     def _handle(self, command: str, payload: list[Any]) -> None:
-        if command == "run":
-            for wire in payload:
-                self._work.put(self._create_context(Assignment.from_wire(wire)))
-        elif command == "fail_on_logged_error":
-            self._fail_on_logged_error = set(payload)
+        if command in AssignmentReader.COMMANDS:
+            if assignments := self._assignments.feed(command, payload):
+                self._accept([self._create_context(each) for each in assignments])
         elif command == "abort":
             self._abort()
         elif command == "drain":
@@ -129,6 +127,10 @@ class Worker(abc.ABC):
                 context = self._contexts.get(run_id)
                 if context is not None:
                     context.cancel(cause, reason=reason)
+
+    def _accept(self, assignments: list[Assignment]) -> None:
+        for assignment in assignments:
+            self._work.put(assignment)
 
     def _abort(self) -> NoReturn:
         """Exit in the middle of the jobs. The buffers also hold data of finished ones."""
@@ -154,9 +156,6 @@ class Worker(abc.ABC):
                 yield assignment
 
     def _create_context(self, assignment: Assignment) -> Assignment:
-        if assignment.run_id in self._fail_on_logged_error:
-            self._fail_on_logged_error.remove(assignment.run_id)
-            assignment = assignment._replace(fail_on_logged_error=True)
         # The context exists before a thread is free, so that a cancel cannot miss it.
         self._contexts[assignment.run_id] = assignment.context(
             on_progress=self._reporter.progress, on_checkpoint=self._reporter.checkpoint
@@ -194,7 +193,12 @@ class Worker(abc.ABC):
         self._events.put(self._ended_event(outcome))
 
     def _ended_event(self, outcome: Outcome) -> list[Any]:
-        return ["ended", *outcome.to_wire(with_logged_errors=self._options.reports_logged_errors)]
+        values = encode_outcome(
+            outcome,
+            with_logged_errors=self._options.reports_logged_errors,
+            with_extras=self._options.reports_extras,
+        )
+        return ["ended", *values]
 
 
 class SharedWorker(Worker):

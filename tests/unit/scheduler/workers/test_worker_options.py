@@ -1,29 +1,46 @@
-"""A spawned worker loads the code on disk, which may be newer than its node's."""
+"""A spawned worker loads the code on disk, which may be of another release than its node's."""
+
+import hashlib
+import json
 
 import pytest
 
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
-CURRENT = WorkerOptions(4, 1000, None, relays_log=True)
-OLDER = CURRENT._replace(reports_logged_errors=False)
+CURRENT = WorkerOptions(threads=4, output_limit_bytes=1000, transact=None, relays_log=True)
+OLDER = CURRENT._replace(reports_logged_errors=False, reports_extras=False)
+PROTOCOL = CURRENT.to_json()[0]
 
 
-def test_options_reach_a_worker_of_the_same_release():
-    assert WorkerOptions.from_json(CURRENT.to_json()) == CURRENT
+@pytest.mark.parametrize("name", WorkerOptions._field_defaults)
+def test_options_reach_a_worker_of_the_same_release(name):
+    options = CURRENT._replace(**{name: not getattr(CURRENT, name)})
+    assert WorkerOptions.from_json(json.loads(json.dumps(options.to_json()))) == options
+
+
+def test_released_workers_find_the_protocol_and_their_options_in_place():
+    assert hashlib.sha256(PROTOCOL.encode()).hexdigest().startswith("3b10e9708b30")
+    assert CURRENT.to_json()[1:7] == [4, 1000, None, True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("sent", "expected"),
+    [
+        pytest.param([True], OLDER, id="0.4.0"),
+        pytest.param([True, True], OLDER._replace(is_fresh=True), id="0.6.0"),
+        pytest.param([True, False, True], CURRENT._replace(reports_extras=False), id="0.7.0"),
+        pytest.param([True, False, True, {"reports_extras": True, "new": 1}], CURRENT, id="later"),
+    ],
+)
+def test_a_worker_serves_a_node_of_another_release(sent, expected):
+    assert WorkerOptions.from_json([PROTOCOL, 4, 1000, None, *sent]) == expected
 
 
 def test_a_worker_serves_a_node_of_the_previous_protocol_without_new_events():
-    protocol = CURRENT.to_json()[0].replace("2", "1", 1)
     expected = OLDER._replace(relays_log=False, reports_leaks=False)
-    assert WorkerOptions.from_json([protocol, 4, 1000, None]) == expected
+    assert WorkerOptions.from_json([PROTOCOL.replace("2", "1", 1), 4, 1000, None]) == expected
 
 
 def test_a_worker_refuses_an_unknown_protocol():
     with pytest.raises(SystemExit, match="Restart the node"):
         WorkerOptions.from_json(["0", 4, 1000, None])
-
-
-def test_a_worker_is_fresh_only_if_its_node_says_so():
-    values = CURRENT._replace(is_fresh=True).to_json()
-    assert WorkerOptions.from_json(values).is_fresh
-    assert WorkerOptions.from_json(values[:5]) == OLDER  # as 0.4.0 sends them

@@ -1,0 +1,161 @@
+"""The format in which assignments and outcomes pass between a node and its workers.
+
+A spawned worker loads the code on disk, which may be of another release than its node's. The fields
+that releases send by position are therefore listed here, and those lists must never change. Any
+other field of ``Assignment`` or ``Outcome`` is sent by name if it differs from its default, and a
+process that does not know the name ignores it. Such a field needs a default and a JSON value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
+from operator import attrgetter
+from typing import Any
+
+from distcron_app.jobs.context import EarlierAttempt, ParentRun
+from distcron_app.jobs.execution.runner import Assignment, Outcome
+
+# Most runs need only the basic fields, so the optional ones are omitted if all have their defaults.
+_BASIC_ASSIGNMENT = (
+    *("run_id", "schedule_id", "schedule_key", "job", "arguments", "scheduled_at", "attempt"),
+    *("fencing_token", "owner_token", "delivery"),
+)
+_OPTIONAL_ASSIGNMENT = (
+    *("transaction_lock", "last_checkpoint", "own_process", "timeout_seconds", "timeout_cause"),
+    *("kill_grace_seconds", "memory_limit_mb", "dedicated_process", "recovered_from", "parent"),
+)
+_BASIC_OUTCOME = ("run_id", "fencing_token", "state", "seconds")
+_OPTIONAL_OUTCOME = (
+    *("reason", "result", "error", "fingerprint", "output", "traceback", "committed"),
+    *("exceptions", "retry_seconds", "is_logged", "needs_main_thread"),
+)
+# The fields that the nodes and workers of every release know.
+COMMON_FIELDS = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT, *_BASIC_OUTCOME, *_OPTIONAL_OUTCOME)
+# Release 0.7.0 appends these fields to an outcome.
+_LOGGED_ERRORS = ("logged_error_count", "first_logged_error")
+# Release 0.7.0 has no "extras" command. It sends this flag as a command that lists the runs.
+_FAIL_ON_LOGGED_ERROR = "fail_on_logged_error"
+
+_ASSIGNMENT = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT)
+_OUTCOME = (*_BASIC_OUTCOME, *_OPTIONAL_OUTCOME, *_LOGGED_ERRORS)
+_SCHEDULED_AT = _ASSIGNMENT.index("scheduled_at")
+_RECOVERED_FROM = _ASSIGNMENT.index("recovered_from")
+_PARENT = _ASSIGNMENT.index("parent")
+
+# These conversions are cached, because many runs share a scheduled time.
+_format_datetime = functools.lru_cache(256)(datetime.isoformat)
+_parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
+
+
+class _Format:
+    """Reads the positional and the named fields of one kind of record."""
+
+    def __init__(
+        self,
+        record: type[Assignment | Outcome],
+        basic: Sequence[str],
+        optional: Sequence[str],
+    ) -> None:
+        defaults = record._field_defaults
+        self._basic, self._optional = attrgetter(*basic), attrgetter(*optional)
+        self._unset = tuple(defaults[name] for name in optional)
+        named = [name for name in record._fields if name not in (*basic, *optional)]
+        self._named = {name: defaults[name] for name in named}
+
+    def positional(self, record: Assignment | Outcome, *, is_whole: bool = False) -> list[Any]:
+        optional = self._optional(record)
+        if optional == self._unset and not is_whole:
+            return list(self._basic(record))
+        return [*self._basic(record), *optional]
+
+    def extras(self, record: Assignment | Outcome) -> dict[str, Any]:
+        """Return the fields without a position that differ from their defaults."""
+        found = {}
+        for name, default in self._named.items():
+            if (value := getattr(record, name)) != default:
+                found[name] = value
+        return found
+
+    def known(self, extras: Mapping[str, Any]) -> dict[str, Any]:
+        """Drop the fields that only a later release has."""
+        return {name: value for name, value in extras.items() if name in self._named}
+
+
+_assignments = _Format(Assignment, _BASIC_ASSIGNMENT, _OPTIONAL_ASSIGNMENT)
+_outcomes = _Format(Outcome, _BASIC_OUTCOME, _OPTIONAL_OUTCOME)
+
+
+def assignment_commands(batch: Collection[Assignment]) -> Iterator[tuple[str, list[Any]]]:
+    """Yield the commands, with their payloads, that give a batch of assignments to a worker."""
+    extras = {each.run_id: named for each in batch if (named := _assignments.extras(each))}
+    if extras:
+        yield "extras", list(extras.items())
+    if run_ids := [pk for pk, named in extras.items() if _FAIL_ON_LOGGED_ERROR in named]:
+        yield _FAIL_ON_LOGGED_ERROR, run_ids
+    if batch:
+        yield "run", [_encode_assignment(each) for each in batch]
+
+
+def _encode_assignment(assignment: Assignment) -> list[Any]:
+    values = _assignments.positional(assignment)
+    values[_SCHEDULED_AT] = _format_datetime(assignment.scheduled_at)
+    if assignment.recovered_from is not None:
+        values[_RECOVERED_FROM] = dataclasses.asdict(assignment.recovered_from)
+    if assignment.parent is not None:
+        values[_PARENT] = assignment.parent.to_wire()
+    return values
+
+
+class AssignmentReader:
+    """Turns the result of ``assignment_commands`` back into assignments, in a worker."""
+
+    COMMANDS = frozenset({"extras", _FAIL_ON_LOGGED_ERROR, "run"})
+
+    def __init__(self) -> None:
+        # The named fields for the next "run" command, by run id.
+        self._extras: dict[int, dict[str, Any]] = {}
+
+    def feed(self, command: str, payload: list[Any]) -> list[Assignment]:
+        """Take one of ``COMMANDS``, and return the assignments that it completes."""
+        if command == "run":
+            return [self._decode(values) for values in payload]
+        if command == _FAIL_ON_LOGGED_ERROR:
+            payload = [(run_id, {command: True}) for run_id in payload]
+        for run_id, named in payload:
+            self._extras.setdefault(run_id, {}).update(_assignments.known(named))
+        return []
+
+    def _decode(self, values: list[Any]) -> Assignment:
+        fields = dict(zip(_ASSIGNMENT, values, strict=False))
+        fields["scheduled_at"] = _parse_datetime(fields["scheduled_at"])
+        if earlier := fields.get("recovered_from"):
+            fields["recovered_from"] = EarlierAttempt(**earlier)
+        if parent := fields.get("parent"):
+            fields["parent"] = ParentRun.from_wire(parent)
+        return Assignment(**fields, **self._extras.pop(fields["run_id"], {}))
+
+
+def encode_outcome(
+    outcome: Outcome, *, with_logged_errors: bool = True, with_extras: bool = True
+) -> list[Any]:
+    """Return an outcome's JSON values. The flags leave out what an older node cannot read."""
+    extras = _outcomes.extras(outcome) if with_logged_errors else {}
+    values = _outcomes.positional(outcome, is_whole=bool(extras))
+    if extras:
+        values += [getattr(outcome, name) for name in _LOGGED_ERRORS]
+        if with_extras and extras.keys() - _LOGGED_ERRORS:
+            values.append(extras)
+    return values
+
+
+def decode_outcome(values: Sequence[Any]) -> Outcome:
+    """Read the result of ``encode_outcome``."""
+    fields = dict(zip(_OUTCOME, values, strict=False))
+    if len(values) > len(_OUTCOME):
+        fields |= _outcomes.known(values[len(_OUTCOME)])
+    if "exceptions" in fields:
+        fields["exceptions"] = tuple(fields["exceptions"])
+    return Outcome(**fields)

@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING
 
 from distcron_app import lazy
 
-# Not on first use, or the module of the same name would hide the function.
+# Import fields() eagerly. If it were exported lazily, importing the submodule of the same name
+# would set the package attribute first and hide the function.
 from distcron_app.timetable.fields import fields
 
 if TYPE_CHECKING:

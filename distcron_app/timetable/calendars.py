@@ -90,7 +90,7 @@ class Exclusions:
         )
 
     def allowed(self, after: datetime, until: datetime) -> Iterator[tuple[datetime, datetime]]:
-        """Split (after, until] into such a range for each day that is not excluded."""
+        """Split the range (after, until] by local day, and yield the parts on allowed days."""
         day = self.day_of(after + MICROSECOND)
         while after < until:
             midnight = datetime.combine(day + _DAY, time(), zone(self.timezone)).astimezone(UTC)
@@ -120,7 +120,8 @@ class _DateRanges:
     def __init__(self, events: Iterable[Event]) -> None:
         ordered = sorted(events)
         self._firsts = [event.first for event in ordered]
-        # For each position, the range with the latest end so far.
+        # For each index, store the range that ends last among those up to that index, so that one
+        # binary search finds a covering range even if ranges overlap.
         self._latest_ending = list(itertools.accumulate(ordered, _later_ending))
 
     def covering(self, day: date) -> Event | None:
@@ -165,7 +166,8 @@ class Excluding(Timetable):
         if after >= _LATEST:
             return None
         day = self.exclusions.day_of(after) - _DAY
-        # A fold at midnight puts occurrences of one day between those of the next.
+        # Check three days, because DST that repeats the time around midnight can put occurrences of
+        # one day between those of the next.
         days = [self._occurrences_on(day + later * _DAY) for later in range(3)]
         near = [times[bisect_right(times, after)] for times in days if times and times[-1] > after]
         if near:
@@ -204,7 +206,9 @@ class Excluding(Timetable):
         """Yield the allowed days beyond ``day`` that may have occurrences, in order."""
         last = min(max(day + sign * _SEARCH_LIMIT, _EARLIEST.date()), _LATEST.date())
         if self._shift == sign and not self.exclusions.allows(day):
-            target = self._nearest_allowed(day, sign)  # the rest of the excluded days lands there
+            # The search starts on an excluded day. Occurrences of the excluded days that follow
+            # move to the next allowed day in this direction, so that day is a candidate.
+            target = self._nearest_allowed(day, sign)
             if target is not None:
                 yield target
                 day = target
@@ -217,7 +221,9 @@ class Excluding(Timetable):
             if target is not None and (target - day).days * sign > 0:
                 yield target
                 day = target
-            else:  # moved to a visited day or dropped, like the rest of these excluded days
+            # The occurrence is dropped or moves to a day already visited. The same applies to the
+            # rest of these consecutive excluded days, so jump over them.
+            else:
                 allowed_day = self._nearest_allowed(found, sign)
                 excluded_days = (
                     MAX_SHIFT_DAYS if allowed_day is None else abs((allowed_day - found).days) - 1
@@ -233,7 +239,10 @@ class Excluding(Timetable):
         return self._nearest_allowed(day, self._shift) if self._shift else None
 
     def _nearest_allowed(self, day: date, sign: int) -> date | None:
-        """Return the nearest allowed day beyond ``day``, or None within MAX_SHIFT_DAYS."""
+        """Return the nearest allowed day beyond ``day``, or None if it is too far away.
+
+        The search covers MAX_SHIFT_DAYS days.
+        """
         for distance in range(1, MAX_SHIFT_DAYS + 1):
             if self.exclusions.allows(day + sign * distance * _DAY):
                 return day + sign * distance * _DAY
@@ -248,7 +257,8 @@ class Excluding(Timetable):
             at = self.timetable.next_after(EPOCH + timedelta(seconds=first) - MICROSECOND)
         else:
             at = self.timetable.previous_before(EPOCH + timedelta(seconds=last))
-        # Around a fold at midnight the edge is inside the day.
+        # If DST repeats the time around midnight, the first result can still belong to ``day``.
+        # Step on until the local date is beyond it.
         step = self.timetable.next_after if sign > 0 else self.timetable.previous_before
         while at is not None and (self.exclusions.day_of(at) - day).days * sign <= 0:
             at = step(at)

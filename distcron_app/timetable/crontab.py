@@ -53,7 +53,7 @@ def read_lines(text: str, *, has_users: bool) -> Iterator[CrontabLine]:
     variables: dict[str, str] = {}
     entries = 0
     for number, match in enumerate(_LINE.finditer(text), 1):
-        # Concatenated files have a byte order mark in the middle too.
+        # Strip a byte order mark from every line: concatenated files have one in the middle too.
         line = match[0].removeprefix(_DISABLED).lstrip("\ufeff").strip()
         if not line or line.startswith("#"):
             continue

@@ -38,7 +38,7 @@ class Advice:
 
     message: str
     expression: str = ""
-    # See TimetableError.
+    # The message for someone who can enter only a cron expression. See TimetableError.
     cron_only: str = ""
 
 
@@ -145,7 +145,8 @@ def _five_fields(parts: list[str], *, sunday: int) -> str:
     """Translate the five common fields of a dialect in which Sunday has the number ``sunday``."""
     minute, hour, day, month, weekday = ("*" if part == "?" else part for part in parts)
     weekday = ",".join(_weekday_term(term, sunday) for term in weekday.split(","))
-    both = "&" if day != "*" and weekday != "*" else ""  # Spring requires both to match
+    # Spring requires both the day and the weekday to match, which "&" expresses.
+    both = "&" if day != "*" and weekday != "*" else ""
     return f"{minute} {hour} {day} {month} {both}{weekday}"
 
 
@@ -153,7 +154,8 @@ def _weekday_term(term: str, sunday: int) -> str:
     if term == "l" and sunday:
         return "sat"
     if not sunday and (stepped := re.fullmatch(r"([*1-6])(/[0-9]+)", term)):
-        term = f"{stepped[1].replace('*', '1')}-7{stepped[2]}"  # Spring's week is Monday to Sunday
+        # Spring counts steps through a week that runs from Monday (1) to Sunday (7).
+        term = f"{stepped[1].replace('*', '1')}-7{stepped[2]}"
     if not sunday and term.startswith("0-7"):
         return term
     named = re.sub(
@@ -167,7 +169,10 @@ def _weekday_term(term: str, sunday: int) -> str:
 
 
 def _with_limits(advice: Advice, *, seconds: str = "0", year: str = "*") -> Advice:
-    """Add what five fields cannot express; the replacement is then no longer equivalent."""
+    """Add notes about the seconds and the year, which five fields cannot express.
+
+    If a note is needed, the replacement expression is dropped, because it is not equivalent.
+    """
     notes = []
     if seconds.strip("0"):
         message = _("That runs at second 0, not at %r; use an interval to run at other seconds.")

@@ -7,7 +7,7 @@ from datetime import date
 from typing import NamedTuple
 
 FIRST_YEAR, LAST_YEAR = 1900, 2200
-MAX_DATES = 20_000  # of one import
+MAX_DATES = 20_000  # the maximum number of dates in one import
 _MAX_NAME = 200  # the length of CalendarEntry.summary
 
 

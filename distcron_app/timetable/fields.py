@@ -18,7 +18,8 @@ else:
     grammar = deferred("distcron_app.timetable.grammar")
     croniter = deferred("croniter")
 
-# Shared, because these sets are usually empty and each instance takes 216 bytes.
+# All results share these empty sets, because most expressions need several and each new frozenset
+# takes 216 bytes.
 _NONE: frozenset[int] = frozenset()
 _NO_PAIRS: frozenset[tuple[int, int]] = frozenset()
 
@@ -61,6 +62,7 @@ def _expanded(index: int, text: str) -> frozenset[int]:
     texts = ["*"] * len(grammar.FIELDS)
     texts[index] = text
     columns, _nth = croniter.croniter.expand(" ".join(texts))
-    if "*" in columns[index]:  # from "*" or a list such as "0,*"
+    # croniter returns "*" unexpanded, both for "*" and for a list such as "0,*".
+    if "*" in columns[index]:
         return frozenset(range(field.first, field.top + 1))
     return frozenset(map(int, columns[index]))

@@ -60,7 +60,8 @@ class Stretch(NamedTuple):
         def until(seconds: int) -> datetime:
             return min(self.after + timedelta(seconds=seconds), self.until)
 
-        # Occurrences are at least a second apart.
+        # Occurrences are at least a second apart, so a search by whole seconds finds an exact
+        # count.
         span = range(math.ceil((self.until - self.after).total_seconds()))
         return until(bisect_left(span, count, key=lambda n: self._replace(until=until(n)).size))
 
@@ -77,7 +78,10 @@ class Stretch(NamedTuple):
 
 
 def end_of_runs(stretches: Iterable[Stretch], count: int) -> datetime | None:
-    """Return an ``until`` that leaves ``count`` occurrences (at least 1), or None if too few."""
+    """Return the time up to which the stretches contain exactly ``count`` occurrences.
+
+    ``count`` must be at least 1. Return None if the stretches have fewer occurrences.
+    """
     for stretch in stretches:
         if (size := stretch.size) >= count:
             return stretch.end_of_first(count)
@@ -96,7 +100,7 @@ class MinuteCounter:
         self.end = self.start + timedelta(hours=hours)
         self._bitmaps: Counter[int] = Counter()
         self._listed = [0] * (hours * 60)
-        # Many schedules share an expression.
+        # Cache the bitmap of each stretch, because many schedules share an expression.
         self._walk = functools.cache(self._wall_bitmap)
 
     def add(self, stretches: Iterable[Stretch], times: Iterable[datetime] = ()) -> Starts:
@@ -141,7 +145,8 @@ class MinuteCounter:
         if first is None:
             return []
         offset, size = epoch_seconds(first) - epoch_seconds(self.start), stretch.size
-        # After this many occurrences, they are at the same second again.
+        # The number of occurrences after which the interval is back at the same second of the
+        # minute.
         cycle = 60 // math.gcd(seconds, 60)
         return [
             _comb(len(range(index, size, cycle)), cycle * seconds // 60)

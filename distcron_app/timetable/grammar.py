@@ -60,7 +60,7 @@ _LONG_NAMES = {
 _QUOTES = "\"'`\u2018\u2019\u201c\u201d"
 _LEADING_ZERO = re.compile(r"\b0(?=[0-9]\b)")
 _UNEXPECTED = re.compile(r"[^ \ta-zA-Z0-9*,/#?@&-]")
-AND = "&"  # at the start of the weekday field
+AND = "&"  # A weekday field with this prefix requires both the day and the weekday to match.
 _TERM = re.compile(r"(\*|[0-9a-z]+)(?:-([0-9a-z]+))?(?:/([0-9]+))?")
 _NEAREST = re.compile(r"([0-9]+|l)w|w([0-9]+)")
 _BEFORE_LAST = re.compile(r"l-([0-9]+)")
@@ -189,7 +189,7 @@ def portable(text: str) -> str:
 
 
 def equivalent(expression: str) -> str:
-    """Return the one valid expression that a refused one stands for, or ""."""
+    """Return the valid equivalent of an invalid expression, or "" unless there is exactly one."""
     if len(expression) > MAX_TEXT or _has_line_break(expression) or _is_valid(expression):
         return ""
     advice = advise(_unquoted(expression), _is_valid)
@@ -236,7 +236,8 @@ def _portable_line(line: str) -> str:
         return line
 
 
-# Each write normalizes its expression several times. Like the others, this keeps no invalid text.
+# Cached because each save normalizes its expression several times. Invalid text raises an error, so
+# it is never stored in this cache or in the others of this module.
 @functools.lru_cache(maxsize=4096)
 def _portable_expression(line: str) -> str:
     text = _canonical(line)
@@ -343,7 +344,10 @@ def _refuse_field_count(text: str, count: int) -> NoReturn:
 
 
 def _column(field: Field, part: str, position: int) -> tuple[Term, ...]:
-    """Return a field's terms, cached regardless of the position, which only an error needs."""
+    """Return the terms of a field, from a cache that ignores the field's position.
+
+    Only an error needs the position, so invalid text is parsed again to report it.
+    """
     with contextlib.suppress(TimetableError):
         return _cached_terms(field, part)
     return _field_terms(field, part, position)
@@ -447,7 +451,8 @@ def _star_term(token: _Token, last: str | None, step: int | None) -> Term:
     if step is None:
         return Term(text="*", numeric="*")
     size = field.top - field.first + 1
-    # The date fields keep their star, which decides how day and weekday combine.
+    # Limit an oversized step to the size of the field. For the minute and hour that leaves only
+    # "0". The date fields keep their star, because it decides how day and weekday combine.
     text = f"*/{min(step, size)}" if min(step, size) <= field.last else "0"
     return Term(text=text, numeric=text, oversized=token.text if step > size else "")
 
@@ -460,9 +465,11 @@ def _single_term(token: _Token, word: str) -> Term:
 def _range_terms(token: _Token, first: str, last: str, step: int | None) -> list[Term]:
     field = token.field
     low, high = _number(token, first), _number(token, last)
-    if last == "sun" != first:  # the end of a week that starts on Monday
+    # In a range such as "mon-sun", Sunday is the end of the week: 7 rather than 0.
+    if last == "sun" != first:
         high = 7
-    if low > field.top >= high:  # weekday 7 at the start of a range
+    # A range that starts at weekday 7, such as "7-3", starts on Sunday, so use 0.
+    if low > field.top >= high:
         low, first = 0, "0"
     size = field.top - field.first + 1
     if (step or 1) > (high - low if low <= high else high - low + size):

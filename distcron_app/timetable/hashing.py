@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
-_BITS = 53  # as many as a float holds exactly
+_BITS = 53  # the number of bits that a float holds exactly
 
 
 def stable_number(key: str, below: int) -> int:
@@ -13,7 +13,10 @@ def stable_number(key: str, below: int) -> int:
 
 
 def stable_fraction(*texts: str) -> float:
-    """Return a number in [0, 1). Length prefixes make the concatenation unambiguous."""
+    """Hash the texts to a number in [0, 1).
+
+    Each text is prefixed with its length, so that ("ab", "c") and ("a", "bc") differ.
+    """
     joined = "".join(f"{len(text)}:{text}" for text in texts)
     digest = blake2b(joined.encode("utf-8", "surrogatepass"), digest_size=8).digest()
     return (int.from_bytes(digest) >> (64 - _BITS)) / (1 << _BITS)

@@ -1,6 +1,7 @@
-"""Reads the days of an iCalendar file (RFC 5545) with icalendar and recurring-ical-events.
+"""Read the days of an iCalendar file (RFC 5545) with icalendar and recurring-ical-events.
 
-An event that cannot be read refuses the whole file, because a missing holiday is noticed too late.
+The whole file is rejected if any event cannot be read. Skipping the event would drop a holiday,
+which nobody would notice until too late.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from distcron_app.timetable.zones import zone
 
 UNTIL = date(2049, 12, 31)  # recurrence rules are expanded up to this day
 _MAX_DURATION = timedelta(days=3660)
-_MAX_CATEGORIES = 12  # more distinct values than this are prose, not categories
+# A file with more distinct values than this has free text where the category would be.
+_MAX_CATEGORIES = 12
 _OBSERVANCE = re.compile(r"observances?|perayaan|peringatan", re.IGNORECASE)
 _DATES = ("DTSTART", "DTEND", "RECURRENCE-ID", "RDATE", "EXDATE")
 _TEXTS = ("SUMMARY", "DESCRIPTION", "CATEGORIES", "UID")
@@ -124,13 +126,14 @@ class _EventParser:
             event[line.name].params["RANGE"] = "THISANDFUTURE"
 
     def _aligned(self, value: Any, line: SourceLine, start: SourceLine) -> Any:
-        """Return a date or period with its zone; in an all-day event, the day alone."""
+        """Attach the time zone to a time or period. In an all-day event, keep only the date."""
         if isinstance(value, tuple):
             return tuple(self._aligned(part, line, start) for part in value)
         if not isinstance(value, datetime):
             return value
         if "T" not in start.value:
-            # Some programs add times to an all-day event; its end is the nearest midnight.
+            # Some programs add times to an all-day event. Drop the time, and round the end to the
+            # nearest midnight.
             return (value + timedelta(hours=12 if line.name == "DTEND" else 0)).date()
         return value if value.tzinfo else value.replace(tzinfo=self._zone_of(line, start))
 
@@ -157,7 +160,8 @@ def _check_length(block: Block, event: Any) -> None:
         return
     start, end = event["DTSTART"].dt, event[line.name].dt
     if line.name == "DTEND" and isinstance(start, datetime) != isinstance(end, datetime):
-        # The day in such a value is unknown: 14:00Z is midnight of the next day in Sydney.
+        # The date of an all-day value that has a time cannot be guessed: 14:00Z is midnight of the
+        # next day in Sydney. Reject the event instead.
         if re.search(r";VALUE=DATE[;:]", block.single["DTSTART"].text, re.IGNORECASE):
             block.single["DTSTART"].refuse(_("VALUE=DATE allows no time. Write only the day."))
         line.refuse(_("DTSTART and DTEND must both have a time, or none."))
@@ -171,7 +175,8 @@ def _check_length(block: Block, event: Any) -> None:
 def _series(events: list[_Parsed]) -> Iterator[list[_Parsed]]:
     """Yield the latest revision of each event together with its changed occurrences.
 
-    Some generators give unrelated events one UID. The library would keep only one of them.
+    Some generators give unrelated events the same UID, and the library would keep only one of them.
+    Each of those events is therefore yielded as a separate series.
     """
     by_uid = defaultdict(list)
     for event in events:

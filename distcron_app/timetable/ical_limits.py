@@ -17,9 +17,11 @@ from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, MAX_DATES
 from distcron_app.timetable.ical_source import Block, SourceLine
 
 MAX_RULES = 2000
-_MAX_POSITIONS = 5  # of BYSETPOS; dateutil scans each period once for each
+# The maximum number of BYSETPOS values. dateutil scans every period once per value.
+_MAX_POSITIONS = 5
 _MAX_RULE_LENGTH = 300
-_SHIFT = timedelta(days=146_097) * 19  # 7,600 years
+# 7,600 years, or 19 cycles of 400 years: moves a rule close to the year 9999.
+_SHIFT = timedelta(days=146_097) * 19
 # The relative cost of searching one day, by frequency.
 _DAY_COST = {"YEARLY": 1, "MONTHLY": 2, "WEEKLY": 5, "DAILY": 25}
 _MAX_COST = 366 * (MAX_DATES + MAX_RULES)

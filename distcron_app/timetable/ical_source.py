@@ -19,8 +19,10 @@ MAX_FILE = 5_000_000  # characters
 MAX_LINES = 200_000
 MAX_EVENTS = 10_000
 MAX_DEPTH = 10
-_MAX_LINE = 50_000  # characters, unfolded, of a property that is read
-_MAX_PARAMETERS = 300  # characters before the value; they are parsed once per listed date
+_MAX_LINE = 50_000  # the maximum unfolded length of a property that is read
+# The maximum number of characters before a property's value. These parameters are parsed again for
+# every date that the property lists.
+_MAX_PARAMETERS = 300
 _MAX_TEXT = 1000  # longer names and descriptions are cut
 
 _NAME = re.compile(r"([A-Za-z0-9_-]+)[;:]")

@@ -17,7 +17,8 @@ from distcron_app.timetable.zones import parse_zone, zone, zone_names
 _MAX_DEFINITIONS, _MAX_RULES, _MAX_LINES = 20, 20, 1000
 _FIRST_RULE_YEAR = "1804"  # a leap year before any real zone changed its offset
 _PROPERTIES = {"BEGIN", "END", "DTSTART", "RRULE", "RDATE", "TZOFFSETFROM", "TZOFFSETTO"}
-# One change a year, as in real zones; other rules could take unbounded time to evaluate.
+# Accept only rules with one change a year, as real zones have. Other rules could take unbounded
+# time to evaluate.
 _YEARLY = re.compile(
     r"FREQ=YEARLY(?:;(?:BYMONTH=(?:[1-9]|1[0-2])|BYDAY=(?:-1|[1-4])[A-Z]{2}|INTERVAL=1"
     r"|BYHOUR=\d+|BYMINUTE=\d+|WKST=[A-Z]{2}|UNTIL=\w+)){0,7}"
@@ -25,7 +26,10 @@ _YEARLY = re.compile(
 
 
 class Zones:
-    """The zones of one file. icalendar's own lookup would share definitions between files."""
+    """Resolves the time zone names of one file.
+
+    icalendar's own lookup is not used, because it would share definitions between files.
+    """
 
     def __init__(self, definitions: list[list[SourceLine]]) -> None:
         self._found: dict[str, tzinfo] = {}
@@ -66,9 +70,9 @@ def _defined(lines: list[SourceLine]) -> tzinfo | None:
 
 
 def _value(line: SourceLine) -> str:
-    """Return the value, with a start long before any event moved forward.
+    """Return the line's value, moving a very early DTSTART forward to _FIRST_RULE_YEAR.
 
-    dateutil walks through each year of each rule for every time that it converts.
+    This saves time: dateutil walks through every year of every rule for each time that it converts.
     """
     if line.name == "DTSTART" and "0001" <= line.value[:4] < _FIRST_RULE_YEAR:
         return _FIRST_RULE_YEAR + line.value[4:]

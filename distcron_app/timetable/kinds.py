@@ -254,7 +254,7 @@ def _next(rule: WallRule, timezone: str, after: int) -> datetime | None:
 
 
 def _instant(second: int) -> datetime:
-    if second >= 0:  # some systems refuse earlier timestamps
+    if second >= 0:  # fromtimestamp() rejects negative timestamps on some systems
         return datetime.fromtimestamp(second, UTC)
     return EPOCH + timedelta(seconds=second)
 
@@ -334,7 +334,9 @@ def mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
             for second, bits in zone_walk.masks(rule.rule, rule.timezone, start, end):
                 minute, phase = divmod(second - start - 1, 60)
                 by_phase[phase] = by_phase.get(phase, 0) | bits << minute
-    for phase, bits in by_phase.items():  # phases do not overlap, so none overwrites another
+    # A phase is a second of the minute. Each phase writes every 60th byte from its own offset, so
+    # the assignments do not overwrite each other.
+    for phase, bits in by_phase.items():
         ones = f"{bits:b}"[::-1].encode().translate(_DIGITS)
         marks[phase : phase + 60 * (len(ones) - 1) + 1 : 60] = ones
     for rule in rules:

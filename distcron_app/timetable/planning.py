@@ -1,6 +1,6 @@
 """Decide a schedule's due times by its calendar, misfire policy, deadline, jitter and run limit.
 
-A node writes these decisions, and a prediction makes the same ones in advance.
+Nodes use this module to create runs, and predictions use it to reach the same decisions in advance.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from distcron_app.timetable.spread import with_jitter
 class SchedulingRules:
     """A schedule's timing and policies. Schedules with equal rules share one instance."""
 
-    # Each is named after its column in Schedule, from which a node reads it.
+    # These fields are named after the Schedule columns that a node reads them from.
     lock_level: str
     overlap: str
     max_active: int | None
@@ -64,7 +64,7 @@ class SchedulingRules:
         )
 
     def may_be_late(self, late: timedelta) -> bool:
-        """Return True if a single missed run is treated like a punctual one after this delay."""
+        """Return whether a single missed run that is ``late`` still runs as if it were on time."""
         window = self.catchup_window or SHORTEST_CATCHUP
         return self.misfire == RUN_LATEST and late <= window
 
@@ -81,10 +81,10 @@ POLICY_COLUMNS = tuple(
 
 
 class Step(NamedTuple):
-    """One decision. ``next`` is the first scheduled time that it leaves undecided.
+    """The planner's decision. ``next`` is the first scheduled time that is still undecided.
 
-    ``run`` is the time to run now, and ``queue`` has those to catch up, each with its due time.
-    ``skips`` has the times that do not run, with a ``Run.Reason``.
+    ``run`` is the scheduled time to run now. ``queue`` holds the times to catch up, each with its
+    due time. ``skips`` holds the times that do not run, each with a ``Run.Reason``.
     """
 
     next: datetime | None
@@ -130,13 +130,15 @@ class SchedulePlanner:
         skips = [(span, reason) for span, reason in spans if span is not None]
         times, next_at = [planned.run, *planned.then] if planned.run else [], planned.next
         if runs_left is not None and len(times) > (most := max(1, runs_left)):
-            # The rest stay due, since an earlier run that is skipped leaves room for them.
+            # Plan no more runs than the limit allows. The later times stay due, because a planned
+            # run may yet be skipped, which leaves room for them.
             times, next_at = times[:most], times[most]
         expired = [at for at in times if self.has_expired(at, now)]
         skips += [(Span(first=at, last=at, count=1), "expired") for at in expired]
         runs = [at for at in times if at not in expired]
         if self._exclusions is not None:
-            # Excluded times become due too, so that they are recorded as skipped.
+            # Take the next time from the full timetable, including excluded days, so that excluded
+            # times become due and are recorded as skipped.
             next_at = self._after(max([due_from, *runs, *(span.last for span, _ in skips)]))
         run = runs.pop(0) if planned.run in runs else None
         return Step(next_at, skips, run, self._paced(runs, now) if runs else ())
@@ -153,7 +155,7 @@ class SchedulePlanner:
         return tuple((at, now + interval * place) for place, at in enumerate(times, 1))
 
     def _excluded_span(self, first: datetime, now: datetime) -> Span:
-        """Return the due times from ``first`` up to the next that may run."""
+        """Return the span of due, excluded times from ``first`` to the next allowed time."""
         allowed_at = first_after(self._allowed, first, ends_at=self._rules.ends_at)
         end = min(now, allowed_at - MICROSECOND if allowed_at else self._rules.ends_at or now)
         last = latest(self._timetable, after=first, until=end) or first

@@ -31,9 +31,10 @@ WEEK = (1, 2, 3, 4, 5, 6, 7)
 _HOUR, _DAY = 60, 1440  # in minutes
 _MONTH_NAMES, _WEEKDAY_NAMES = FIELDS[3].names, FIELDS[4].names
 _LONGEST_MONTH = 31
-_MAX_STARTS = 8  # bounds the search; a period has one start
+_MAX_STARTS = 8  # The maximum number of start times to try. A real period has only one.
 
-# Each run as a weekday, or another rule for days, and a minute of the day.
+# A set of (days, minute of the day) pairs. ``days`` is a weekday number, or an Outline if the days
+# are not simply weekly.
 _Runs = frozenset[tuple[Hashable, int]]
 
 
@@ -79,7 +80,7 @@ class Repeat:
         return 0 if self.until is None else (_minute_of(self.until) - _minute_of(self.at)) % _DAY
 
     def _minutes(self) -> Sequence[int]:
-        """Return the times in minutes since the midnight before the first."""
+        """Return the run times in minutes since midnight. Times on the next day exceed 1439."""
         if self.until is None:
             return sorted({*map(_minute_of, (self.at, *self.also_at))})
         first = _minute_of(self.at)
@@ -112,7 +113,7 @@ def read_repeat(text: str) -> Repeat | None:
     minutes = sorted({minute for _days, minute in runs})
     listed = [_on_days(outline(_lines(text)[0]), minutes)] if len(minutes) <= MAX_TIMES else []
     periods = _periods(runs, minutes)
-    # Any two times are also a period.
+    # Any two times can also be read as a period, so prefer a plain list for up to two.
     candidates = chain(listed, periods) if len(minutes) <= 2 else chain(periods, listed)
     return next((each for each in candidates if _runs(each.text) == runs), None)
 
@@ -124,7 +125,10 @@ def have_same_times(one: str, other: str) -> bool:
 
 
 def _runs(text: str) -> _Runs:
-    """Return a value that does not depend on the spelling. It is empty for invalid text."""
+    """Return the runs of cron text in a form that is independent of its spelling.
+
+    The result is empty if the text is invalid.
+    """
     lines = _lines(text)
     try:
         return frozenset(
@@ -193,7 +197,7 @@ def _minute_text(minutes: Sequence[int]) -> str:
 def _list_text(
     numbers: Iterable[int], size: int | None = None, name: Callable[[int], str] = str
 ) -> str:
-    """Return a cron list with ranges. It is * for none of the ``size`` values, or for all."""
+    """Return the numbers as a cron list with ranges, or * if there are none or all ``size``."""
     ordered = sorted(set(numbers))
     if len(ordered) in (0, size):
         return "*"

@@ -291,7 +291,7 @@ def _unlimited_plan(
     if catchup_window is None:
         catchup_window = _default_catchup(timetable, due_from)
     before = due_from - MICROSECOND
-    # A time within the grace period is not missed, however short the window is.
+    # A time within the grace period is never a misfire, even if the catch-up window is shorter.
     allowed = misfire_grace if misfire == SKIP else max(misfire_grace, catchup_window)
     cutoff = max(before, min(now - allowed - MICROSECOND, until))
     if misfire == SKIP:

@@ -16,7 +16,7 @@ from distcron_app.timetable.fields import fields
 from distcron_app.timetable.grammar import AND, FIELDS, MAX_TEXT, Field, canonical
 
 _DAY, _WEEKDAY = 2, 4
-# Celery matches a prefix of each term, and ignores whatever follows.
+# Not anchored at the end, because Celery matches a prefix of each term and ignores the rest.
 _CELERY_RANGE = re.compile(r"(?:(\w+?)-(\w+)|\*(?=/|$))(?:/(\w*))?")
 
 
@@ -138,7 +138,7 @@ def _is_portable(field: Field, term: str) -> bool:
 
 
 def _spelling(index: int, numbers: set[int], text: str) -> str:
-    """Keep the author's spelling if it selects the same numbers here."""
+    """Return ``text`` if distcron reads it as ``numbers``; otherwise spell the numbers out."""
     with contextlib.suppress(TimetableError):
         if re.fullmatch(r"[\w*,/-]+", text) and _numbers(index, text) == numbers:
             return text

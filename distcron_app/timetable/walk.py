@@ -20,9 +20,10 @@ from distcron_app.timetable.grammar import CronFields
 
 EPOCH_ORDINAL = EPOCH.toordinal()
 DAY_MINUTES = 1440
-_MAX_MONTHS = 600  # 29 February on a Monday is up to 40 years apart
-_MAX_YEAR = 9990  # later dates overflow in some zone
-_MIN_MONTH = 12 * 2  # January of year 2, for the same reason
+# The search limit, 50 years. 29 February falls on a given weekday up to 40 years apart.
+_MAX_MONTHS = 600
+_MAX_YEAR = 9990  # later dates could overflow when converted to a time zone
+_MIN_MONTH = 12 * 2  # January of year 2; earlier dates could overflow likewise
 _MonthKey = tuple[int, int, int]  # month 1..12, weekday of its first day, number of days
 
 
@@ -156,7 +157,7 @@ class CronRule:
         return self._mask(key) >> number & 1
 
     def _mask(self, key: _MonthKey) -> int:
-        """Return the matching days of such a month as bits 1..31."""
+        """Return the matching days of a month with this key, as bits 1..31."""
         mask = self._masks.get(key)
         if mask is None:
             month, weekday, length = key
@@ -199,7 +200,7 @@ class _Every(abc.ABC):
 
     @abc.abstractmethod
     def _wall(self, number: int) -> int | None:
-        """Return the wall minute of that number; None beyond the calendar."""
+        """Return the wall minute with this sequence number, or None beyond year 9990."""
 
 
 class EveryDays(_Every):
@@ -275,7 +276,10 @@ def _nearest_weekday(day: int, first_weekday: int, length: int) -> int:
 
 @functools.lru_cache(maxsize=8192)
 def _month(month: int) -> tuple[int, _MonthKey]:
-    """Return the first day since 1970 and the key of a month counted from year 0."""
+    """Return a month's first day, in days since 1970, and its key.
+
+    ``month`` is counted from January of year 0.
+    """
     year, index = divmod(month, 12)
     weekday, length = calendar.monthrange(year, index + 1)
     first = date(year, index + 1, 1).toordinal() - EPOCH_ORDINAL
@@ -284,7 +288,7 @@ def _month(month: int) -> tuple[int, _MonthKey]:
 
 @functools.lru_cache(maxsize=16_384)
 def _day(day: int) -> tuple[int, int, _MonthKey]:
-    """Return the day of its month, the month counted from year 0, and the month's key."""
+    """Convert days since 1970 to (day of the month, months since year 0, month key)."""
     local_date = date.fromordinal(day + EPOCH_ORDINAL)
     month = local_date.year * 12 + local_date.month - 1
     return local_date.day, month, _month(month)[1]

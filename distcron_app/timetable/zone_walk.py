@@ -96,7 +96,10 @@ def moved_wall(rule: WallRule, timezone: str, second: int) -> int | None:
 
 
 def repeated_wall(rule: WallRule, timezone: str, second: int) -> int | None:
-    """Return the wall second of ``second`` if a fold has it twice and ``rule`` runs once."""
+    """Return the wall second of ``second`` if it lies in a fold, and otherwise None.
+
+    The result is also None if ``rule`` runs in both passes of a fold.
+    """
     policy = rule.policy
     if policy.first_pass and policy.second_pass:
         return None
@@ -160,7 +163,9 @@ def _walk(rule: WallRule, changes: Changes, after: int) -> int | None:
             return changes.at[index]
         index += 1
         low = _low(policy, changes, index)
-        if not bound <= low <= wall * 60:  # else no other wall minute of the rule is between
+        # Keep ``wall`` if the new segment starts between ``bound`` and ``wall``: the rule has no
+        # other match in that range. Otherwise search again from the start of the segment.
+        if not bound <= low <= wall * 60:
             bound, wall = low, rule.next_wall(_minute_from(low))
     return None if wall is None else wall * 60 - changes.offsets[index]
 
@@ -186,7 +191,7 @@ def _low(policy: DstPolicy, changes: Changes, index: int) -> int:
     start, end = changes.starts[index - 1], changes.ends[index - 1]
     if policy.second_pass or not 0 < end - start <= _THREE_HOURS:
         return start
-    return end  # the first pass has run up to there
+    return end  # skip the repeated times, which have run in the first pass
 
 
 def _high(policy: DstPolicy, changes: Changes, index: int) -> int:
@@ -196,7 +201,7 @@ def _high(policy: DstPolicy, changes: Changes, index: int) -> int:
     start, end = changes.starts[index], changes.ends[index]
     if policy.first_pass or not 0 < end - start <= _THREE_HOURS:
         return end
-    return start  # the second pass is still to come
+    return start  # leave the repeated times to the second pass
 
 
 def _runs(policy: DstPolicy, changes: Changes, index: int, wall: int) -> bool:
@@ -206,7 +211,7 @@ def _runs(policy: DstPolicy, changes: Changes, index: int, wall: int) -> bool:
 def _clipped(
     policy: DstPolicy, changes: Changes, index: int, first: int, stop: int
 ) -> tuple[int, int]:
-    """Return the wall minutes of a segment within first..stop, UTC seconds, stop excluded."""
+    """Return a segment's range of wall minutes, limited to the UTC seconds [first, stop)."""
     offset = changes.offsets[index]
     low = max(first + offset, _low(policy, changes, index))
     high = min(stop + offset, _high(policy, changes, index))

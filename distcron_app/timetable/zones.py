@@ -21,14 +21,15 @@ from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
 from distcron_app.timetable.typography import plain_text
 
-# Names that depend on the host or stand for no place.
+# These names are rejected, because they depend on the host or stand for no place.
 _REFUSED = frozenset({"localtime", "posixrules", "posix", "right", "Factory", "leapseconds"})
 _HOST_DEPENDENT = frozenset({"localtime", "posixrules", "local", "system"})
 _ABBREVIATIONS = {"wib": "Asia/Jakarta", "wita": "Asia/Makassar", "wit": "Asia/Jayapura"}
 _OFFSET = re.compile(
     r"(?:utc|gmt)? ?([+-]) ?([01]?\d|2[0-3])(?:[:.]?([0-5]\d))?(?::([0-5]\d))?", re.I | re.A
 )
-# Suggestions only: places without an IANA name, and abbreviations that several zones share.
+# Places without an IANA name, and abbreviations that several zones share. These are suggested in an
+# error message, but never accepted as input.
 _SUGGESTIONS = {
     alias: name
     for name, aliases in {
@@ -47,7 +48,8 @@ _SUGGESTIONS = {
     }.items()
     for alias in aliases.split()
 }
-# The Etc zones cover whole hours only. These keep their offset (in minutes) all year.
+# Zones for UTC offsets (in minutes) that are not whole hours, which the Etc/GMT zones do not cover.
+# Each of these zones keeps its offset all year.
 _FRACTIONAL_OFFSETS = {
     210: "Asia/Tehran",
     270: "Asia/Kabul",
@@ -58,18 +60,24 @@ _FRACTIONAL_OFFSETS = {
     570: "Australia/Darwin",
     -570: "Pacific/Marquesas",
 }
-_MAX_NAME_LENGTH = 64  # more than twice the longest name; bounds the search for a similar one
+# Over twice the length of the longest zone name. It bounds the search for a similar name.
+_MAX_NAME_LENGTH = 64
 
-# Datetimes near year 1 and year 9999 overflow when an offset is applied.
+# The supported range of Unix time. It stops short of years 1 and 9999, where datetimes overflow
+# when an offset is applied.
 FIRST_SECOND = -62_000_000_000
 LAST_SECOND = 253_000_000_000
 _DAY = 86_400
 _CYCLE = 146_097 * _DAY  # the calendar repeats after 400 years
 _BLOCKS_PER_CYCLE = 50
-_BLOCK = _CYCLE // _BLOCKS_PER_CYCLE  # 8 years: one table covers two blocks
-# The year 2202. Long before it, a zone's listed changes give way to a yearly rule.
+# 8 years; changes are loaded and cached in blocks of this length
+_BLOCK = _CYCLE // _BLOCKS_PER_CYCLE
+# This block starts in the year 2202. By then every zone follows a yearly rule, so its changes
+# repeat every 400 years and later blocks can reuse those of the first cycle.
 _FIRST_REGULAR_BLOCK = 29
-_PROBE_STEP = 3 * _DAY  # two changes of one zone are at least 6.9 days apart
+# The interval at which a zone's offset is sampled. It misses nothing, because two changes of one
+# zone are at least 6.9 days apart.
+_PROBE_STEP = 3 * _DAY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,7 +208,10 @@ def _block_start(block: int) -> int:
 
 @functools.lru_cache(maxsize=1024)
 def _probed_changes(name: str, block: int) -> tuple[tuple[int, int], ...]:
-    """Return the second and the new offset of each change; probes the offset and bisects."""
+    """Return the UTC second and the new offset of each change in a block.
+
+    Changes are found by sampling the offset, and then bisecting where it differs.
+    """
     timezone, since, until = zone(name), _block_start(block), _block_start(block + 1)
     found, previous = [], _offset(timezone, since)
     for probe in range(since, until, _PROBE_STEP):
@@ -231,7 +242,7 @@ def _offset(timezone: zoneinfo.ZoneInfo, second: int) -> int:
 @functools.lru_cache(maxsize=1)
 def zone_names() -> frozenset[str]:
     """Return the names of all zones that are accepted."""
-    # The package's own list, since the system's may differ from host to host.
+    # Prefer the tzdata package's list, because the system's may differ from host to host.
     try:
         names = resources.files("tzdata").joinpath("zones").read_text("utf-8").split()
     except (ModuleNotFoundError, OSError):
@@ -245,12 +256,14 @@ def nearest_zone(name: str) -> str:
     if resolved := _resolve(text):
         return resolved
     normalized = text.lower().replace(" ", "_")
-    if any(map(str.isdigit, normalized)):  # a similar spelling would be a different offset
+    # Do not guess at an offset such as "GMT+7": a similar spelling is a different offset.
+    if any(map(str.isdigit, normalized)):
         return ""
     city = normalized.rpartition("/")[2]
     cities = {key.rpartition("/")[2]: known for key, known in _by_lowercase_name().items()}
     cities |= _SUGGESTIONS
-    if city in cities or len(city) <= 4:  # short names resemble unrelated ones
+    # Require an exact match for a short name, because short names resemble unrelated ones.
+    if city in cities or len(city) <= 4:
         return cities.get(city, "")
     close = difflib.get_close_matches(city, cities, n=1, cutoff=0.8)
     return cities[close[0]] if close else ""

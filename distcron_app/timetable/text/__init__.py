@@ -1,8 +1,8 @@
-"""Describe timetables in distcron's own language.
+"""Human-readable descriptions of timetables, warnings about them, and suggested fixes.
 
 ``outline()`` derives a structure from the same values that scheduling uses, and ``describe()``
-renders it. A test compares outlines with their expressions, so that a description cannot differ
-from the actual times.
+renders it in distcron's own language. A test compares outlines with their expressions, so that a
+description cannot differ from the actual times.
 """
 
 from __future__ import annotations
@@ -98,7 +98,8 @@ def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
 def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone: str) -> str:
     """Append the end date and the run limit to a description."""
     if isinstance(ends_at, datetime):  # an unsaved schedule may hold text
-        with contextlib.suppress(OverflowError):  # datetime.max stands for no end
+        # datetime.max means "no end". If it overflows in the time zone, mention no end date.
+        with contextlib.suppress(OverflowError):
             at = ends_at.astimezone(timetables.zone(timezone)) if ends_at.tzinfo else ends_at
             params = {"rule": rule, "date": long_date(at), "time": exact_time(at)}
             if params["time"] == DAY_END:
@@ -178,7 +179,10 @@ def _union_sentence(timetable: Union, timezone: str) -> str:
 
 
 def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
-    """Return one outline for cron rules that differ only in their times, and one of the rules."""
+    """Merge cron rules that differ only in their times into one outline, or return None.
+
+    The outline is returned with one of the rules, which supplies the time zone and DST policy.
+    """
     if isinstance(timetable, Cron):
         return outline(timetable.expression), timetable
     rules = list(timetables.parts(timetable))
@@ -191,7 +195,11 @@ def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
 
 
 def _working_day_sentence(timetable: Excluding) -> str:
-    """Describe the 1st that moves forwards, or the last day that moves back; otherwise ""."""
+    """Describe a timetable as "first working day" or "last working day", or return "".
+
+    That applies if a calendar moves the 1st of the month forward, or the last day of the month
+    back.
+    """
     joined, exclusions = _joined(timetable.timetable), timetable.exclusions
     if joined is None or not exclusions.weekdays or joined[1].timezone != exclusions.timezone:
         return ""

@@ -87,7 +87,10 @@ def outline(expression: str) -> Outline:
 
 
 def joined_outline(expressions: Sequence[str]) -> Outline | None:
-    """Summarize expressions for the same days, if their times together are few or evenly spaced."""
+    """Return one outline for several expressions, or None if they cannot be merged.
+
+    They must have the same days, and their combined times must be few or evenly spaced.
+    """
     parsed = [timetables.fields(expression) for expression in expressions]
     times = sorted({h * 60 + m for each in parsed for h in each.hours for m in each.minutes})
     step = even_step(times)

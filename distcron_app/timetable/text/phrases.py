@@ -16,10 +16,11 @@ from distcron_app.language import MONTHS, WEEKDAYS, in_own_language
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DAY_START, DAY_END = "00:00:00", "23:59:59"  # the times that a date alone stands for
+# The times that are implied if a start or an end is given as a date only.
+DAY_START, DAY_END = "00:00:00", "23:59:59"
 MAX_ITEMS = 5  # longer lists end in "and N more"
 _UNITS = ("B", "KB", "MB", "GB", "TB")
-MIN_RANGE_LENGTH = 3  # consecutive numbers are written as "1 to 3"
+MIN_RANGE_LENGTH = 3  # This many consecutive numbers, or more, are written as a range: "1 to 3".
 
 
 def format_ranges(
@@ -195,7 +196,7 @@ def describe_zone(timezone: tzinfo, now: datetime) -> str:
         "offset": f"{offset}:{rest:02d}" if rest else offset,
         "time": clock_time(local.hour * 60 + local.minute),
     }
-    # Zones without an abbreviation of their own repeat the offset, as in "+03".
+    # A zone without an abbreviation has its offset as its name, such as "+03". Leave that out.
     if name.isalpha() and name != offset:
         return _("%(name)s, %(offset)s, now %(time)s") % (params | {"name": name})
     return _("%(offset)s, now %(time)s") % params

@@ -13,7 +13,8 @@ from distcron_app.timetable import Cron, Timetable
 from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable.text.phrases import describe_interval, weekday_name
 
-SPREAD_SECONDS = 60  # the start jitter suggested for a herd warning
+# The start jitter to suggest if many schedules start in the same second (a "herd").
+SPREAD_SECONDS = 60
 _FIFTH = 5
 _LONGEST_DAY = "31"
 
@@ -29,7 +30,7 @@ class SuggestedFix:
 def suggest_fix(code: str, timetable: Timetable) -> SuggestedFix | None:
     """Return the fix for a warning code, or None if there is no obvious one.
 
-    A schedule with several cron expressions gets no changes to them.
+    Changes to the expression are suggested only if the schedule has a single cron expression.
     """
     if code == "herd":
         label = _("Add %(seconds)d s of start jitter") % {"seconds": SPREAD_SECONDS}

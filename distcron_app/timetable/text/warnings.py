@@ -57,10 +57,11 @@ def timetable_warnings(
 ) -> list[TimetableWarning]:
     """Return the warnings for the occurrence ``at``, or for the whole timetable without it.
 
-    An occurrence is checked for gap, fold and moved. A timetable is checked for either, both,
-    uneven and missing_days; with ``after`` also for never and rare, and for overlap if the ``p95``
-    duration exceeds an upcoming period. ``herd`` is the number of other schedules that start in the
-    same second. ``timezone`` is the schedule's, for the drift of an interval after ``after``.
+    An occurrence can have the codes "gap", "fold" and "moved". A timetable can have "either",
+    "both", "uneven" and "missing_days". With ``after`` it can also have "never", "rare", "drift",
+    and "overlap" if the ``p95`` duration exceeds an upcoming period. ``herd`` is the number of
+    other schedules that start in the same second. ``timezone`` is the schedule's time zone, in
+    which an interval is checked for DST drift.
     """
     warnings = (
         _check_timetable(timetable, after, p95) if at is None else _check_occurrence(timetable, at)
@@ -95,7 +96,7 @@ def dst_warning(timetable: Timetable, at: datetime) -> str:
 
 
 def spelling_warnings(text: str) -> list[TimetableWarning]:
-    """Return the warnings for valid cron text that normalization would hide."""
+    """Return the warnings about how valid cron text is spelled, which normalizing would hide."""
     return [warning for line in _lines(text) for warning in _check_spelling(line)]
 
 

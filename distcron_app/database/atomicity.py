@@ -12,7 +12,8 @@ from distcron_app.db import connection, db_alias, is_separate
 def setting_problem() -> str:
     """Return why the settings prevent distcron's own transactions, or "". Runs no query."""
     own, models = db_alias(), list(apps.get_app_config("distcron").get_models())
-    # The project's proxies of these models use the same tables, under another app label.
+    # Check the project's proxies of these models too. They use the same tables, but have another
+    # app label, so a router may send them elsewhere.
     candidates = apps.get_models() if is_separate() else models
     routed = [each for each in candidates if each._meta.concrete_model in models]
     if alias := min({router.db_for_write(model) for model in routed} - {own}, default=""):

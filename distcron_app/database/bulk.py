@@ -23,12 +23,13 @@ from distcron_app.db import connection, db_alias
 T = TypeVar("T")
 Row = Sequence[Any]
 
-# From 1,000 values, MariaDB turns IN into a join, which may scan and lock other rows. Old versions
-# of SQLite allow 999 variables.
+# The maximum number of rows in a statement. MariaDB turns an IN list of 1,000 or more values into a
+# join, which may scan and lock other rows, and old versions of SQLite allow 999 variables.
 MAX_ROWS = 500
-# Below the limits of PostgreSQL (65,535) and SQLite (32,766).
+# The maximum number of parameters in a statement. PostgreSQL allows 65,535 and SQLite 32,766.
 MAX_PARAMETERS = 30_000
-# At most 4 MB once encoded and escaped. MariaDB's default max_allowed_packet is 16 MB.
+# The maximum amount of text in a statement: at most 4 MB once it is encoded and escaped. MariaDB's
+# default max_allowed_packet is 16 MB.
 MAX_CHARACTERS = 1_000_000
 _INSTANT = InstantField()
 
@@ -85,7 +86,10 @@ def row_reader(model: type[Model], names: Sequence[str]) -> Callable[[Row], list
 def lock_rows(
     model: type[Model], columns: Iterable[str], ids: Iterable[int], *, skip_locked: bool = False
 ) -> list[Row]:
-    """Lock rows in key order and return ``columns``, which are SQL, as the driver reads them."""
+    """Lock rows in primary key order, and return their raw values.
+
+    ``columns`` are SQL expressions. The values are not converted by the model's fields.
+    """
     features = connection.features
     lock = "FOR UPDATE" if features.has_select_for_update else ""
     if skip_locked and features.has_select_for_update_skip_locked:
@@ -145,7 +149,7 @@ def update_rows(model: type[Model], names: Sequence[str], rows: Mapping[int, Row
             return
         prepared = list(zip(*_prepare(model, names, rows.values()), rows, strict=True))
         if connection.vendor == "sqlite":
-            # Without round trips, one prepared statement is the fastest way.
+            # SQLite has no network round trips, so repeating one prepared statement is fastest.
             assignments = ", ".join(f"{column} = %s" for column in columns)
             cursor.executemany(f"UPDATE {table} SET {assignments} WHERE id = %s", prepared)  # noqa: S608
             return
@@ -161,7 +165,8 @@ def update_instances(instances: Sequence[Model], names: Sequence[str]) -> None:
 
 
 def _by_primary_key(model: type[Model]) -> str:
-    # InnoDB locks every row that it reads, so a table scan would wait for unrelated rows.
+    # Force the primary key on MySQL. InnoDB locks every row that it reads, so a table scan would
+    # wait for unrelated rows.
     hint = " FORCE INDEX (PRIMARY)" if connection.vendor == "mysql" else ""
     return model._meta.db_table + hint
 
@@ -182,7 +187,8 @@ def _prepare(model: type[Model], names: Sequence[str], rows: Iterable[Row]) -> I
 
 def _prepare_column(field: Any, values: Sequence[Any]) -> list[Any]:
     """Return the database values, converting an object that rows share only once."""
-    database = connections[db_alias()]  # Each use of the proxy is a thread-local lookup.
+    # Resolve the connection once, because each use of the proxy is a thread-local lookup.
+    database = connections[db_alias()]
     distinct = {id(value): value for value in values}
     prepared = {key: field.get_db_prep_save(each, database) for key, each in distinct.items()}
     return [prepared[id(value)] for value in values]
@@ -191,16 +197,18 @@ def _prepare_column(field: Any, values: Sequence[Any]) -> list[Any]:
 def _unnested(
     model: type[Model], names: Sequence[str], rows: Iterable[Row], ids: Iterable[int]
 ) -> tuple[list[str], str, list[Any]]:
-    """Return PostgreSQL for each column's value and for the table ``given``, and their parameters.
+    """Build the PostgreSQL fragments that pass rows as an unnested table named ``given``.
 
-    A column is sent as one array, or as one value if all rows share it.
+    Return the SQL for each column's value, the SQL for the table, and their parameters. A column is
+    sent as one array, or as a single value if all rows share it.
     """
     values, shared = [], []
     arrays: dict[str, tuple[str, Any]] = {"id": ("bigint", f"{{{id_list(ids)}}}")}
     for field, given in zip(_fields(model, names), zip(*rows, strict=True), strict=True):
         is_json = isinstance(field, JSONField)
         column = _json_texts(field, given) if is_json else _prepare_column(field, given)
-        # Without its length, because a cast would truncate the text that the column rejects.
+        # Cast to the type without its length. A cast to varchar(n) would silently truncate text
+        # that the column should reject.
         kind = field.db_type(connection).partition("(")[0]
         if column.count(column[0]) == len(column):
             values.append(f"%s::{kind}")
@@ -221,7 +229,7 @@ def _json_texts(field: Any, values: Iterable[Any]) -> list[str | None]:
 
 
 def _array_literal(texts: Iterable[str | None]) -> str:
-    """Return a PostgreSQL array. The driver is slow to escape JSON's quotes."""
+    """Return a PostgreSQL array literal. The driver would be slow to escape JSON's quotes."""
     items = (
         "NULL" if text is None else '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
         for text in texts

@@ -19,7 +19,10 @@ _CONNECT_TIMEOUT_SECONDS = 1
 
 
 class StatementCanceller:
-    """Tracks the connections of all threads. Only for a process whose jobs all have to stop."""
+    """Tracks the connections of all threads, in order to cancel their statements.
+
+    Use it only in a process whose jobs all have to stop.
+    """
 
     def __init__(self) -> None:
         self._connections = weakref.WeakSet[Any](connections.all(initialized_only=True))
@@ -41,7 +44,7 @@ class StatementCanceller:
     def cut_off(self) -> None:
         """Cancel the running statements and block later ones, because the process will now exit.
 
-        The error wakes the job, which might otherwise catch it and try again.
+        Cancelling raises an error in the job, which could catch it and send the statement again.
         """
         for connection in list(self._connections):
             connection.execute_wrappers.insert(0, lambda *_call: threading.Event().wait())

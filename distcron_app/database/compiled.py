@@ -22,7 +22,7 @@ from distcron_app.database.plans import force_index
 from distcron_app.database.rowlocks import skip_locked_sql
 from distcron_app.db import db_alias
 
-# Argument combinations per decorated function.
+# The number of argument combinations that are cached for each decorated function.
 _CACHE_SIZE = 64
 
 P = ParamSpec("P")
@@ -96,7 +96,10 @@ class Compiled(Generic[Q]):
 
     @functools.cached_property
     def _converters(self) -> Any:
-        """Django would look these up for each result, which takes longer than a one-row query."""
+        """The cached converters for the selected columns.
+
+        Django would look them up for each result, which takes longer than a one-row query.
+        """
         assert self._statement is not None  # noqa: S101
         compiler = self._statement[0]
         return compiler.get_converters([each[0] for each in compiler.select[: compiler.col_count]])
@@ -127,26 +130,28 @@ class Compiled(Generic[Q]):
 class ExistsBatch:
     """Answers the ``Compiled.exists()`` calls of a recurring block in one round trip.
 
-    The queries that the last two passes made are sent together with the first call or with
-    ``read_clock()``, and again after a write, so that the block still sees its own changes.
+    Each execution of the block is a pass. The queries that both of the last two passes made are
+    sent together, at the first ``exists()`` or ``read_clock()``. They are sent again after a write,
+    so that the block still sees its own changes.
     """
 
     def __init__(self) -> None:
         self._answers: dict[Compiled[Any], bool] = {}
-        # Ordered sets, so that the statement's text stays the same.
+        # Dicts serve as ordered sets, so that the combined statement's text stays the same.
         self._asked: dict[Compiled[Any], None] = {}
         self._asked_before: dict[Compiled[Any], None] = {}
         self._regular: list[Compiled[Any]] = []
 
     @contextlib.contextmanager
     def active(self) -> Iterator[None]:
-        """Make one pass."""
+        """Batch the ``exists()`` calls inside the ``with`` block, which counts as one pass."""
         before = self._asked_before or self._asked
         self._regular = [query for query in self._asked if query in before]
         self._asked_before, self._asked, self._answers = self._asked, {}, {}
         token = _current_batch.set(self)
         wrappers = connections[db_alias()].execute_wrappers
-        # Not execute_wrapper(), which removes whichever wrapper was added last.
+        # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever wrapper
+        # was added last, which may be a different one.
         wrappers.append(self._notice_write)
         try:
             yield
@@ -170,7 +175,8 @@ class ExistsBatch:
         return answer
 
     def _notice_write(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
-        # Signal receivers may pass a driver's own objects, such as psycopg's composed SQL.
+        # Treat anything but a SELECT string as a write. ``sql`` is not always a string: signal
+        # receivers may pass a driver's own objects, such as psycopg's composed SQL.
         if not (isinstance(sql, str) and sql.startswith("SELECT")):
             self._answers = {}
         return execute(sql, *arguments)
@@ -182,7 +188,8 @@ _current_batch: ContextVar[ExistsBatch | None] = ContextVar("exists_batch", defa
 def have_rows(*queries: Compiled[Any]) -> list[bool]:
     """Return whether each of these one-column queries has a row, in one round trip.
 
-    Unlike EXISTS, it keeps their ordering, so the database reads only the start of each index.
+    Unlike EXISTS, this keeps each query's ordering, so the database reads only the start of each
+    index.
     """
     combined = [query for query in queries if query._is_combinable]
     columns = [query._column("({} LIMIT 1) IS NOT NULL") for query in combined]
@@ -191,9 +198,10 @@ def have_rows(*queries: Compiled[Any]) -> list[bool]:
 
 
 def first_rows(slices: Sequence[tuple[Compiled[Any], int]], index: str) -> list[tuple[Any, ...]]:
-    """Return the first rows of each query by one index, in one round trip and unconverted.
+    """Return the first rows of several queries in one round trip, as the driver reads them.
 
-    Each query is given with its limit. They must have the same columns.
+    ``slices`` pairs each query with its limit. The queries must have the same columns, and MySQL is
+    forced to read them by ``index``.
     """
     parts: list[str] = []
     params: list[Any] = []

@@ -20,7 +20,8 @@ from distcron_app.db import db_alias
 
 logger = logging.getLogger("distcron.database")
 
-# Longer than the statement timeout, so that a server that is only slow reports that itself.
+# Longer than the statement timeout, so that a server that is only slow reports its own timeout
+# first.
 RESPONSE_SECONDS = 15.0
 _CHECKS = 10
 _WAITING_FOR_REPLY = 1  # PQTRANS_ACTIVE, in both psycopg and psycopg2
@@ -39,7 +40,8 @@ def response_deadline(seconds: float = RESPONSE_SECONDS) -> Iterator[None]:
         return
     monitor = _Monitor(connection, seconds)
     monitor.start()
-    # Not execute_wrapper(), which removes whichever wrapper was added last.
+    # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever wrapper was
+    # added last, which may be a different one.
     connection.execute_wrappers.insert(0, monitor.note_statement)
     try:
         yield
@@ -63,7 +65,8 @@ class _Monitor(threading.Thread):
         super().__init__(name=f"{threading.current_thread().name}-deadline", daemon=True)
         self._connection = connection
         self._seconds = seconds
-        # Checks are counted instead of seconds, so that a suspended process breaks nothing.
+        # Count checks rather than elapsed seconds. Otherwise a process that was suspended would
+        # break a healthy connection as soon as it resumed.
         self._silent_checks = 0
         self.finished = threading.Event()
 
@@ -73,7 +76,7 @@ class _Monitor(threading.Thread):
 
     def run(self) -> None:
         while not self.finished.wait(self._seconds / _CHECKS):
-            # The owning thread may close the connection at any moment.
+            # Ignore errors, because the owning thread may close the connection at any moment.
             with contextlib.suppress(OSError, self._connection.Database.Error):
                 self._check(self._connection.connection)
 

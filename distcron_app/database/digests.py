@@ -12,7 +12,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import Aggregate, Field, Func
 from django.db.models.sql.compiler import SQLCompiler
 
-# MD5 is missing under FIPS and from recent MySQL. Django provides SHA256 on SQLite.
+# These avoid MD5, which is unavailable under FIPS and in recent versions of MySQL. Django provides
+# the SHA256 function on SQLite.
 _TEMPLATES = {
     "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
     "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",
@@ -21,7 +22,10 @@ _TEMPLATES = {
 
 
 class Digest(Func):
-    """A hash of the expressions: text on SQLite, and otherwise an integer. Cast JSON to text."""
+    """A hash of the expressions: text on SQLite, and an integer on other databases.
+
+    Callers must cast JSON expressions to text.
+    """
 
     output_field: Any = Field()
 

@@ -28,7 +28,7 @@ _POSTGRESQL_OUTAGE = ("08", "28", "3D", "53300", "57P", "25P03", "25P04")
 _POSTGRESQL_CONTENTION = ("40001", "40P01", "55P03", "57014")
 _POSTGRESQL_UNDEFINED = ("42P01", "42703")  # table, column
 _POSTGRESQL_READ_ONLY = "25006"
-# The others are for no disk space or memory, and I/O errors.
+# Read-only, out of disk space or memory (class 53), and I/O errors (class 58).
 _POSTGRESQL_UNWRITABLE = (_POSTGRESQL_READ_ONLY, "53", "58")
 # The session's transaction or prepared statements are broken; a new session helps.
 _POSTGRESQL_SESSION = ("25", "26", "42P05", "XX000")
@@ -38,7 +38,8 @@ _MYSQL_OUTAGE = {
     *(1042, 1043, 1044, 1045, 1049, 1129, 1130, 1698),  # login refused
     *(1047, 1053, 1927, 3032, 3169, 4031),  # not ready, shutting down, session ended
     *(1152, 1158, 1159, 1160, 1161, 1184),  # network error seen by the server
-    *(2001, 2002, 2003, 2004, 2005, 2006, 2012, 2013, 2026, 2055),  # and by the client
+    # network error seen by the client
+    *(2001, 2002, 2003, 2004, 2005, 2006, 2012, 2013, 2026, 2055),
 }
 # Lock timeout, deadlock, statement timeout (MariaDB, MySQL), NOWAIT.
 _MYSQL_CONTENTION = {1205, 1213, 1969, 3024, 3572}
@@ -52,7 +53,8 @@ _MYSQL_UNWRITABLE = {
 _SQLITE_OUTAGE = {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR}
 _SQLITE_CONTENTION = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
 _SQLITE_UNWRITABLE = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM}
-# These have no code of their own, and SQLite does not translate messages.
+# SQLite has no error code for a missing table or column, so match the messages. It does not
+# translate them.
 _SQLITE_UNDEFINED = ("no such table", "no such column", "has no column named")
 
 
@@ -64,7 +66,8 @@ def is_outage(error: BaseException) -> bool:
         return code in _MYSQL_OUTAGE
     if code := _sqlite_code(error):
         return code in _SQLITE_OUTAGE
-    # Without a code, the error did not come from a server.
+    # An error without a code did not come from a server, so these classes mean that the connection
+    # failed.
     return isinstance(error, OperationalError | InterfaceError)
 
 
@@ -83,7 +86,10 @@ def is_unwritable(error: BaseException) -> bool:
 
 
 def is_rejection(error: BaseException) -> bool:
-    """Return True if repeating the statement would fail again, but other rows may be accepted."""
+    """Return True if the error is caused by the statement or its data.
+
+    Repeating the statement would fail again, but other rows may be accepted.
+    """
     return not (
         is_outage(error)
         or is_contention(error)
@@ -133,7 +139,10 @@ def unapplied_migrations() -> list[str]:
 
 
 def _has_newest_migration() -> bool:
-    """Look it up by name, because a plan imports the migrations of all the project's apps."""
+    """Return whether the app's newest migration file is recorded as applied.
+
+    This shortcut avoids building a plan, which imports the migrations of all the project's apps.
+    """
     recorder = MigrationRecorder(connections[db_alias()])
     if "distcron" in settings.MIGRATION_MODULES or not recorder.has_table():
         return False

@@ -18,14 +18,14 @@ from distcron_app.lazy import deferred
 if TYPE_CHECKING:
     from django import db
 else:
-    # The job registry imports this module, and must not load the database layer.
+    # Deferred, because the job registry imports this module and must not load the database layer.
     db = deferred("django.db")
 
 _WRAPPER = "distcron:json"
 # PostgreSQL refuses NUL in text, and a lone surrogate has no UTF-8 form.
 UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
 _MAX_DEPTH = 30
-# From here on, a float is written with an exponent, and PostgreSQL returns it as an integer.
+# Floats of this size or more are written with an exponent, and PostgreSQL returns them as integers.
 _LARGE = 1e16
 
 
@@ -43,9 +43,10 @@ def unpack(stored: Any) -> Any:
 
 
 def same_value(one: Any, other: Any) -> bool:
-    """Compare two values of a field. Inside JSON, unlike in Python, 1, 1.0 and true differ.
+    """Return whether two values of a field are equal.
 
-    A number equals the form in which the database returns it.
+    Inside JSON, 1, 1.0 and true are different values, unlike in Python. A number still equals the
+    form in which the database returns it, such as a float that MySQL has rounded.
     """
     if not isinstance(one, dict | list):
         return bool(one == other)

@@ -1,12 +1,13 @@
 """Keep a process's connections on the primary database.
 
 An old primary may stay up and answer reads, so a ping cannot tell whether a connection is usable.
-The rule is that a connection is outdated if it was opened before the process last found a new
-primary. Such a connection is closed before its next use, on every alias. A read-only alias is
-therefore only reopened once.
+Instead, a connection is outdated if it was opened before the process last found a new primary. An
+outdated connection is closed before its next use, on every alias. An alias that is meant to be
+read-only is therefore reopened only once.
 
-The scheduler's threads close their connection after any error, and ``follow_primary()`` asks the
-next one which server it has reached. Worker processes hear of a new primary from their node.
+The scheduler's threads close their connection after any error, and ``follow_primary()`` checks
+which server the new connection has reached. The node notifies its worker processes of a new
+primary.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from distcron_app.db import db_alias, is_separate
 
 logger = logging.getLogger("distcron.database")
 
-# How long the scheduler keeps a connection to a read-only server before it tries for the primary.
+# How long the scheduler keeps a connection to a read-only server before it reconnects to look for
+# the primary.
 _READ_ONLY_SECONDS = 2.0
 
 
@@ -51,7 +53,8 @@ class _Session(NamedTuple):
 _clock = Clock()
 _mutex = threading.Lock()
 _primary = Primary()
-# What the latest new connection has reached: "" for a read-only server, and None before the first.
+# The identity of the server that the latest new connection reached. It is "" for a read-only
+# server, and None before the first connection.
 _last_seen: str | None = None
 _sessions: weakref.WeakKeyDictionary[Any, _Session] = weakref.WeakKeyDictionary()
 
@@ -68,7 +71,9 @@ def is_outdated(generation: int) -> bool:
 @receiver(connection_created)
 def _note_opened(connection: Any, **_kwargs: Any) -> None:
     connection.distcron_generation = _primary.generation
-    _sessions.pop(connection, None)  # a pool may hand out the same session again
+    # Forget the server that was recorded for this connection. Comparing driver connections would
+    # not reveal the reconnect, because a pool may hand out the same one again.
+    _sessions.pop(connection, None)
 
 
 def close_if_outdated(connection: Any) -> bool:
@@ -85,7 +90,8 @@ def close_if_outdated(connection: Any) -> bool:
 def is_demoted(connection: Any, driver: Any) -> bool:
     """Return whether a job must not reuse a session, because ``default`` has failed over.
 
-    This takes a query only if the node, whose tables are elsewhere, would not notice.
+    The server is queried only if distcron's tables are in another database. Otherwise the node
+    notices the failover itself.
     """
     condition = READ_ONLY_SQL.get(connection.vendor)
     if not (condition and is_separate() and connection.alias == DEFAULT_DB_ALIAS):
@@ -120,7 +126,9 @@ def follow_primary() -> None:
     with _mutex:
         _sessions[connection] = _Session(connection.connection, server, expires_at)
         if was_outdated and server and _last_seen:
-            # With several writable servers, the threads would otherwise move each other for ever.
+            # This thread reconnected only because another thread found a new primary, so do not
+            # count its server as another change. With several writable servers, the threads would
+            # keep retiring each other's connections.
             return
         previous, _last_seen = _last_seen, server
         if not server or previous in (None, server):
@@ -134,7 +142,8 @@ def retire_connections(server: str = "") -> None:
     """Make all open connections of this process outdated. Never waits for a database.
 
     ``server`` is the identity of the new primary. On PostgreSQL, the scheduler's connections to any
-    other are broken at once, because an old primary may never answer a statement or a commit.
+    other server are broken at once, because an old primary may never answer a statement or a
+    commit.
     """
     global _primary
     _primary = Primary(_primary.generation + 1, server)
@@ -145,7 +154,8 @@ def retire_connections(server: str = "") -> None:
             interrupt(connection, session.driver)
     for alias, database in list(connections.settings.items()):
         if database.get("OPTIONS", {}).get("pool"):
-            with contextlib.suppress(ImproperlyConfigured):  # an alias that no job can use
+            # Skip a misconfigured alias, which no job can use anyway.
+            with contextlib.suppress(ImproperlyConfigured):
                 _empty_pool(connections[alias])
 
 
@@ -163,5 +173,6 @@ def tied_to(server: str) -> Iterator[None]:
 def _empty_pool(connection: Any) -> None:
     if connection.vendor != "postgresql" or connection.pool is None or connection.pool.closed:
         return
-    # Before psycopg-pool 3.3 there is no drain(), and a job that waits for a connection then fails.
+    # psycopg-pool has drain() only from version 3.3. With older versions, close the pool instead,
+    # although a job that is waiting for a connection then fails.
     getattr(connection.pool, "drain", connection.close_pool)()

@@ -1,10 +1,11 @@
-"""The database's own handling of a foreign key."""
+"""Inspect what the database does with a foreign key when the referenced row is deleted."""
 
 from __future__ import annotations
 
 from django.db import connections
 
-# Django's introspection reports a constraint's ON DELETE action only from version 6.1.
+# Query the catalogs directly, because Django's introspection reports a constraint's ON DELETE
+# action only from version 6.1.
 _REFUSING_SQL = {
     "postgresql": """
         SELECT 1 FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = conkey[1]

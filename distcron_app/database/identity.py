@@ -1,4 +1,4 @@
-"""Tell distcron's database from its copies, at whatever address it is reached."""
+"""Identify distcron's database, whatever its address, and distinguish it from its copies."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from django.db import DatabaseError
 from distcron_app.database.error_kinds import is_rejection
 from distcron_app.db import connection
 
-# A copy has the same data, and a copied disk even the same server id. The start time differs.
+# Identify a server by its start time. A copy has the same data, and a server on a copied disk even
+# has the same server id.
 SERVER_SQL = {
     "postgresql": "extract(epoch FROM pg_postmaster_start_time())::text",
     # The high bits of UUID_SHORT() are the server's id and start time.
@@ -18,7 +19,7 @@ SERVER_SQL = {
 _DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
 READ_ONLY_SQL = {
     "postgresql": "current_setting('transaction_read_only')::bool",
-    # As text, because a server may give the setting a name instead of a number.
+    # Compare read_only as text, because a server may report a name instead of a number.
     "mysql": "CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only",
 }
 
@@ -45,7 +46,7 @@ def database_identity() -> list[str]:
             return [str(value) for value in cursor.fetchone()]
         cursor.execute("PRAGMA database_list")
         path = cursor.fetchone()[2]
-    if not os.path.exists(path):  # in memory
+    if not os.path.exists(path):  # an in-memory database, which belongs to this process
         return [str(os.getpid())]
     file = os.stat(path)
     return [str(file.st_dev), str(file.st_ino)]

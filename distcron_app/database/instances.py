@@ -26,13 +26,17 @@ class Update(NamedTuple):
 
 
 def is_batch(instances: Sequence[Model]) -> bool:
-    """Return whether there are several instances, and the functions here reach their table."""
+    """Return whether the instances can be saved as a batch by the functions of this module.
+
+    There must be several, and the router must send their model to distcron's database.
+    """
     return len(instances) > 1 and router.db_for_write(type(instances[0])) == db_alias()
 
 
 def append(instances: Sequence[Model], using: str | None = None) -> None:
-    """Save new instances of one model, for a caller that needs no ids of a batch."""
-    # Only PostgreSQL returns the ids that a receiver would expect.
+    """Save new instances of one model, as a batch if possible. Their ids may remain unset."""
+    # Only PostgreSQL returns the ids of a batch. On other databases, save the instances one by one
+    # if a post_save receiver would expect an id.
     if (
         using in (None, db_alias())
         and is_batch(instances)
@@ -45,7 +49,11 @@ def append(instances: Sequence[Model], using: str | None = None) -> None:
 
 
 def insert(instances: Sequence[Model], *, unique: str = "") -> None:
-    """Insert instances of one model. Outside PostgreSQL, their ids are read by ``unique``."""
+    """Insert instances of one model.
+
+    PostgreSQL returns their ids. On other databases, the ids are looked up by the field that
+    ``unique`` names, if it is given.
+    """
     if not instances:
         return
     model = type(instances[0])
@@ -89,7 +97,8 @@ def update(updates: Sequence[Update]) -> None:
 
 def _changes(update: Update, names: Collection[str]) -> set[str]:
     new, old = vars(update.instance), vars(update.stored)
-    # JSON values may have been changed in place, or from 1 to True.
+    # Always count a dict as changed. Comparing would miss a JSON value that was edited in place, or
+    # a change from 1 to True.
     return {name for name in names if new[name] != old[name] or isinstance(new[name], dict)}
 
 

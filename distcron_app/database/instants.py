@@ -64,7 +64,8 @@ class InstantField(_DateTimeField):
 
     def value_from_object(self, obj: models.Model) -> Any:
         value = super().value_from_object(obj)
-        # Django's JSON encoder keeps milliseconds. A rounded time would be another occurrence.
+        # Give serializers the full precision as text. Django's JSON encoder keeps only
+        # milliseconds, and a truncated time would be a different scheduled time when it is loaded.
         if isinstance(value, datetime) and value.microsecond % 1000 and calling_serializer():
             return value.isoformat()
         return value
@@ -195,7 +196,7 @@ class SecondsBetween(models.Func):
 NOW_SQL = {
     "postgresql": "SELECT EXTRACT(EPOCH FROM clock_timestamp())::float8",
     "mysql": "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000000",
-    # Same format as DatabaseNow; a Julian day number would round differently.
+    # Use the same format as DatabaseNow. A Julian day number would be rounded differently.
     "sqlite": "SELECT STRFTIME('%Y-%m-%d %H:%M:%f', 'now')",
 }
 

@@ -1,8 +1,8 @@
 """Timeouts for the database connections of a scheduler node.
 
-They must never reach jobs or the host project. A PostgreSQL session is therefore changed
-only if it ends with the node's connection. Behind a pooler such as PgBouncer, where other
-clients get the session next, the settings are local to each transaction.
+The timeouts must never apply to jobs or the host project. A PostgreSQL session is therefore changed
+only if it ends with the node's connection. Behind a pooler such as PgBouncer, where other clients
+get the session next, the settings are local to each transaction.
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ _MYSQL_TIMEOUT_SECONDS = 15
 _SQLITE_TIMEOUT_MS = 10_000
 _POSTGRESQL_SETTINGS = {
     "statement_timeout": "10s",
-    # Short, because the loop does nothing else meanwhile; see scheduler/contention.py.
+    # Keep this short, because the scheduler loop does nothing else while it waits for a lock. See
+    # scheduler/contention.py.
     "lock_timeout": "1s",
     "idle_in_transaction_session_timeout": "10s",
     "synchronous_commit": "on",
-    # Compiling the claim of a large batch takes seconds longer than running it.
+    # JIT compilation would add seconds to the query that claims a large batch of runs.
     "jit": "off",
 }
 _NO_TRANSACTION = 0  # PQTRANS_IDLE, in both psycopg and psycopg2
@@ -43,13 +44,14 @@ def limit_connections() -> None:
 
 
 def _limited_aliases() -> set[str]:
-    # Alerts look up their recipients among the users, and tasks may store results there.
+    # The node uses "default" too: alerts look up their recipients among the users, and tasks may
+    # store results there.
     return {db_alias(), DEFAULT_DB_ALIAS}
 
 
 def _limit_options(connection: Any) -> None:
     connection.close()
-    # A copy, because settings often share one dictionary between aliases.
+    # Change a copy, because settings often share one OPTIONS dictionary between aliases.
     options = connection.settings_dict["OPTIONS"] = dict(connection.settings_dict["OPTIONS"])
     if connection.vendor in ("postgresql", "mysql"):
         options.setdefault("connect_timeout", CONNECT_TIMEOUT_SECONDS)
@@ -61,7 +63,8 @@ def _limit_options(connection: Any) -> None:
         options.setdefault("keepalives_idle", 5)
         options.setdefault("keepalives_interval", 2)
         options.setdefault("keepalives_count", 3)
-        # Each thread of a node keeps its connection, so a small pool would starve the heartbeat.
+        # Turn off Django's pool. Each thread of a node keeps its connection, so a small pool would
+        # leave none for the heartbeat.
         connection.close_pool()
         options.pop("pool", None)
 
@@ -83,7 +86,8 @@ def prepare_session(*, connection: Any, **_: Any) -> None:
     if has_own_session:
         _apply(connection, "SESSION")
     else:
-        # First, because an enclosing execute_wrapper() block removes the last one.
+        # Insert at the front, because an enclosing execute_wrapper() block removes the last wrapper
+        # when it exits.
         connection.execute_wrappers.insert(0, _limit_transaction)
 
 
@@ -122,8 +126,9 @@ def _limit_transaction(
 
 def _apply(connection: Any, scope: str) -> None:
     statements = (f"SET {scope} {name} = '{value}'" for name, value in _POSTGRESQL_SETTINGS.items())
-    # Several statements cannot be prepared as one. psycopg2 prepares nothing.
+    # Stop psycopg from preparing the SQL, which fails for several statements in one string.
+    # psycopg2 never prepares statements.
     options = {"prepare": False} if hasattr(connection.connection, "prepare_threshold") else {}
-    # The driver's cursor, which does not go through the execute wrappers.
+    # Use the driver's cursor, to bypass the execute wrappers that may have called this function.
     with connection.wrap_database_errors, connection.connection.cursor() as cursor:
         cursor.execute("; ".join(statements), **options)

@@ -18,7 +18,7 @@ from distcron_app.database.bulk import MAX_ROWS, id_list
 
 
 class LongIn(In):
-    """Sends more than ``MAX_ROWS`` values as literal integers, or as one parameter."""
+    """Sends a list of over ``MAX_ROWS`` values as literal integers, or as one parameter."""
 
     def process_rhs(self, compiler: Any, connection: Any) -> Any:
         sql, values = super().process_rhs(compiler, connection)
@@ -27,7 +27,7 @@ class LongIn(In):
         if all(type(value) is int for value in values):
             return f"({id_list(values)})", ()  # type: ignore[arg-type]
         if connection.vendor == "postgresql":
-            # Without its length, because a cast would truncate the values.
+            # Cast to the type without its length, because varchar(n) would truncate the values.
             kind = self.lhs.output_field.db_type(connection).partition("(")[0]
             return f"(SELECT unnest(%s::{kind}[]))", (list(values),)
         if connection.vendor == "sqlite":
@@ -36,7 +36,7 @@ class LongIn(In):
 
 
 class LongRelatedIn(LongIn, RelatedIn):
-    """The same for foreign keys."""
+    """``LongIn`` for foreign keys."""
 
 
 def allow_long_lists(models: Iterable[type[Model]]) -> None:

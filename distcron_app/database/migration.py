@@ -1,7 +1,8 @@
-"""The base class of migrations that give way to runs.
+"""A base class for migrations that do not block running nodes.
 
 While a schema change waits for a table lock, every later query of that table waits behind it. One
-long reader, such as a backup, would stop all runs. So a change waits briefly, and tries again.
+long reader, such as a backup, would stop all runs. These migrations therefore wait only briefly for
+the lock, and then retry.
 """
 
 from __future__ import annotations
@@ -28,12 +29,13 @@ T = TypeVar("T")
 _PAUSE_SECONDS = 3.0
 _ATTEMPTS_PER_MESSAGE = 10
 _POSTGRESQL_SETTINGS = {
-    # Below a node's own lock timeout, so that its queries are only delayed.
+    # Shorter than a node's own lock timeout, so that its queries are delayed but do not fail.
     "lock_timeout": "500ms",
-    # The pauses are inside Django's transaction.
+    # The pauses between retries happen inside Django's transaction, and the server must not end the
+    # session for that.
     "idle_in_transaction_session_timeout": "0",
 }
-_MYSQL_SETTINGS = {"lock_wait_timeout": 1}  # the lowest value
+_MYSQL_SETTINGS = {"lock_wait_timeout": 1}  # the lowest value that MySQL accepts
 _SCHEMA_CHANGE = re.compile(r"\s*(ALTER|CREATE|DROP|RENAME|TRUNCATE)\b", re.IGNORECASE)
 
 _POSTGRESQL_SESSIONS = """
@@ -42,7 +44,8 @@ SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND pid IN (
     WHERE l.granted AND c.relname::text = ANY (%s) AND pg_table_is_visible(c.oid))
 ORDER BY xact_start NULLS FIRST LIMIT 5
 """
-# MariaDB does not list the holders of a table's lock by default.
+# List the oldest transactions, because MariaDB does not show the holders of a table lock by
+# default.
 _MYSQL_SESSIONS = """
 SELECT trx_mysql_thread_id FROM information_schema.innodb_trx
 WHERE trx_mysql_thread_id <> 0 ORDER BY trx_started LIMIT 5
@@ -76,9 +79,10 @@ class YieldingMigration(migrations.Migration):
             return step(state, editor, collect_sql)
 
         def migrate() -> ProjectState:
-            editor.deferred_sql.clear()  # of a failed attempt
+            editor.deferred_sql.clear()  # drop the statements that a failed attempt left
             new_state = step(state.clone(), editor)
-            # Django would add these indexes and constraints afterwards, without the timeout.
+            # Create the deferred indexes and constraints now. Django would do so after this method
+            # returns, without the lock timeout.
             while editor.deferred_sql:
                 editor.execute(editor.deferred_sql.pop(0), None)
             return new_state
@@ -87,13 +91,17 @@ class YieldingMigration(migrations.Migration):
         with connection.execute_wrapper(retrier.execute):
             if connection.vendor == "mysql":
                 return migrate()
-            # As a whole, because rolling back also releases the locks of its earlier statements.
+            # On PostgreSQL, retry the whole migration. Rolling it back also releases the locks that
+            # its earlier statements took.
             attempt: Callable[[], ProjectState] = atomic(connection.alias)(migrate)
             return retrier.retry(attempt, _POSTGRESQL_SETTINGS)
 
 
 class AddMissingIndex(migrations.AddIndex):
-    """Adds an index unless it exists. ``--fake-initial`` recognizes only tables and columns."""
+    """Adds an index unless it exists.
+
+    ``--fake-initial`` cannot skip an existing index, because it recognizes only tables and columns.
+    """
 
     def database_forwards(
         self,
@@ -123,7 +131,10 @@ class _Retrier:
         self._failed_sql = ""
 
     def execute(self, execute: Callable[..., Any], sql: object, *arguments: Any) -> Any:
-        """Wrap a statement. MySQL commits each schema change, so it can repeat only that one."""
+        """Execute a statement, and on MySQL retry it if it is a schema change.
+
+        MySQL commits each schema change, so the migration cannot be retried as a whole.
+        """
         run = functools.partial(self._execute_once, execute, sql, *arguments)
         if self._connection.vendor == "mysql" and _SCHEMA_CHANGE.match(str(sql)):
             return self.retry(run, _MYSQL_SETTINGS)
@@ -161,7 +172,8 @@ class _Retrier:
         ) % {"migration": self._name, "tables": ", ".join(tables) or f"({self._failed_sql})"}
         if sessions := _oldest_sessions(self._connection, tables):
             text += " " + _("Database sessions to check: %s.") % ", ".join(sessions)
-        # Not a logger, which a project may send elsewhere. Django's own line is still unfinished.
+        # Write to stderr, because a project may send its logs elsewhere. Start with a line break,
+        # because Django's "Applying..." line is still unfinished.
         sys.stderr.write(f"\n  {text}\n")
 
 
@@ -179,7 +191,8 @@ def _setting(connection: Any, name: str, value: object) -> Iterator[None]:
     try:
         yield
     finally:
-        # The setting ends with a lost connection, whose own error is the one to report.
+        # If the connection was lost, the setting is gone with it. Ignore the failure to restore it,
+        # so that the original error is reported.
         with contextlib.suppress(Error), connection.cursor() as cursor:
             cursor.execute(write, previous)
 

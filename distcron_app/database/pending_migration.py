@@ -1,4 +1,4 @@
-"""Replace the errors of tables or columns that ``migrate`` has yet to create with advice."""
+"""Show advice instead of an error if ``migrate`` has yet to create a table or column."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from distcron_app.db import atomic, connection, database_option
 
 _T = TypeVar("_T")
 
-# Only new code, and so only a new process, brings another migration.
+# Set once all migrations are applied. It is never cleared, because a new migration arrives only
+# with new code, and so with a new process.
 known_migrated = threading.Event()
 
 
@@ -31,7 +32,8 @@ def render_or_advise(render: Callable[[], str]) -> str:
 def attempt(call: Callable[[], _T], fallback: Callable[[], _T]) -> _T:
     """Return the result of ``call``, or that of ``fallback`` if a migration is missing."""
     try:
-        # Under ATOMIC_REQUESTS, PostgreSQL would refuse every query after the error.
+        # Use a savepoint inside a transaction, as under ATOMIC_REQUESTS. Without one, PostgreSQL
+        # would refuse every query after the error.
         with atomic(writes=False) if connection.in_atomic_block else contextlib.nullcontext():
             return call()
     except Error as error:
@@ -42,7 +44,8 @@ def attempt(call: Callable[[], _T], fallback: Callable[[], _T]) -> _T:
 
 def is_pending() -> bool:
     if not known_migrated.is_set():
-        with contextlib.suppress(Error):  # The view reports an outage in its own way.
+        # Ignore an outage here, and leave it to the view to report.
+        with contextlib.suppress(Error):
             if unapplied_migrations():
                 return True
             known_migrated.set()

@@ -51,7 +51,8 @@ class KeptConnection:
             try:
                 self._close()
             except SynchronousOnlyOperation:
-                # Garbage collection can call this in an event loop, where Django refuses to close.
+                # Close the driver's connection directly. Garbage collection can call this method in
+                # an event loop, where Django refuses to close a connection.
                 driver, self._connection.connection = self._connection.connection, None
                 if driver is not None:
                     with contextlib.suppress(Error), self._connection.wrap_database_errors:
@@ -60,7 +61,7 @@ class KeptConnection:
                 self._lock.release()
 
     def _take(self) -> contextlib.ExitStack:
-        """Begin a turn, which ends when the returned stack is closed."""
+        """Lock the connection and install it for this thread, until the returned stack closes."""
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._lock)
             stack.callback(connections.__setitem__, db_alias(), connections[db_alias()])
@@ -74,7 +75,8 @@ class KeptConnection:
             return
         try:
             follow_primary()
-            # Not is_usable(): PyMySQL would reconnect without the session's settings.
+            # Send a query instead of calling is_usable(), in which PyMySQL would silently reconnect
+            # without the session's settings.
             with self._connection.cursor() as cursor:
                 cursor.execute("SELECT 1 AS keepalive")
         except Error:

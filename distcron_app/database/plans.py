@@ -22,8 +22,8 @@ def force_index(sql: str, index: str) -> str:
 class ByIndex(Subquery):
     """A subquery of plain columns for which MySQL and MariaDB must use the index, if one is named.
 
-    Order it by all the columns of the index. MySQL sorts otherwise, even if the leading ones are
-    compared with the outer row.
+    Order the queryset by all the columns of the index. Otherwise MySQL sorts the rows, even if the
+    leading columns are compared with the outer row.
     """
 
     def __init__(self, queryset: QuerySet[Any, Any], index: str = "") -> None:
@@ -36,7 +36,7 @@ class ByIndex(Subquery):
 
 
 class Derived(ByIndex):
-    """A slice or union for an ``in`` lookup. MySQL needs both as a derived table."""
+    """A sliced or combined queryset for an ``in`` lookup, as the derived table MySQL needs."""
 
     template = "(SELECT * FROM (%(subquery)s) derived)"
 
@@ -52,7 +52,11 @@ class UnionOfSlices(Func):
 
 
 class SortedExact(Exact):
-    """An equality whose column PostgreSQL keeps in ORDER BY, so only its indexes give the order."""
+    """An equality that makes PostgreSQL keep its column in ORDER BY.
+
+    The planner drops a column from the ordering if a plain ``=`` fixes its value. With the column
+    kept, only an index on that column can provide the order.
+    """
 
     def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         column, column_params = self.process_lhs(compiler, connection)
@@ -63,8 +67,9 @@ class SortedExact(Exact):
 class IndexCondition(In):
     """The condition of a partial index, given as a column and constants in the index's order.
 
-    SQLite matches it only with literals. It has no statistics by default, so it would also prefer
-    any full index on the column.
+    SQLite uses a partial index only if the query has the same literals, so the constants are
+    inlined. The condition is also marked as likely: SQLite has no statistics by default, and would
+    otherwise prefer any full index on the column.
     """
 
     def as_sqlite(self, compiler: Any, connection: Any) -> tuple[str, Any]:
@@ -74,9 +79,10 @@ class IndexCondition(In):
 
 
 class OnlyValue(IndexCondition):
-    """The condition of a ``OneValueIndex``, in a form that suits no other partial index.
+    """The condition of a ``OneValueIndex``, written so that no other partial index matches it.
 
-    After a quiet period, PostgreSQL takes all indexes of open runs to be empty, and picks any.
+    After a quiet period, PostgreSQL estimates all the indexes of open runs to be empty, and would
+    pick any of them.
     """
 
     def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
@@ -85,9 +91,10 @@ class OnlyValue(IndexCondition):
 
 
 class Unindexed(Func):
-    """A column by which SQLite must not search or sort.
+    """A column for which SQLite must not use an index, either to search or to sort.
 
-    Without statistics, it prefers any index that starts with the column to a much smaller range.
+    Without statistics, SQLite prefers any index that starts with this column, even if a range on
+    another index has far fewer rows.
     """
 
     template = "%(expressions)s"
@@ -97,14 +104,18 @@ class Unindexed(Func):
 
 
 def rarely(comparison: Q, using: str) -> Q:
-    """Tell SQLite that few rows are in a range. It would expect much of the table to be."""
+    """Tell SQLite that few rows match a range condition; by default it expects many."""
     if connections[using].vendor != "sqlite":
         return comparison
     return Q(_Unlikely(comparison, output_field=BooleanField()))
 
 
 class _Unlikely(ExpressionWrapper):  # type: ignore[type-arg]
-    """Not a ``Func``, which Django 6.1 compares with true, so that no index applies."""
+    """Marks a condition as unlikely for SQLite's planner.
+
+    This is not a ``Func``, because Django 6.1 would compare its result with true, and SQLite could
+    then use no index.
+    """
 
     def as_sqlite(self, compiler: Any, connection: Any, **options: Any) -> tuple[str, Any]:
         sql, params = self.as_sql(compiler, connection)

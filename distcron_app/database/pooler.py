@@ -11,7 +11,8 @@ _is_direct: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
 def is_direct(driver: Any) -> bool:
     """Return whether the driver's connection has a server session to itself.
 
-    A pooler invents the process id that it reports at login. The first call makes a query.
+    A pooler invents the process id that it reports at login, so that id differs from the server's
+    own. The first call for a connection makes a query.
     """
     if driver not in _is_direct:
         with driver.cursor() as cursor:

@@ -18,11 +18,13 @@ from distcron_app.database.pooler import is_direct
 Params = Sequence[Any] | Mapping[str, Any]
 
 _PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
-# The plan outlives the table's growth, so it must use the indexes even if the table is empty now.
-# The statements of one message share a transaction, and these settings end with it.
+# The plan is still used after the table has grown, so force it to use the indexes even if the table
+# is empty now. These settings are sent in one string with the EXECUTE, so they share its
+# transaction and end with it.
 _SETTINGS = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan"
-# Errors that the plain statement would not have: the session was reset, a migration has changed the
-# type of a column, or a number is too large for the type that its parameter was given.
+# SQLSTATEs after which the statement is repeated unprepared, because preparing may be the cause:
+# the session was reset, a migration has changed the type of a column, or a number is too large for
+# the type that its parameter was given.
 _PREPARED_ONLY_STATES = ("26000", "0A000", "42804", "42883", "22003")
 
 _numbers = itertools.count(1)
@@ -47,13 +49,18 @@ def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
         del calls[sql]
         cursor.execute(sql, params)
         return
-    # psycopg2 is already at the last result, and psycopg at the first.
+    # Skip the results of the SET statements. psycopg starts at the first result, whereas psycopg2
+    # is already at the last.
     while hasattr(cursor, "pgresult") and cursor.nextset():
         pass
 
 
 def _may_prepare(connection: Any) -> bool:
-    """Return whether a statement that fails can be repeated, and is sent to the same session."""
+    """Return whether the connection can safely use a prepared statement.
+
+    It must be in autocommit mode, so that a failed statement can be repeated, and must not go
+    through a pooler, so that each statement reaches the same session.
+    """
     if connection.vendor != "postgresql" or not connection.get_autocommit():
         return False
     if connection.features.uses_server_side_binding:

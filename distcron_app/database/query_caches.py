@@ -1,8 +1,8 @@
 """Keep django-cachalot and django-cacheops from caching the app's queries.
 
-Many of them compare with the database's clock, and most writes are ``update()`` or raw SQL,
-which cacheops does not see. A cached result could show a dead node as alive or a revoked token
-as valid.
+Many of the queries depend on the database's clock, and most writes are ``update()`` or raw SQL,
+which cacheops does not see. A cached result could show a dead node as alive or a revoked token as
+valid.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ def exclude_from_query_caches(label: str) -> None:
         excluded = getattr(settings, "CACHALOT_UNCACHABLE_APPS", ())
         overrides["CACHALOT_UNCACHABLE_APPS"] = {*excluded, label}
     if "cacheops" in installed:
-        # Nodes and probes also read the applied migrations, which cacheops cannot unpickle.
+        # Exclude the migration records too. Nodes and probes read them, and cacheops cannot
+        # unpickle them.
         profiles = getattr(settings, "CACHEOPS", {})
         overrides["CACHEOPS"] = {**profiles, f"{label}.*": None, "migrations.*": None}
     for name, value in overrides.items():

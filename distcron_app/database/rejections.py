@@ -13,7 +13,7 @@ from distcron_app.database.error_kinds import is_rejection
 logger = logging.getLogger("distcron.database")
 
 T = TypeVar("T")
-# Writes what can be written of an item, given the cause of its rejection.
+# A fallback that receives a rejected item and the cause, and writes as much of the item as it can.
 Settle = Callable[[T, str], object]
 
 _CAUSE_LENGTH = 200
@@ -24,8 +24,8 @@ def write_apart(
 ) -> list[T]:
     """Call ``write`` with all items, or in ever smaller parts if the database rejects one.
 
-    An item that is rejected alone goes to ``settle``. Return the items for which that was rejected
-    too. Both functions must write atomically. Outages and contention are raised.
+    An item that is rejected on its own is passed to ``settle``. Return the items that could not be
+    settled either. Both functions must write atomically. Outages and contention are raised.
     """
     cause = rejection(lambda: write(items))
     if not cause:

@@ -36,7 +36,8 @@ def locked_keys(rows: QuerySet[Any]) -> set[Any]:
 def first_unlocked(rows: QuerySet[Any], limit: int) -> list[Any]:
     """Return the primary keys of the first ``rows`` that no other transaction has locked.
 
-    Choose a batch with this, or locked rows would fill it again and again. No lock is kept.
+    Use this to choose a batch. Otherwise the same locked rows could fill every batch. No lock is
+    kept.
     """
     keys = rows.values_list("pk", flat=True)
     if not connection.features.has_select_for_update_skip_locked:
@@ -68,7 +69,8 @@ def skip_locked_sql(*models: type[Model]) -> str:
 def lock_numbers(model: type[Model], ids: Collection[int]) -> None:
     """Lock rows of a table that has only ids, and create the missing ones. SQLite needs no lock."""
     if ids and connection.vendor != "sqlite":
-        # One statement: on MySQL, a failed insert leaves a shared lock, whose upgrade deadlocks.
+        # Insert and lock in one upsert. On MySQL, a separate insert that fails leaves a shared
+        # lock, and upgrading that lock can deadlock.
         conflict = "DUPLICATE KEY UPDATE id = id"
         if connection.vendor == "postgresql":
             conflict = "CONFLICT (id) DO UPDATE SET id = EXCLUDED.id"

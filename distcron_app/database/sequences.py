@@ -15,7 +15,7 @@ def skip_ids(model: type[Model], highest: int, using: str) -> None:
             sql = "SELECT setval(s, GREATEST(nextval(s), %s)) FROM pg_get_serial_sequence(%s, %s) s"
             cursor.execute(sql, [max(highest, stored), table, "id"])
         elif highest <= stored:
-            return  # The other databases count from the highest id.
+            return  # MySQL and SQLite already continue after the highest stored id.
         elif connection.vendor == "mysql":
             cursor.execute(f"ALTER TABLE {table} AUTO_INCREMENT = {highest + 1:d}")
         else:

@@ -26,10 +26,12 @@ _IMMEDIATE = '"transaction_mode": "IMMEDIATE"'
 _WAL = "journal_mode=WAL"
 _FULL = "synchronous=FULL"
 
-# Each takes the default timeout of 5 s, so a job waits for a minute in all.
+# How many times a job waits for the write lock. Each wait takes the default timeout of 5 seconds,
+# which makes a minute in all.
 _JOB_WAITS = 12
 
-# Whether each alias uses WAL. Cached, because a connection is not reused after a PRAGMA.
+# Whether each alias uses WAL. This is cached because checking takes a PRAGMA, and a connection that
+# has run a PRAGMA is not reused for the next job.
 _uses_wal: dict[str, bool] = {}
 
 # Returns the id of the run that the calling thread works for.
@@ -38,7 +40,7 @@ CurrentRun = Callable[[], int | None]
 
 @dataclasses.dataclass(slots=True)
 class _Holder:
-    """The job's transaction that has last taken the write lock in this process."""
+    """The job transaction that most recently took the write lock in this process."""
 
     run_id: int | None
     connection: Any
@@ -105,9 +107,10 @@ class WriteReserver:
 
 
 class _JobReserver(WriteReserver):
-    """Leaves a job's transactions alone if the project has chosen a transaction mode or WAL.
+    """Takes the write lock for a job, unless the project has set a transaction mode or WAL.
 
-    With WAL, a transaction that only reads blocks nobody, and the write lock would change that.
+    With WAL, a transaction that only reads blocks nobody, and taking the write lock would change
+    that.
     """
 
     def __init__(self, current_run: CurrentRun) -> None:
@@ -117,18 +120,21 @@ class _JobReserver(WriteReserver):
     def _reserve(self, connection: Any) -> None:
         run_id, holder = self._current_run(), _holders.get(connection.alias)
         if holder and holder.is_other_thread_of(run_id, connection):
-            # That thread may be waiting for this one, so the job's threads wait for it only once.
+            # Another thread of the same job holds the lock, and may be waiting for this thread.
+            # After one wait has timed out, the job's threads no longer wait for that holder.
             has_lock = not holder.has_outlasted_a_wait and _wait_for_lock(connection, 1)
             holder.has_outlasted_a_wait = not has_lock
         else:
-            # Longer than by default, because reading would keep the holder from committing.
+            # Unless the project has set a timeout, wait longer than the default. After giving up,
+            # this transaction would start to read, which keeps the holder from committing.
             has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
             has_lock = _wait_for_lock(connection, 1 if has_timeout else _JOB_WAITS)
         if has_lock:
             _holders[connection.alias] = _Holder(run_id, connection)
 
     def _begins(self, sql: str, connection: Any) -> bool:
-        if sql != "BEGIN":  # Django adds the transaction mode if there is one.
+        # Anything else is not a BEGIN, or is one with the project's own transaction mode.
+        if sql != "BEGIN":
             return False
         if connection.alias not in _uses_wal:
             with connection.wrap_database_errors:
@@ -146,12 +152,13 @@ def _wait_for_lock(connection: Any, times: int) -> bool:
 
 
 def reserve_writes_in_worker(current_run: CurrentRun) -> None:
-    """Cover the transactions of all threads in this process, which must run only jobs."""
+    """Take the write lock early in all threads. Only for a process that runs nothing but jobs."""
 
     def add_reserver(*, connection: Any, **_kwargs: Any) -> None:
         has_one = any(isinstance(each, _JobReserver) for each in connection.execute_wrappers)
         if connection.vendor == "sqlite" and connection.alias in _aliases() and not has_one:
-            # First, because an enclosing execute_wrapper() block removes the last one.
+            # Insert at the front, because an enclosing execute_wrapper() block removes the last
+            # wrapper when it exits.
             connection.execute_wrappers.insert(0, _JobReserver(current_run))
 
     for connection in connections.all(initialized_only=True):
@@ -161,7 +168,7 @@ def reserve_writes_in_worker(current_run: CurrentRun) -> None:
 
 @contextlib.contextmanager
 def reserving_in_job(run_id: int) -> Iterator[None]:
-    """Cover this thread's transactions, in a process that also runs the project's other code."""
+    """Take the write lock early in this thread only, for a process that also runs other code."""
     with contextlib.ExitStack() as stack:
         for alias in _aliases():
             _wrap(stack, connections[alias], _JobReserver(lambda: run_id))
@@ -170,7 +177,10 @@ def reserving_in_job(run_id: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def reserving_writes() -> Iterator[None]:
-    """Cover transactions that are known to write, including one that has begun without a query."""
+    """Take the write lock early in transactions that are known to write.
+
+    This includes a transaction that has already begun but has not made a query yet.
+    """
     with contextlib.ExitStack() as stack:
         for alias in _aliases():
             connection = connections[alias]
@@ -181,14 +191,16 @@ def reserving_writes() -> Iterator[None]:
 def _aliases() -> set[str]:
     """Return the databases that nodes or views write to.
 
-    Jobs may only read from another one. Without WAL, a transaction that has the write lock cannot
-    commit beside a reader, even if it has changed nothing.
+    Other databases are left alone, because a job might only read from them. Without WAL, a
+    transaction that has the write lock cannot commit while there is a reader, even if it has
+    changed nothing.
     """
     return {db_alias(), DEFAULT_DB_ALIAS}
 
 
 def _wrap(stack: contextlib.ExitStack, connection: Any, reserver: WriteReserver) -> None:
     if connection.vendor == "sqlite":
-        # Not execute_wrapper(), which removes whichever wrapper was added last.
+        # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever wrapper
+        # was added last, which may be a different one.
         connection.execute_wrappers.insert(0, reserver)
         stack.callback(connection.execute_wrappers.remove, reserver)

@@ -30,7 +30,10 @@ def uses_tenants() -> bool:
 
 
 def has_tenant_users() -> bool:
-    """Return whether the current users are not those that tokens and audit entries refer to."""
+    """Return whether the active tenant has its own users, but shares the scheduler's tables.
+
+    Tokens and audit entries then refer to other users than the current ones.
+    """
     return _hides_shared(settings.AUTH_USER_MODEL)
 
 

@@ -12,10 +12,12 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
-# Atomic groups, because Python 3.11.2 mismatches a group that has a possessive quantifier.
+# Use atomic groups here, because Python 3.11.2 matches a group with a possessive quantifier
+# incorrectly.
 _GAP = r"(?>(?:\s|/\*.{0,200}?\*/|--[^\n]*+)+)"
 _PART = r'(?:"[\w$.]++"|[\w$]++)'
-# For lowercase text. Starting with a literal keeps the search fast in long statements.
+# Finds SET, RESET and set_config() in lowercase SQL. The pattern starts with a literal, which keeps
+# the search fast in long statements.
 _ASSIGNMENT = re.compile(
     rf"""set(?:
         (?<!\wset)_config\b(?:"?\s*\(\s*'(?P<argument>[\w$.]+)'(?:::\w+)?\s*,)?
@@ -26,7 +28,8 @@ _ASSIGNMENT = re.compile(
 )
 _COMPUTED = "?"
 
-# Objects below this OID come with the server.
+# Reads the functions that may assign a setting, except those of extensions and the built-in ones,
+# whose OIDs are below 16384.
 _FUNCTIONS = """
 SELECT concat_ws(';', prosrc, pg_catalog.pg_get_function_sqlbody(oid),
                  'SET ' || array_to_string(proconfig, ';SET '))
@@ -89,7 +92,7 @@ class CustomSettings:
 
 
 def _may_assign(statement: Any, cursor: Any) -> bool:
-    if hasattr(statement, "as_string"):  # from the driver's sql module
+    if hasattr(statement, "as_string"):  # a composed statement from the driver's sql module
         statement = statement.as_string(cursor)
     elif isinstance(statement, bytes):
         statement = statement.decode(errors="replace")

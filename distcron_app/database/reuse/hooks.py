@@ -1,4 +1,4 @@
-"""Make a Django connection take its sessions from the idle ones, and return them."""
+"""Make a Django connection reuse idle sessions, and hand its session back after a run."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
 
-# Busy workers follow DNS and configuration changes, and a long job's outcome does not wait for
-# the reset of a connection that a firewall has dropped.
+# A session older than this is closed instead of reused. Busy workers therefore follow DNS and
+# configuration changes, and the outcome of a long job does not wait for the reset of a connection
+# that a firewall has dropped.
 MAX_AGE_SECONDS = 60.0
 
 _SESSION_CLASSES: dict[tuple[str, str], type[Session]] = {
@@ -49,7 +50,7 @@ class ConnectionHooks:
     def install(self) -> None:
         connection = self._connection
         if connection.vendor == "sqlite" and connection.is_in_memory_db():
-            return  # the session is the database
+            return  # closing or swapping the session would lose an in-memory database
         connection.distcron_hooks = self
         if self._session_class is None:
             return
@@ -75,7 +76,8 @@ class ConnectionHooks:
             connection.close()
         connection.queries_log.clear()
         connection.force_debug_cursor = self._force_debug_cursor
-        # A third-party backend may have state of its own, such as the current tenant.
+        # Discard the Django connection object if the job changed its execute wrappers, or if it
+        # belongs to a third-party backend, which may keep state such as the current tenant.
         if _project_wrappers(connection) != self._execute_wrappers or not _is_django(self._backend):
             self._replace_connection()
 
@@ -92,7 +94,7 @@ class ConnectionHooks:
         if not session:
             return self._open(conn_params)
         if connection.vendor == "postgresql":
-            # A side effect of the backend's get_new_connection().
+            # The backend's get_new_connection() sets this attribute, and is skipped here.
             connection.isolation_level = session.isolation_level
         self._session = session
         return session.raw
@@ -125,7 +127,7 @@ class ConnectionHooks:
     def _return_to_pool(self) -> None:
         self._connection.validate_thread_sharing()
         if (session := self._pop_session()) and not self._reset(session):
-            session.close()  # the pool replaces it
+            session.close()  # the pool replaces a closed connection
         self._backend.close(self._connection)
 
     def _create_cursor(self, name: str | None = None) -> Any:
@@ -144,7 +146,8 @@ class ConnectionHooks:
             return False
         try:
             with self._idle.deadline(session):
-                # An unfinished iterator() would otherwise close its cursor during another job.
+                # Close the job's cursors now. Otherwise an unfinished iterator() would close its
+                # cursor later, during another job.
                 while self._cursors:
                     self._cursors.pop().close()
                 return session.reset(self._connection) and not session.has_leftovers(now)

@@ -14,16 +14,18 @@ from distcron_app.clock import Clock
 from distcron_app.database.failover import is_outdated
 from distcron_app.database.reuse.session import Session
 
-# For a reset or a health check. TCP takes many minutes to give up on a silent server.
+# How long a reset or a health check may take. TCP alone takes many minutes to give up on a silent
+# server.
 _RESPONSE_SECONDS = 3.0
-# The time between rounds while sessions are in use or idle, and while there are none.
+# How long watch() waits between rounds: the first while there are idle sessions or deadlines to
+# watch, and the second while there are none.
 _WATCH_SECONDS, _REST_SECONDS = 1.0, 5.0
 
 
 class IdleSessions:
-    """Reset sessions by alias, shared by all threads.
+    """The sessions that have been reset and await reuse, by alias. Shared by all threads.
 
-    The most recently used is taken first, so those that a burst opened can expire.
+    The most recently used session is taken first, so that the extra sessions of a burst can expire.
     """
 
     def __init__(self, clock: Clock, idle_seconds: float) -> None:
@@ -106,7 +108,8 @@ class IdleSessions:
                 if self._deadlines[session] <= self.clock.monotonic():
                     session.interrupt()
                     self._deadlines[session] = math.inf
-            # One more round, in case the thread was only waiting for a job that held the GIL.
+            # Interrupt an overdue session only in the next round. Its thread may have been unable
+            # to read the response because a job held the GIL.
             now = self.clock.monotonic()
             self._overdue = {each for each, at in self._deadlines.items() if at <= now}
 

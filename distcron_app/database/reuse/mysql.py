@@ -8,7 +8,8 @@ from typing import Any
 from distcron_app.database.reuse.session import Session
 
 _COM_RESET_CONNECTION = 0x1F
-# Servers differ in whether a reset restores these.
+# The session state that is compared after each reset, because servers differ in whether a reset
+# restores these values.
 _STATE = """
 SELECT @@init_connect, DATABASE(), @@character_set_connection, @@collation_connection, @@sql_mode,
        @@character_set_client, @@character_set_results, @@wait_timeout, CURRENT_ROLE()
@@ -24,7 +25,7 @@ class _MySQLSession(Session):
 
     def reset(self, connection: Any) -> bool:
         init_connect, database, charset, collation, sql_mode = self._state[:5]
-        # The server runs init_connect only at login.
+        # Do not reuse a session if init_connect is set: the server runs it only at login.
         if init_connect or not database or not self._reset_server(database):
             return False
         self._execute("SET NAMES %s COLLATE %s, sql_mode = %s", (charset, collation, sql_mode))
@@ -34,7 +35,7 @@ class _MySQLSession(Session):
 
     def is_alive(self, idle_seconds: float) -> bool:
         try:
-            self._execute("DO 0")  # some versions of ping() reconnect
+            self._execute("DO 0")  # not ping(), which reconnects in some driver versions
         except self.raw.Error:
             return False
         return True
@@ -51,7 +52,8 @@ class _MySQLSession(Session):
 
 class MysqlclientSession(_MySQLSession):
     def _reset_server(self, database: str) -> bool:
-        # An option file may hold the credentials or an init-command.
+        # change_user() needs the credentials. Give up if an option file is in use, because it may
+        # hold them, or an init-command that cannot be repeated here.
         if "user" not in self.params or any(key.startswith("read_default") for key in self.params):
             return False
         password = self.params.get("password", self.params.get("passwd", ""))
@@ -66,7 +68,7 @@ class PyMySQLSession(_MySQLSession):
         return int(self.raw._sock.fileno())
 
     def _reset_server(self, database: str) -> bool:
-        # PyMySQL has no method for this command.
+        # Send COM_RESET_CONNECTION directly, because PyMySQL has no method for it.
         self.raw._execute_command(_COM_RESET_CONNECTION, b"")
         self.raw._read_ok_packet()
         self.raw.select_db(database)

@@ -10,13 +10,14 @@ from distcron_app.database.reuse.custom_settings import CustomSettings
 from distcron_app.database.reuse.session import Session
 from distcron_app.private_apis import has_private
 
-# The steps of DISCARD ALL, which cannot share a round trip with other statements and would also
-# drop the cached plans of foreign keys and functions.
+# The steps of DISCARD ALL, spelled out. DISCARD ALL itself cannot share a round trip with other
+# statements, and would also drop the cached plans of foreign keys and functions.
 _RESET = (
     "RESET ALL; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; CLOSE ALL; UNLISTEN *; "
     "SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES"
 )
-# With prepare_threshold, psycopg expects its own prepared statements to remain.
+# Drops only the statements that were prepared with SQL's PREPARE. With prepare_threshold, psycopg
+# expects its own prepared statements to remain.
 _DEALLOCATE_EXPLICIT = """
 DO $$ DECLARE prepared text; BEGIN
   FOR prepared IN SELECT name FROM pg_catalog.pg_prepared_statements WHERE from_sql LOOP
@@ -24,7 +25,8 @@ DO $$ DECLARE prepared text; BEGIN
   END LOOP;
 END $$
 """
-# For this long, the response to the reset counts as a health check.
+# A session that has been idle for less than this needs no health check, because it has just
+# responded to the reset.
 _TRUSTED_SECONDS = 0.5
 _NO_TRANSACTION = 0  # PQTRANS_IDLE
 _COMMAND_OK = 1  # PGRES_COMMAND_OK
@@ -44,27 +46,31 @@ class Psycopg2Session(Session):
     _reset_sql = ""
 
     def __init__(self, raw: Any, params: dict[str, Any], opened_at: float) -> None:
-        self._custom_settings = CustomSettings.of(raw)  # first, because it sets cursor_factory
+        # Do this first: it replaces cursor_factory, whose initial value the base class records.
+        self._custom_settings = CustomSettings.of(raw)
         super().__init__(raw, params, opened_at)
 
     def reset(self, connection: Any) -> bool:
         if self.raw.info.transaction_status != _NO_TRANSACTION:
             self.raw.rollback()
         if self.raw.info.transaction_status != _NO_TRANSACTION:
-            return False  # psycopg2 does not notice a BEGIN statement
+            # psycopg2 does not notice a raw BEGIN statement, so its rollback() did nothing.
+            return False
         if not self.raw.autocommit:
             self.raw.autocommit = True
         is_pooled = bool(connection.pool)
         if not is_direct(self.raw):
-            # The reset could reach another client's session. Django's pool would warn about each
-            # closed connection, so it gets this one back as it is.
+            # Behind a pooler, the reset could reach another client's session, so skip it and close
+            # the connection. The exception is Django's pool, which would warn about each closed
+            # connection, and so gets this one back unchanged.
             return is_pooled
         if is_pooled and not has_private(connection, "_configure_connection"):
             return False
         self._reset_sql = self._reset_sql or self._build_reset_sql(connection)
         self._execute(self._reset_sql)
         if is_pooled:
-            connection._configure_connection(self.raw)  # the pool does this only once
+            # Restore Django's session settings, which the pool applies only to a new connection.
+            connection._configure_connection(self.raw)
         return True
 
     def has_leftovers(self, now: float) -> bool:
@@ -75,7 +81,7 @@ class Psycopg2Session(Session):
     def is_alive(self, idle_seconds: float) -> bool:
         try:
             if idle_seconds > _TRUSTED_SECONDS or self._has_input():
-                self._execute("UNLISTEN *")  # has no effect and returns no rows
+                self._execute("UNLISTEN *")  # a ping that has no effect and returns no rows
         except self.raw.Error:
             return False
         return True
@@ -90,7 +96,7 @@ class Psycopg2Session(Session):
         prepares = getattr(self.raw, "prepare_threshold", None) is not None
         statements = [_RESET, _DEALLOCATE_EXPLICIT if prepares else "DEALLOCATE ALL"]
         if zone := connection.timezone_name:
-            # Saves Django a round trip on the next connect().
+            # Set the time zone now, which saves Django a round trip on the next connect().
             statements.append("SET TIME ZONE '{}'".format(zone.replace("'", "''")))
         return "; ".join(statements)
 
@@ -100,7 +106,8 @@ class Psycopg2Session(Session):
 
 
 class PsycopgSession(Psycopg2Session):
-    # psycopg has no public way to list handlers or to unregister adapters.
+    # This class uses private attributes, because psycopg has no public way to list handlers or to
+    # unregister adapters.
     driver_attributes = (
         "isolation_level",
         "read_only",
@@ -113,7 +120,7 @@ class PsycopgSession(Psycopg2Session):
         "_notify_handlers",
         "_notifies_backlog",
     )
-    # Older versions of psycopg have no backlog.
+    # _notifies_backlog is not required, because older versions of psycopg do not have it.
     private_attributes = ("_adapters", "_notice_handlers", "_notify_handlers")
 
     def __init__(self, raw: Any, params: dict[str, Any], opened_at: float) -> None:
@@ -123,15 +130,17 @@ class PsycopgSession(Psycopg2Session):
 
     def reset(self, connection: Any) -> bool:
         if self.raw.lock.locked():
-            return False  # by an unfinished stream() or notifies()
+            return False  # an unfinished stream() or notifies() still holds the lock
         self._restore_adapters()
         return super().reset(connection) and self.raw.pgconn.notifies() is None
 
     def _restore_adapters(self) -> None:
-        self.raw._adapters = type(self._adapters)(self._adapters)  # copied on write
+        # Give the connection a copy-on-write copy, so that a job cannot change the originals.
+        self.raw._adapters = type(self._adapters)(self._adapters)
 
     def _execute(self, sql: str) -> None:
-        # A cursor would release and reacquire the GIL for the result of each statement.
+        # Call libpq directly. A cursor would release and reacquire the GIL for the result of each
+        # statement.
         result = self.raw.pgconn.exec_(sql.encode())
         if result.status != _COMMAND_OK:
             raise self.raw.OperationalError(result.error_message.decode(errors="replace"))

@@ -15,9 +15,11 @@ from distcron_app.database.failover import current_primary, is_demoted
 class Session(abc.ABC):
     """A driver connection, and the state that it had when it was opened with ``params``."""
 
-    # Driver state that resetting the server's session does not undo.
+    # Attributes of the driver's connection that a server-side reset does not restore. A connection
+    # is not reused if one of them has changed.
     driver_attributes: tuple[str, ...] = ()
-    # A driver connection that lacks one of these is not reused.
+    # The private driver attributes that this class needs. A connection that lacks one is not
+    # reused.
     private_attributes: tuple[str, ...] = ()
 
     def __init__(self, raw: Any, params: dict[str, Any], opened_at: float) -> None:
@@ -26,7 +28,8 @@ class Session(abc.ABC):
         self.opened_at = opened_at
         self.generation = current_primary().generation
         self.isolation_level: object = None
-        # Read now, because mysqlclient does not report it while a call is in progress.
+        # Read the descriptor now for interrupt(), because mysqlclient does not report it while a
+        # call is in progress.
         self._descriptor = self.fileno()
         self._initial_attributes = [copy.copy(value) for value in self._attributes()]
 
@@ -53,7 +56,7 @@ class Session(abc.ABC):
             self.raw.close()
 
     def interrupt(self) -> None:
-        """Make the call that another thread is waiting in fail. Does nothing without a socket."""
+        """Shut down the socket, if there is one, so that a call blocked in another thread fails."""
         with contextlib.suppress(OSError), socket.socket(fileno=os.dup(self._descriptor)) as link:
             link.shutdown(socket.SHUT_RDWR)
 
@@ -65,7 +68,11 @@ class Session(abc.ABC):
 
 
 def _comparable(params: dict[str, Any]) -> dict[str, Any]:
-    """Identify classes by name: django-prometheus creates a cursor class for each connection."""
+    """Return connection parameters in which classes are replaced by their names.
+
+    django-prometheus creates a new cursor class for each connection, which would otherwise make the
+    parameters differ every time.
+    """
     return {
         key: [(each.__module__, each.__qualname__) for each in value.__mro__]
         if isinstance(value, type)

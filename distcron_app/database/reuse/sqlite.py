@@ -6,7 +6,8 @@ from typing import Any
 
 from distcron_app.database.reuse.session import Session
 
-# From sqlite3.h, since Python can be built without the sqlite3 module.
+# Constants from sqlite3.h. They are not imported, because Python can be built without the sqlite3
+# module.
 _OK, _PRAGMA, _ATTACH, _DETACH = 0, 19, 24, 25
 
 

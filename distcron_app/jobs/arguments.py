@@ -40,9 +40,10 @@ def parse_json(text: str) -> Any:
 
 
 def has_too_many_values(text: str) -> bool:
-    """Return whether the punctuation of a text is enough to exceed the size limit.
+    """Return whether the JSON punctuation in a text is alone enough to exceed the size limit.
 
-    Its length proves nothing, because the limit applies to JSON without indentation and escapes.
+    The text's length cannot be used, because the limit applies to JSON without indentation and
+    escapes.
     """
     return sum(map(text.count, ",:]}")) > SIZE_LIMIT_BYTES
 
@@ -70,7 +71,8 @@ def json_problem(arguments: object) -> str:
     for visited, (value, depth) in enumerate(_walk(arguments)):
         if depth > DEPTH_LIMIT:
             return _("must be nested at most %s levels deep.") % DEPTH_LIMIT
-        # Each value takes at least a byte. Stopping early bounds the cost of shared references.
+        # Each value takes at least a byte, so too many values mean that the JSON is too large. Stop
+        # early, because shared references can make a small object very slow to walk.
         length = len(value) if isinstance(value, dict | list) else 0
         if max(visited, length) > SIZE_LIMIT_BYTES:
             return too_large_message()

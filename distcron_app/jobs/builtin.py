@@ -45,12 +45,13 @@ SUMMARIES = (
     gettext_noop("Run a management command of this project."),
     gettext_noop("Run a program, without a shell."),
 )
-# Between SIGTERM and SIGKILL.
+# How long a program has to exit after SIGTERM, before it gets SIGKILL.
 STOP_GRACE_SECONDS = 5.0
 # Maximum delay in noticing an exit, a cancellation or a timeout.
 _POLL_SECONDS = 0.05
 _READ_BYTES = 65_536
-# Enough for a full pipe (1 MB). Bounded, because a detached descendant could write forever.
+# The number of reads after a program has ended, enough to empty a full pipe (1 MB). It is limited
+# because a detached descendant could write forever.
 _DRAIN_READS = 16
 
 
@@ -113,7 +114,8 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         args: Command-line arguments, one per item, such as "--verbosity=2".
     """
     _check_management_command(command)
-    has_own_parsing = reads_command_line(command)  # which imports the command
+    # This imports the command, so it must come before watch_new_imports().
+    has_own_parsing = reads_command_line(command)
     log_libraries.watch_new_imports()
     if has_own_parsing and run_command_line(command, args or []):
         return
@@ -216,11 +218,12 @@ class _Program:
 
     def finish_after_exit(self, clock: Clock) -> int:
         """Like ``finish``, but let background processes detach, and note those that are killed."""
-        if self._code is not None:  # it was stopped
+        if self._code is not None:  # stop() has already finished the program
             return self._code
         status = self._process.wait()
         deadline = clock.monotonic() + (0 if status else DETACH_SECONDS)
-        # The group's id is not reused while the group has members.
+        # Checking the group after its leader has been reaped is safe, because a group's id is not
+        # reused while the group has members.
         while (has_members := self._process.has_members()) and clock.monotonic() < deadline:
             self.relay(_POLL_SECONDS / 10)
         code = self.finish()
@@ -271,7 +274,7 @@ class _CaptureStream(io.TextIOBase):
         return True
 
     def fileno(self) -> int:
-        return 1  # captured too, because the command has the process to itself
+        return 1  # Descriptor 1 is captured too, because the command has the process to itself.
 
     @property
     def buffer(self) -> BinaryIO:

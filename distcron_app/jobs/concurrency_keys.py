@@ -48,7 +48,8 @@ def render_key(template: str, job: str, arguments: Mapping[str, Any]) -> str:
 def masked_key(key: str, job: str, arguments: Any) -> str:
     """Return a rendered key for display, without the secrets of the arguments or their hashes.
 
-    A hash would let a reader test guesses. A run does not keep its template, so none is needed.
+    Hashes are hidden because they would let a reader test guesses. This works on the key alone,
+    because a run does not keep its template.
     """
     if not key or not isinstance(arguments, Mapping):
         return key
@@ -80,7 +81,8 @@ def key_problem(template: str, job: registry.Job, arguments: Mapping[str, Any]) 
     extra = [name for name in arguments if name not in known] if job.accepts_extra else []
 
     def is_secret(name: str) -> bool:
-        # Narrower than masking: keys such as {cookie} are stored and must stay valid.
+        # This test is narrower than the one for masking, because stored templates such as {cookie}
+        # must stay valid.
         return job.declared_secrets.get(name, has_secret_word(name))
 
     allowed = [name for name in (*known, *extra) if not is_secret(name)]
@@ -124,7 +126,8 @@ def _defaults(job: str) -> dict[str, Any]:
         entry = registry.get(job)
     except UnknownJob:
         return {}
-    # Nodes of earlier releases must render the same key.
+    # Convert UUIDs, times and timedeltas only for convert=True. Other jobs must get the same key as
+    # on nodes of earlier releases.
     return {
         param.name: to_json(param.default, field_values=entry.convert)
         for param in entry.parameters

@@ -25,7 +25,8 @@ from distcron_app.clock import Clock
 from distcron_app.errors import LeaseLost, RunStopped, RunTimedOut
 from distcron_app.jobs.execution.inheritance import AttemptVar
 
-# Each update costs a message to the node, and users cannot read faster.
+# The minimum time between progress updates. Each update costs a message to the node, and users
+# could not read them faster.
 PROGRESS_INTERVAL_SECONDS = 0.25
 PROGRESS_MESSAGE_LENGTH = 200
 # Checkpoints are stored in the run's row, so they have to be small.
@@ -69,14 +70,14 @@ class _SharedState:
 
     cause = reason = ""
     is_stopped = is_in_job = False
-    # Created on first use, since that takes longer than a short job.
+    # Created on first use, because creating an Event takes longer than running a short job.
     stop: threading.Event | None = None
     reported: tuple[float, str] | None = None
     reported_at = -math.inf
     read_output: Callable[[], str] = staticmethod(str)
     count_output: Callable[[], int] = staticmethod(int)
     interrupt: Callable[[], object] | None = None
-    # A tuple once it has been read, since None is a value.
+    # None until it has been read. The value is wrapped in a tuple, because it can be None too.
     last_success: tuple[datetime | None] | None = None
 
     def __init__(self) -> None:
@@ -155,7 +156,8 @@ class JobContext:
     find_last_success: Callable[[JobContext], datetime | None] | None = dataclasses.field(
         default=None, repr=False
     )
-    # For the jobs that send a task: when the run times out, and whether it ends at the commit.
+    # Used by the jobs that send a task: the time at which the run times out, and whether the run
+    # ends when its transaction commits.
     timeout_at: datetime | None = dataclasses.field(default=None, repr=False)
     is_transactional: bool = dataclasses.field(default=False, repr=False)
     clock: Clock = dataclasses.field(default=_CLOCK, repr=False)
@@ -199,7 +201,7 @@ class JobContext:
                 )
             found = self.find_last_success(self) if self.find_last_success else None
             with self._shared.lock:
-                # Another thread of the job may have read it meanwhile.
+                # Keep the first value if another thread of the job has read it meanwhile.
                 known = self._shared.last_success = self._shared.last_success or (found,)
         return known[0]
 
@@ -262,7 +264,8 @@ class JobContext:
             try:
                 self.on_progress(*report)
             except RunStopped:
-                # Raised by a signal handler, not by the callback.
+                # A signal handler raised this to stop the job, so it is not a failure of the
+                # callback.
                 raise
             except Exception:
                 logger.exception("progress_failed run=%s", self.run_id)
@@ -305,7 +308,8 @@ class JobContext:
 
     def _as_json(self, data: Any) -> str:
         try:
-            # Measure like PostgreSQL and MariaDB, which store characters rather than escapes.
+            # Do not escape non-ASCII text, so that the size is measured as PostgreSQL and MariaDB
+            # store it.
             text = json.dumps(data, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
             text.encode()
         except UnicodeEncodeError:
@@ -382,7 +386,8 @@ def _is_in_event_loop() -> bool:
     return True
 
 
-# These are entered for every run, and @contextmanager is several times slower.
+# These two context managers are classes because every run enters them, and @contextmanager is
+# several times slower.
 class _InJob(contextlib.AbstractContextManager[None]):
     __slots__ = ("_shared",)
 

@@ -52,7 +52,7 @@ from distcron_app.jobs.secrets.secret_patterns import is_secret_name
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = _SHORT.maxlong = 60
 
-# The kinds whose input is text and not JSON.
+# The kinds whose values are entered as plain text rather than as JSON.
 TEXT_KINDS = ("str", "Path", "Decimal", "date", "datetime", "UUID", "time", "timedelta")
 
 
@@ -219,7 +219,7 @@ def _to_timedelta(value: object, type_: ValueType) -> datetime.timedelta:
     with contextlib.suppress(ValueError, OverflowError):
         if not isinstance(value, str):
             return datetime.timedelta(seconds=_to_float(value, type_))
-        # Django reads "01:30" as 90 seconds, and "P" as none.
+        # Reject text that Django would misread: it takes "01:30" as 90 seconds, and "P" as zero.
         is_clear = value.count(":") != 1 and any(map(str.isdigit, value))
         if is_clear and (duration := parse_duration(value)) is not None:
             return duration
@@ -233,7 +233,7 @@ def _to_path(value: object, type_: ValueType) -> pathlib.Path:
 
 def _to_choice(value: object, type_: ValueType) -> object:
     for form, member in type_.choices:
-        # True == 1 in Python, but not in JSON.
+        # Compare the types too, because True == 1 in Python but not in JSON.
         if type(form) is type(value) and form == value:
             return member
     allowed = ", ".join(json.dumps(form, ensure_ascii=False) for form, _member in type_.choices)

@@ -21,5 +21,5 @@ def defined_keys() -> set[str]:
 
 
 def defined_parents() -> dict[str, After]:
-    """Return what each ``after()`` names, by the key of its schedule."""
+    """Return the parent and outcome of each ``after()`` definition, by its schedule's key."""
     return {key: each.after for key, _job, each in all_definitions() if each.after}

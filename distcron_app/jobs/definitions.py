@@ -27,7 +27,6 @@ from distcron_app.jobs.option_names import suggest_option
 _DurationUnit = Literal["seconds", "minutes", "hours"]
 _CalendarUnit = Literal["days", "weeks", "months"]
 _SECONDS = {"seconds": 1, "minutes": 60, "hours": 3600}
-# A fixed default anchor gives an interval the same times in every database.
 _NO_SLUG = re.compile(r"[^a-z0-9]+")
 
 
@@ -155,6 +154,7 @@ def every(
         interval = {
             "kind": "interval",
             "interval_seconds": _int_if_whole(_length_as_number(length) * _SECONDS[unit]),
+            # A fixed default anchor gives an interval the same times in every database.
             "interval_anchor": EPOCH if start is None else start,
         }
         return _definition("every", interval, options)
@@ -265,7 +265,8 @@ def _dotted_name(error: str | type[BaseException]) -> str:
 
 
 def _environment_name(label: object) -> str:
-    # Validation rejects the repr of anything else, such as the None of an unset variable.
+    # Turn any other value, such as the None of an unset variable, into text that validation will
+    # reject.
     return environment_name(label) if isinstance(label, str) and label.strip() else f"<{label!r}>"
 
 
@@ -273,7 +274,8 @@ def _length_as_number(length: int | timedelta | str) -> float:
     if isinstance(length, timedelta):
         return length.total_seconds()
     try:
-        # Text often comes from an environment variable, and multiplying would repeat it.
+        # Convert text, which often comes from an environment variable. Multiplying it by the unit
+        # would repeat the string.
         return int(length) if isinstance(length, str) else length
     except ValueError:
         raise ValueError(

@@ -14,7 +14,7 @@ _query: Callable[[JobContext], datetime | None]
 
 
 def use_query(query: Callable[[JobContext], datetime | None]) -> None:
-    """Make ``query`` answer ``find_last_success()``."""
+    """Register the function that ``find_last_success()`` calls."""
     global _query
     _query = query
 

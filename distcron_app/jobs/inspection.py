@@ -37,7 +37,8 @@ _STANDARD_STREAMS = {"stdout", "stderr", "__stdout__", "__stderr__"}
 _RUN_LOOP = {"run_until_complete", "run_forever"}
 _MAX_OBJECTS = 2000
 _OPERATIONS = {"LOAD_GLOBAL", "LOAD_ATTR", "STORE_ATTR", "IMPORT_NAME"}
-# Yielded for a reference that is recognised by name, because its module may not be loaded yet.
+# Yielded for a process-wide feature that is recognised by its name rather than by identity, because
+# its module may not be loaded yet.
 _FOUND = object()
 
 
@@ -67,7 +68,7 @@ def needs_process(job_name: str) -> bool:
 
 
 def _references(value: Any, *, is_job: bool) -> Iterator[object]:
-    # type() and vars() only: isinstance() and getattr() would evaluate lazy objects.
+    # Use only type() and vars(), because isinstance() and getattr() would evaluate lazy objects.
     kind = type(value)
     if kind is FunctionType:
         if "__wrapped__" in vars(value):
@@ -94,10 +95,12 @@ def _is_project_code(function: FunctionType) -> bool:
 
 def _code_references(code: CodeType, namespace: dict[str, Any]) -> Iterator[object]:
     """Yield the globals and module attributes that ``code`` and its nested functions load."""
-    # fileno() of an ordinary file or socket, as for fsync() or mmap(), is safe in a thread.
+    # Count fileno() only together with a standard stream. Calling it on an ordinary file or socket,
+    # as for fsync() or mmap(), is safe in a thread.
     if "fileno" in code.co_names and not _STANDARD_STREAMS.isdisjoint(code.co_names):
         yield _FOUND
-    # Outside a coroutine, get_event_loop() creates a loop only in the main thread.
+    # A job that runs the result of get_event_loop() needs the main thread, because outside a
+    # coroutine that function creates a loop only there.
     if "get_event_loop" in code.co_names and not _RUN_LOOP.isdisjoint(code.co_names):
         yield _FOUND
     value: object = None
@@ -125,7 +128,8 @@ def _code_references(code: CodeType, namespace: dict[str, Any]) -> Iterator[obje
 
 
 def _may_be_sys(value: object, code: CodeType) -> bool:
-    # A module that the function imports itself is a local variable, whose value is unknown.
+    # If the function imports sys itself, that is a local variable whose value is unknown here, so
+    # go by its name.
     return value is sys or "sys" in code.co_varnames
 
 

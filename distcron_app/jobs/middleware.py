@@ -104,13 +104,15 @@ def import_factory(path: str) -> Callable[[GetResult], GetResult]:
 
 
 def task_observers() -> list[Any]:
-    """Return the middleware classes whose ``task_finished(run, report)`` nodes call.
+    """Return the middleware classes that define ``task_finished(run, report)``.
 
-    A sent task ends after its attempt has left the middleware, and perhaps on another node.
+    Nodes call that hook when a task that a job has sent ends. This happens after the attempt has
+    left the middleware, and perhaps on another node.
     """
     observers = []
     for path in get_config().job_middleware:
-        # A path that cannot be imported fails every attempt, and a system check reports it.
+        # Skip a path that cannot be imported. It already fails every attempt, and a system check
+        # reports it.
         with contextlib.suppress(ImportError):
             if hasattr(factory := import_string(path), "task_finished"):
                 observers.append(factory)
@@ -118,7 +120,7 @@ def task_observers() -> list[Any]:
 
 
 def awaits_task(middleware: object, attempt: JobAttempt, result: AttemptResult) -> bool:
-    """Return whether the attempt has only sent a task, whose outcome the middleware will get."""
+    """Return whether the attempt only sent a task, whose outcome this middleware gets later."""
     sent = SentTask.from_result(result.value)
     is_open = result.state == "succeeded" and not attempt.context.is_transactional
     return is_open and sent is not None and sent.tracked and type(middleware) in task_observers()

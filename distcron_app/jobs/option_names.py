@@ -60,7 +60,8 @@ def _normalize(name: str) -> str:
 
 
 def _is_typo(typed: str, word: str) -> bool:
-    # In a short word, a replaced letter often makes another word: run_as is not run_at.
+    # In a short word, accept only swapped letters rather than a replaced one, which often makes
+    # another word: run_as is not a typo for run_at.
     if len(typed) == len(word) <= 5 and sorted(typed) != sorted(word):
         return False
     return len(word) > 2 and is_within_one_edit(typed, word)

@@ -270,8 +270,9 @@ def all_jobs() -> list[Job]:
 def declared_secrets(job: str | None, arguments: Mapping[str, Any]) -> masking.Declared:
     """Return which parameters the job declares as secret (True) or not secret (False).
 
-    If the job is unknown, for example in the history of a renamed job, all jobs that accept
-    these arguments are consulted: one can make a name secret, and all must agree to show it.
+    If the job is unknown, for example in the history of a renamed job, all jobs that accept these
+    arguments are consulted. A name is secret if any of them says so, and is not secret only if all
+    of them agree.
     """
     if job in _jobs:
         return _jobs[job].declared_secrets
@@ -280,7 +281,8 @@ def declared_secrets(job: str | None, arguments: Mapping[str, Any]) -> masking.D
         known = {parameter.name for parameter in each.parameters} | set(each.declared_secrets)
         is_accepted = each.accepts_extra or known.issuperset(arguments)
         for name in known.intersection(arguments):
-            # A renamed job may also have lost a parameter.
+            # A secret declaration counts even if that job does not accept these arguments, because
+            # a renamed job may also have lost a parameter.
             if is_accepted or (job and each.declared_secrets.get(name)):
                 votes[name].add(each.declared_secrets.get(name))
     return {name: True in vote for name, vote in votes.items() if True in vote or vote == {False}}
@@ -305,8 +307,8 @@ def masked_value(arguments: Any, job: str | None = None) -> Any:
 def restore_secrets(typed: Any, job: str, stored: Any, stored_job: str) -> Any:
     """Return the arguments ``typed`` for ``job``, with each mask replaced by the stored secret.
 
-    Raise ExposedSecret if one of them would no longer be masked. To keep the stored arguments for
-    another job, pass them masked.
+    Raise ExposedSecret if a restored secret would no longer be masked. To carry the stored
+    arguments over to another job, pass their masked form as ``typed``.
     """
     if not (isinstance(typed, dict) and isinstance(stored, Mapping)):
         return typed
@@ -316,7 +318,7 @@ def restore_secrets(typed: Any, job: str, stored: Any, stored_job: str) -> Any:
         typed,
         stored,
         declared_before=before,
-        # Validation rejects an unknown job.
+        # For an unknown job, keep the earlier declarations. Validation rejects that job later.
         declared=entry.declared_secrets if entry else before,
         parameters=entry.parameters if entry else (),
     )
@@ -377,7 +379,8 @@ def register_django_tasks() -> None:
 def _replaces_task(entry: Job, task: Any) -> bool:
     if entry.django_task is None or entry.django_task.func is not task.func:
         return False
-    # A second name would bypass the restrictions of a copy made with Task.using().
+    # If the job is a restricted copy made with Task.using(), do not register the original task too.
+    # Its name would be a way around the restrictions.
     is_restricted = bool(entry.permission or entry.validate or entry.declared_secrets)
     return entry.django_task is task or is_restricted
 
@@ -481,7 +484,8 @@ def _line(function: Callable[..., Any]) -> int:
 def _add(entry: Job) -> None:
     with _registry_lock:
         existing = _jobs.get(entry.name)
-        # Reloading a module registers the same function as a new object.
+        # Compare by module and name, because reloading a module registers the same function as a
+        # new object.
         if existing is not None and _identity(existing) != _identity(entry):
             raise DuplicateJob(entry.name, existing.source, entry.source)
         _jobs[entry.name] = entry
@@ -495,7 +499,7 @@ def _identity(entry: Job) -> tuple[str, str]:
 def _name_and_suggestions(name: str) -> tuple[str, tuple[str, ...]]:
     # A huge name would flood the log and take seconds to compare.
     short = name if len(name) <= NAME_LENGTH else f"{name[:NAME_LENGTH]}…"
-    # It may be a management command without its prefix.
+    # The name may be a management command without its prefix, so mask any secrets in its options.
     short = masking.masked_data(f"manage.py {short}", {}).removeprefix("manage.py ")
     last_part = short.rpartition(".")[2]
     same_suffix = [each for each in names() if each.rpartition(".")[2] == last_part]
@@ -507,7 +511,7 @@ def _name_and_suggestions(name: str) -> tuple[str, tuple[str, ...]]:
 def _is_installed_command(name: str) -> bool:
     if not apps.ready:
         return False
-    # It imports the database layer, which registering a job must not.
+    # Imported here because it loads the database layer, which registering a job must not do.
     from django.core.management import get_commands
 
     return name in get_commands()

@@ -59,7 +59,7 @@ def read_signature(
 ) -> Signature:
     """Inspect a job function. Raise TypeError if it cannot be called with keyword arguments.
 
-    ``convert`` is that of ``@job``.
+    ``convert`` is the option of that name in ``@job``.
     """
     parameters: list[Parameter] = []
     context_parameter = None
@@ -102,7 +102,8 @@ def call_signature(function: Callable[..., object]) -> inspect.Signature:
 
 
 def _annotations(owner: object) -> dict[str, Any]:
-    # Python 3.14 evaluates annotations when they are read.
+    # Python 3.14 evaluates annotations when they are read. Fall back to strings if one of them has
+    # an undefined name.
     if sys.version_info >= (3, 14):
         try:
             return get_annotations(owner)
@@ -209,7 +210,8 @@ def _record(hint: Any, convert: bool, parents: tuple[object, ...]) -> ValueType:
 
 
 def _is_optional_key(hint: Any, name: str) -> bool:
-    # __required_keys__ ignores NotRequired in string annotations.
+    # Check the annotation's text too, because __required_keys__ ignores NotRequired in string
+    # annotations.
     annotation = _annotations(hint)[name]
     text = annotation if isinstance(annotation, str) else getattr(annotation, "__forward_arg__", "")
     return name not in hint.__required_keys__ or text.rpartition("[")[0].endswith("NotRequired")

@@ -17,7 +17,8 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 
-# They would let an editor load any code, in the worker or in its child processes.
+# These options are dropped, because they would let a schedule editor load any code in the worker or
+# in its child processes.
 _IGNORED_OPTIONS = ("--pythonpath", "--settings")
 
 
@@ -50,12 +51,14 @@ def run_command_line(name: str, args: Sequence[str]) -> bool:
         return False
     command = load_command(name)
     if "--" in args and _is_parsed(command, name, args):
-        # "all_tenants_command NAME -- --option" is how call_command() passes an option on.
+        # Use call_command() for arguments such as "all_tenants_command NAME -- --option", which are
+        # written for its way of passing an option on.
         return False
     try:
         _run(command, ["manage.py", name, *_without_ignored(command, name, args)])
     except CommandError as error:
-        # "tenant_command --schema=acme NAME" is valid only for call_command().
+        # Fall back to call_command() if a wrapper took an option for the command's name, as in
+        # "tenant_command --schema=acme NAME". That order works only with call_command().
         if any(str(error) == f"Unknown command: {arg!r}" for arg in args if arg.startswith("-")):
             return False
         raise
@@ -73,7 +76,10 @@ def _is_parsed(command: Any, name: str, args: Sequence[str]) -> bool:
 
 
 def _run(command: Any, argv: list[str]) -> None:
-    """Raise the CommandError behind an exit, which retry policies and the run's error need."""
+    """Call ``run_from_argv()``, and turn its exit back into the CommandError that caused it.
+
+    Retry policies and the run's recorded error need the original exception.
+    """
     try:
         command.run_from_argv(argv)
     except SystemExit as stop:
@@ -105,7 +111,10 @@ def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
 
 
 def _is_own_option(option: str, command: Any, name: str, before: Sequence[str]) -> bool:
-    """A wrapper may pass ``--set`` on to the command that is named before it."""
+    """Return whether the command itself, or a command that it wraps, defines ``option``.
+
+    A wrapper may pass an option such as ``--set`` on to a command that is named before it.
+    """
     wrapped = filter(get_commands().__contains__, before if option.startswith("--s") else ())
     return option in _own_options(command, name) or any(
         option in _own_options(load_command(each), each) for each in wrapped

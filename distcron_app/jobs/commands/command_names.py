@@ -1,6 +1,6 @@
-"""``manage.py NAME OPTIONS``: the name under which users know a management command.
+"""Handle job names of the form ``manage.py NAME OPTIONS``, which stand for a management command.
 
-It is stored as the built-in job with the arguments ``command`` and ``args``. The names of
+Such a name is stored as the built-in job with the arguments ``command`` and ``args``. The names of
 registered jobs have no spaces, so they cannot clash with it.
 """
 
@@ -19,7 +19,8 @@ from distcron_app.jobs.arguments import SIZE_LIMIT_BYTES, too_large_message
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 
 PREFIX = "manage.py "
-# shlex takes quadratic time for a long word. Quoting turns one character into at most five.
+# Limit the length because shlex takes quadratic time for a long word. Any storable arguments still
+# fit, since quoting turns one character into at most five.
 MAX_LINE_LENGTH = 5 * SIZE_LIMIT_BYTES
 _SPELLINGS = re.compile(r"\s*+(?:python[0-9.]*+\s++)?(?:\./)?manage\.py(?:\s++|\Z)")
 _SUBSTITUTION = r"`|\$(?=[\w{(?!#@*$-])"
@@ -38,7 +39,7 @@ def is_command(name: object) -> bool:
 
 
 def stored_job(name: str) -> str:
-    """Return the job that is stored for a name."""
+    """Return the job to store for a name: the built-in job if it is a ``manage.py`` line."""
     return MANAGEMENT_COMMAND if is_command(name) else name
 
 
@@ -67,9 +68,9 @@ def parse_command(name: str) -> tuple[str, list[str]]:
 
 
 def command_arguments(name: str, given: object = None) -> dict[str, Any]:
-    """Return the arguments to store for a command's name and any ``given`` beside it.
+    """Return the arguments to store for a ``manage.py`` line, merged with any ``given`` ones.
 
-    Raise ValueError if the name is invalid, or if the two disagree.
+    Raise ValueError if the line is invalid, or if it contradicts the given arguments.
     """
     command, args = parse_command(name)
     named: dict[str, Any] = {"command": command} | ({"args": args} if args else {})
@@ -151,7 +152,10 @@ def shell_syntax(line: str) -> str:
 
 
 def shell_warning(line: str) -> str:
-    """Return a warning if a typed line has shell syntax. It quotes no word, which may be secret."""
+    """Return a warning if a typed line has shell syntax, or "".
+
+    The warning quotes only the symbol, because any word of the line may be a secret.
+    """
     if line_problem(line) or not (symbol := shell_syntax(line)):
         return ""
     message = _(

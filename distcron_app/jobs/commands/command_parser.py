@@ -41,13 +41,13 @@ def describe_command(name: str) -> tuple[str, str]:
     parser = _load_parser(name)
     if parser is None:
         return _("This command cannot be loaded here, so its arguments are not checked."), ""
-    # django-click, for one, has another kind of parser.
+    # Show only the help text if the parser is not argparse's, as with django-click.
     if not (isinstance(parser, argparse.ArgumentParser) and has_private(parser, "_actions")):
         return Truncator(str(load_command(name).help or "")).chars(_MAX_MESSAGE_LENGTH), ""
     own = [each for each in parser._actions if _COMMON_OPTIONS.isdisjoint(each.option_strings)]
     formatter = argparse.HelpFormatter(parser.prog, width=10_000)
     formatter.add_usage(None, own, [], prefix="")
-    # Python 3.14 adds colours if the process has a terminal.
+    # Strip the colour codes that Python 3.14 adds if the process has a terminal.
     usage = re.sub(r"\x1b\[[\d;]*m", "", formatter.format_help()).strip()
     return Truncator(parser.description or "").chars(_MAX_MESSAGE_LENGTH), usage
 
@@ -55,7 +55,8 @@ def describe_command(name: str) -> tuple[str, str]:
 def command_error(name: str, args: Sequence[str], *, syntax_only: bool = False) -> str:
     """Return why the command's parser rejects ``args``, with secrets masked, or "".
 
-    ``syntax_only`` leaves the command's own types and actions to the node, which has its files.
+    With ``syntax_only``, errors from the command's own types and actions are ignored, because they
+    may depend on files that exist only on the node.
     """
     parser = _load_parser(name)
     if parser is None or reads_command_line(name):
@@ -65,12 +66,14 @@ def command_error(name: str, args: Sequence[str], *, syntax_only: bool = False) 
     _disable_io(parser)
     checker = _copy_syntax(parser, CommandParser(add_help=False)) if syntax_only else parser
     error = _parse(checker, args)
-    # The command's own parser may accept more than the copy, such as --help alone.
+    # Report an error of the syntax-only copy only if the command's own parser fails too. It may
+    # accept more than the copy, such as --help alone.
     if not error or (syntax_only and not _parse(parser, args)):
         return ""
     arguments = {"command": name, "args": list(args)}
     error = mask(_without_stray_values(error, args), arguments)
-    for secret in set(find_secrets(arguments)):  # also those that are too short for mask()
+    # Also hide the secrets that are too short for mask().
+    for secret in set(find_secrets(arguments)):
         error = re.sub(rf"(?<![\w-]){re.escape(secret)}(?!\w)", MASK, error)
     problem = Truncator(error).chars(_MAX_MESSAGE_LENGTH)
     message = f"manage.py {name}: {problem}"
@@ -90,7 +93,8 @@ def _without_stray_values(error: str, args: Sequence[str]) -> str:
         return error
     problem, choose, choices = rest.partition(" (choose from ") if colon else (error, "", "")
     forms = {form for arg in args if arg.strip() for form in (arg, repr(arg)[1:-1])}
-    # Recent versions of argparse report "-qPvalue" without its known flags, as "-Pvalue".
+    # Also match an argument without its leading flags. If -q is a known flag, recent versions of
+    # argparse report "-qPvalue" as "-Pvalue".
     joined = [arg for arg in args if re.match(r"-\w", arg)]
     forms |= {f"-{arg[start:]}" for arg in joined for start in range(2, len(arg))[:_MAX_FLAGS]}
     words = "|".join(map(re.escape, sorted(forms, key=len, reverse=True))) or "(?!)"
@@ -154,7 +158,8 @@ def _copy_syntax(parser: Any, copy: argparse.ArgumentParser) -> argparse.Argumen
         added = copy.add_argument(*names, action=_Ignore)
         added.nargs, added.required, added.metavar = action.nargs, action.required, action.metavar
         if action.choices or action.type in _PURE_TYPES:
-            # The choices may list a folder that is empty on this host.
+            # Treat empty choices as unrestricted: they may list the files of a folder that is empty
+            # on this host.
             added.choices = action.choices or None
             added.type, added.default = action.type, action.default
     return copy
@@ -167,7 +172,7 @@ def _parse(parser: argparse.ArgumentParser, args: Sequence[str]) -> str:
         return str(error).removeprefix("Error: ")
     except SystemExit as error:  # --help and --version exit with 0
         return _("the arguments are invalid") if error.code else ""
-    except (_ReadsFile, OSError):  # the file may exist on the node
+    except (_ReadsFile, OSError):  # accept a file that cannot be read here; the node may have it
         return ""
     except Exception as error:  # noqa: BLE001 - a custom argument type can raise anything
         return f"{type(error).__name__}: {error}"

@@ -20,7 +20,8 @@ SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "zsh"})
 _SYSTEM_PATH = frozenset(
     f"{prefix}/{name}" for prefix in ("", "/usr", "/usr/local") for name in ("bin", "sbin")
 )
-# Locale and time zone names, but no paths to such files.
+# Locale and time zone variables are always allowed, provided that the value is a name and not a
+# path to a file.
 _HARMLESS = re.compile(r"(LANG|LANGUAGE|LC_[A-Z]+)=\w[\w.@:-]*|TZ=\w[\w/+-]*", re.ASCII)
 
 
@@ -58,7 +59,11 @@ def environment_problems(env: Mapping[str, object] | None, cwd: str | None) -> d
 
 
 def is_absolute(path: str) -> bool:
-    """A path for a Linux server is also valid in the same project on Windows."""
+    """Return whether a path is absolute.
+
+    A path that starts with "/" also counts on Windows, where a project for a Linux server may be
+    used.
+    """
     return path.startswith("/") or os.path.isabs(path)
 
 
@@ -67,4 +72,5 @@ def working_directory(cwd: str | None) -> str | None:
     if cwd != HOME:
         return cwd or None
     home = os.path.expanduser(HOME)
-    return home if os.access(home, os.X_OK) else None  # Service accounts often have none.
+    # Service accounts often have no home directory.
+    return home if os.access(home, os.X_OK) else None

@@ -27,7 +27,7 @@ logger = logging.getLogger("distcron.runner")
 class _Opened(threading.local):
     """Whether this thread may have a database connection.
 
-    Checking each alias through Django takes as long as a short job.
+    This flag lets most runs skip checking each alias, which takes as long as a short job.
     """
 
     maybe = True
@@ -63,9 +63,11 @@ def reuse_connections(clock: Clock, idle_seconds: float) -> IdleSessions:
     connections.create_connection = create_with_hooks  # type: ignore[method-assign]
     for connection in connections.all(initialized_only=True):
         ConnectionHooks(connection, idle).install()
-    # A child that inherits an open SQLite connection does not take its own file locks.
+    # Close idle sessions before a fork. A child process that inherits an open SQLite connection
+    # does not take its own file locks.
     os.register_at_fork(before=idle.clear)
-    # A thread may end after its run, long before this process has another.
+    # Release the connections of finished threads periodically too. A job's thread may end after its
+    # run, long before this process starts another run.
     release = finished_threads.release_in_background
     threading.Thread(target=idle.watch, args=[release], name="connections", daemon=True).start()
     return idle
@@ -113,7 +115,8 @@ def clean_up_connections(outer_transactions: set[str]) -> None:
 def reconnect_if_read_only(error: BaseException) -> None:
     """Give later runs new connections if a job has failed because a server is read-only.
 
-    The node does not notice the failover of another alias, or a job that got an outdated address.
+    This covers what the node cannot notice: the failover of another alias, and a job that connected
+    to an outdated address.
     """
     causes = (error, error.__cause__, error.__context__)
     if any(isinstance(each, Error) and is_read_only(each) for each in causes):
@@ -147,7 +150,8 @@ def _clean_up(connection: BaseDatabaseWrapper) -> None:
 
 def _discard(connection: BaseDatabaseWrapper) -> None:
     """Drop a connection with everything the job left in it; the server rolls back."""
-    # close() inside a block only marks the connection for the block's end, which never comes.
+    # Leave the atomic block first. Inside one, close() only marks the connection for cleanup at the
+    # end of the block, which will never come.
     connection.in_atomic_block = False
     connection.savepoint_ids = []
     connection.run_on_commit = []
@@ -168,12 +172,16 @@ def _close_unless_healthy(connection: BaseDatabaseWrapper) -> None:
 
 
 def _check_pool(connection: Any) -> None:
-    """Empty Django's pool after a failover, unless the hooks check each session that it gives."""
+    """Empty Django's pool after a failover.
+
+    This is skipped if the connection has hooks, which check each session from the pool.
+    """
     if hooks_of(connection) or connection.vendor != "postgresql":
         return
     try:
         pool = connection.pool
-        # Only with an idle session, so that a job does not wait for a database that it may not use.
+        # Check only if the pool has an idle session, so that a job never waits here for a database
+        # that it may not use.
         if pool is None or not pool.get_stats()["pool_available"]:
             return
         with pool.connection(timeout=0.1) as driver:

@@ -20,7 +20,7 @@ def save_startup_context() -> None:
     """Save the values set at import time, such as the decimal precision or Sentry's tags."""
     _startup.clear()
     for variable, value in contextvars.copy_context().items():
-        # Django's per-request state includes cache clients, which threads must not share.
+        # Skip Django's per-request state. It includes cache clients, which threads must not share.
         if not variable.name.startswith("asgiref"):
             _startup[variable] = value
 

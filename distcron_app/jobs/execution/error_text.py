@@ -18,7 +18,7 @@ from distcron_app.jobs.output.capture import OutputBuffer, clean_text
 ERROR_LENGTH = 500
 FINGERPRINT_LENGTH = 100
 TRACEBACK_LIMIT_BYTES = 65_536
-# Innermost frames kept; a deep recursion has hundreds of thousands.
+# The number of innermost frames to keep. A deep recursion has hundreds of thousands.
 FRAME_LIMIT = 100
 
 # Frames from these modules are stripped from the top of a traceback.
@@ -27,7 +27,8 @@ _RUNNER_MODULES = re.compile(
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
-# Fingerprints are stored, and name our modules without the packages that only group them.
+# Strips the subpackage from the names of our own modules, so that fingerprints still match the
+# stored ones, which do not include it.
 _GROUP = re.compile(r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\.")
 _LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
 _STANDARD_LIBRARY = os.path.dirname(traceback.__file__) + os.sep
@@ -36,7 +37,8 @@ _STALE_LOOP = re.compile(
     r"^\W*RuntimeError: (Event loop is closed|.* (attached|bound) to a different (event )?loop)",
     re.MULTILINE,
 )
-# Twisted, and so Scrapy, starts only once in a process.
+# The errors of a second start of Twisted's reactor, which Scrapy uses. It can start only once in a
+# process.
 _USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
 _SQLITE_LOCKED = "database is locked"
 
@@ -76,7 +78,8 @@ def fingerprint(error: BaseException) -> str:
     for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
         module = _GROUP.sub("", str(frame.f_globals.get("__name__", "")))
         if module.startswith("distcron_app.platforms."):
-            break  # the same failure has the same fingerprint on every system
+            # Ignore platform code, so that a failure has the same fingerprint on every system.
+            break
         in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
         if not (in_project and in_library):
             location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library
@@ -93,7 +96,7 @@ def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
         message = _("exit code %s") % error.code
     else:
         message = _safe_str(error)
-    # Truncate before masking too, which is slow on megabytes of text.
+    # Truncate roughly before masking, because masking is slow on megabytes of text.
     line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
     line = " ".join(clean_text(mask(line)).split())
     if _SQLITE_LOCKED in line and (advice := options_advice()):

@@ -33,7 +33,8 @@ class FailureRecord(NamedTuple):
             args=(self.run_id, self.schedule_key, self.attempt, self.error or self.reason),
             exc_info=None,
         )
-        # Not extra=, which raises if the project's record factory sets one of these names.
+        # Set the attributes directly. Passing extra= raises an error if the project's record
+        # factory already sets one of these names.
         vars(record).update(self._asdict())
         return record
 
@@ -53,12 +54,15 @@ class FailureRecord(NamedTuple):
         """Emit the record in another thread: a handler that sends email must not stall a node."""
         try:
             _executor(os.getpid()).submit(self.log, exception)
-        except RuntimeError:  # the interpreter is shutting down
+        except RuntimeError:  # the interpreter is shutting down, so no thread can be started
             self.log(exception)
 
 
 def failure_logger() -> logging.Logger:
-    """Look the logger up late, so that "disable_existing_loggers" cannot switch it off."""
+    """Return the logger for failures.
+
+    It is not created at import time, because "disable_existing_loggers" would then disable it.
+    """
     return logging.getLogger("distcron.jobs")
 
 
@@ -76,7 +80,8 @@ def _sentry_transaction(job: str) -> Iterator[None]:
 
 def name_event(event: Any, job: str) -> Any:
     """Make the job the transaction of a Sentry event."""
-    # Not set_transaction_name(): in sentry-sdk 3, each SQL query outside a span overwrites that.
+    # Edit the event instead of calling set_transaction_name(). In sentry-sdk 3, each SQL query
+    # outside a span overwrites that name.
     if event.get("type") != "transaction":
         event.update(transaction=job, transaction_info={"source": "task"})
     return event

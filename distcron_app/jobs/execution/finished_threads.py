@@ -1,8 +1,10 @@
 """Release the database connections of the threads that jobs have started, once they end.
 
 Django leaves such a connection to the garbage collector, which never returns it to a pool.
-Python drops a thread's local data before ``join()`` returns. That queues the thread's connections,
-so a run only has to look at the queue, and the connections of a live thread are never in it.
+
+Python drops a thread's local data before ``join()`` returns, and a finalizer in that data queues
+the thread's connections. A run therefore only has to check the queue, which never holds the
+connections of a live thread.
 """
 
 from __future__ import annotations
@@ -24,22 +26,27 @@ from distcron_app.jobs.context import JobContext, current_context
 
 logger = logging.getLogger("distcron.runner")
 
-# With the id of the process that opened each, and its run.
+# The connections of finished threads, each with the id of the process that opened it and the
+# context of its run.
 _abandoned: collections.deque[tuple[int, JobContext, BaseDatabaseWrapper]] = collections.deque()
-# A fork ends the other threads, but closing or finalizing these would end the parent's sessions.
+# Connections that a forked process has inherited from the parent's other threads. They are kept
+# forever, because closing or finalizing them would end the parent's sessions.
 _inherited: list[BaseDatabaseWrapper] = []
 
 
 class _ThreadConnections:
-    _queue = _abandoned  # the global is gone when the interpreter exits
+    # Keep a reference for __del__(), because the global is gone when the interpreter exits.
+    _queue = _abandoned
 
     def __init__(self) -> None:
         self.owners = weakref.WeakKeyDictionary[Any, tuple[int, JobContext]]()
-        # Only one for each alias is kept alive, because a lasting thread may discard many.
+        # Hold a strong reference only to the latest connection of each alias, because a long-lived
+        # thread may discard many.
         self.latest: dict[str, BaseDatabaseWrapper] = {}
 
     def __del__(self) -> None:
-        # A thread that is being torn down must not block or log, so another one closes them.
+        # Only queue the connections, for another thread to close. A thread that is being torn down
+        # must not block or log.
         self._queue.extend([(*owner, each) for each, owner in self.owners.items()])
 
 
@@ -59,7 +66,8 @@ def track(connection: BaseDatabaseWrapper) -> None:
     if (context := current_context()) is not None and _is_exclusive(connection):
         own.latest[connection.alias] = connection
         own.owners[connection] = (os.getpid(), context)
-        release_connections()  # a single run may start thousands of threads
+        # Do not wait for the end of the run, which may start thousands of threads.
+        release_connections()
 
 
 def have_connections() -> bool:
@@ -77,9 +85,10 @@ def release_connections() -> None:
         if pid != os.getpid():
             _inherited.append(connection)
         elif context.is_in_job and (hooks := hooks_of(connection)) and hooks.has_cursors:
-            # The thread may have returned a cursor or a started iterator() to its job.
+            # Keep the connection open while the job runs: the thread may have returned a cursor or
+            # a started iterator() to it.
             _abandoned.append((pid, context, connection))
-        elif not connection.allow_thread_sharing:  # or it was handed to another thread
+        elif not connection.allow_thread_sharing:  # a shared one was handed to another thread
             _close(connection)
 
 
@@ -103,6 +112,6 @@ def _close(connection: BaseDatabaseWrapper) -> None:
     try:
         connection.close()
     except RunStopped:
-        raise  # from a signal that arrived just now
+        raise  # a signal handler has just asked the job to stop
     except Exception:
         logger.exception("connection_not_closed alias=%s", connection.alias)

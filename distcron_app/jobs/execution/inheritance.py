@@ -54,7 +54,8 @@ def _wrap_submit(submit: Callable[..., Future[Any]]) -> Callable[..., Future[Any
     def submit_with_values(
         pool: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any
     ) -> Future[Any]:
-        # A module-level executor serves many runs, so the tag of its threads is not enough.
+        # Pass the values with each task. A module-level executor serves many runs, so its threads
+        # carry the tag of whichever run started them.
         bound = functools.partial(_call_with, _current_values(), function)
         return submit(pool, bound, *args, **kwargs)
 
@@ -72,7 +73,7 @@ def _current_values() -> _Values:
 
 
 def _call_with(values: _Values, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
-    # For the future's callbacks, which this thread calls afterwards.
+    # Tag the thread too, because it runs the future's callbacks after the variables are reset.
     setattr(threading.current_thread(), _THREAD_ATTRIBUTE, values)
     tokens = {variable: variable.set(value) for variable, value in values.items()}
     try:

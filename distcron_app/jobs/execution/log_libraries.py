@@ -1,6 +1,7 @@
 """Pass the errors of loguru and structlog, which can bypass ``logging``, to the active run.
 
-Neither library is imported here. The hooks stay in the process, and write and change nothing.
+Neither library is imported here. The hooks stay installed for the life of the process. They only
+observe: they write no output and change no events.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ _LOGGING_PACKAGES = ("logging", "structlog", "distcron_app")
 
 _mutex = threading.Lock()
 _attempt_hooks: contextvars.ContextVar[dict[str, object]] = contextvars.ContextVar("distcron_hooks")
-# The exception of structlog's latest error. A record that it sends to ``logging`` may lack it.
+# The exception of structlog's latest error, saved because the record that structlog then sends to
+# ``logging`` may not include it.
 _structlog_exception: contextvars.ContextVar[BaseException | None] = contextvars.ContextVar(
     "distcron_structlog_exception", default=None
 )
@@ -31,7 +33,7 @@ class LibraryRecord(logging.LogRecord):
 
 
 class _LoguruSink:
-    """Gets no text, because its filter counts each record and then rejects it."""
+    """A loguru sink that receives no text: its filter counts each record, then rejects it."""
 
     # None unless the sink is attached.
     handler_id: int | None = None
@@ -58,13 +60,13 @@ def watch_new_imports() -> None:
 
 
 def install() -> dict[str, object]:
-    """Hook into the libraries that are loaded, unless that is done.
+    """Install a hook in each library that is loaded and does not have one yet.
 
     Return a value for each library that changes whenever it needs a new hook.
     """
     hooks: dict[str, object] = {}
     with _mutex:
-        # Another thread may be in the middle of importing a library.
+        # Test for attributes, because another thread may be in the middle of importing a library.
         if loguru := getattr(sys.modules.get("loguru"), "logger", None):
             if _sink.handler_id is None:
                 _sink.handler_id = loguru.add(_sink, level=logging.ERROR, filter=_on_loguru_error)
@@ -75,7 +77,10 @@ def install() -> dict[str, object]:
 
 
 def is_loguru_repeat(frame: FrameType) -> bool:
-    """Return whether this frame passes an error to a loguru sink, and the hook sees it too."""
+    """Return whether the frame is loguru passing an error on to one of its sinks.
+
+    The hook counts that error, so a ``logging`` record that the sink creates from it is a repeat.
+    """
     return frame.f_globals.get("__name__") == "loguru._handler" and _sink.handler_id is not None
 
 
@@ -100,17 +105,19 @@ def _add_processor(structlog: Any) -> object:
     if _on_structlog_event not in processors:
         if not isinstance(processors, list):
             structlog.configure(processors=(processors := list(processors)))
-        # In place, as in structlog.testing, because bound loggers keep this list. The position
-        # follows the processors that drop or redact events, and precedes the renderer.
+        # Change the list in place, as structlog.testing does, because bound loggers keep a
+        # reference to it. Insert the hook after the processors that drop or redact events, and just
+        # before the renderer.
         processors.insert(-1, _on_structlog_event)
     return processors
 
 
 def _on_structlog_event(logger: object, method: str, event: Any) -> Any:
     if method in _STRUCTLOG_ERRORS:
-        # The event is text already if another processor follows the renderer.
+        # If the project has a processor after the renderer, the event is already text here.
         fields = event if isinstance(event, dict) else {"event": event, "exc_info": True}
-        # format_exc_info replaces "exc_info" with "exception".
+        # Look for "exception" too, because the format_exc_info processor replaces "exc_info" with
+        # it.
         match fields.get("exc_info") or "exception" in fields:
             case (_, BaseException() as exception, _) | (BaseException() as exception):
                 logged: BaseException | None = exception

@@ -24,7 +24,8 @@ from distcron_app.jobs.execution.error_text import (
 )
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text, format_record
 
-# asyncio reports an abandoned task when it is garbage collected, which can be during any run.
+# Errors from these loggers are not the job's. asyncio reports an abandoned task when it is garbage
+# collected, which can happen during any run.
 _IGNORED_LOGGERS = ("distcron", "asyncio")
 
 logger = logging.getLogger("distcron.runner")
@@ -37,14 +38,16 @@ class LoggedErrors:
     """
 
     count = 0
-    # The first logged exception. It keeps the job's frames alive, so it needs ``fails_run``.
+    # The first logged exception. It is stored only with ``fails_run``, because it keeps the job's
+    # frames alive.
     exception: BaseException | None = None
     _first_text = ""
 
     def __init__(self, output: OutputBuffer, *, fails_run: bool) -> None:
         self._output = output
         self.fails_run = fails_run
-        # The calls that are known to come from the job.
+        # The logging calls (record class, file and line) that are already known to come from the
+        # job.
         self._calls: set[tuple[type, str, int]] = set()
         # The text and exception classes of each distinct error, by its fingerprint and line number.
         self._distinct: dict[tuple[str, int], tuple[str, tuple[str, ...]]] = {}
@@ -69,14 +72,18 @@ class LoggedErrors:
                 logger.warning(text, name)
 
     def fields(self) -> dict[str, Any]:
-        """Return the fields of any outcome. A project that stores no output gets only the count."""
+        """Return the outcome fields that report logged errors, whatever the run's state.
+
+        If the project stores no output, only the count is included, without the text.
+        """
         text = self._first_text if self._output.limit_bytes else ""
         return {"logged_error_count": self.count, "first_logged_error": text}
 
     def failure(self) -> dict[str, Any]:
-        """Return the fields of a failure, which cover every distinct error.
+        """Return the outcome fields of a run that fails because of its logged errors.
 
-        Only the traceback has the logged text. The others are shown without ``view_output``.
+        They cover every distinct error. Only the traceback contains the logged text, because the
+        other fields are shown to users without the ``view_output`` permission.
         """
         with self._output.lock:
             groups = sorted(self._distinct, key=lambda key: (key[1] > 0, key))
@@ -131,12 +138,14 @@ class LoggedErrors:
         if str(record.name).partition(".")[0] in _IGNORED_LOGGERS:
             return False
         if record.process == os.getpid() and record.thread not in (None, threading.get_ident()):
-            return False  # a queue listener repeats it, and it was counted in its own thread
+            # A queue listener is repeating a record that was counted in its own thread.
+            return False
         call = type(record), record.pathname, record.lineno
         may_be_repeat = self.fails_run and not isinstance(record, log_libraries.LibraryRecord)
         frame = None if call in self._calls else inspect.currentframe()
         while frame := frame and frame.f_back:
-            # The garbage collector also finalizes the objects of other runs.
+            # Ignore errors from finalizers, because the garbage collector may be finalizing the
+            # objects of other runs.
             if frame.f_code.co_name == "__del__":
                 return False
             if may_be_repeat and log_libraries.is_loguru_repeat(frame):
@@ -153,7 +162,10 @@ def _raising_line(exception: BaseException) -> int:
 
 
 def _joint_fingerprint(groups: list[str]) -> str:
-    """Return the only fingerprint, or one for this combination, which no other silence covers.
+    """Return the fingerprint for a set of errors.
+
+    Several errors get a fingerprint of their own, so that silencing one of them does not silence
+    the combination.
 
     >>> _joint_fingerprint(["OSError in shop.send", "LoggedError in cache.get"])
     'OSError in shop.send +1 (932472d0)'

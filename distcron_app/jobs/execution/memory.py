@@ -32,7 +32,7 @@ def limited(limit_mb: int | None) -> Iterator[None]:
     try:
         yield
     finally:
-        # Reporting the outcome needs memory too.
+        # Lift the limit again, because reporting the outcome needs memory too.
         resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
-# In a node: a separate process, a thread of a shared worker, or a shared event loop.
-# In Celery: a prefork process, or a process that Celery would not replace.
+# A node runs a job in a separate process, in a thread of a shared worker, or on a shared event
+# loop. Celery runs it in a prefork process, or in a process that Celery would not replace if it
+# were killed.
 PlacementKind = Literal["process", "thread", "loop", "celery_process", "celery_shared"]
 
 

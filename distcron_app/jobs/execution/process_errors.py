@@ -7,9 +7,11 @@ import re
 from distcron_app.jobs.secrets.masking import masked_data
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
-# Only the outermost group's lines have this margin, so its members stay indented without it.
+# The margin that Python prints beside an ExceptionGroup's traceback. This matches only the
+# outermost group, so its members stay indented once the margin is removed.
 _GROUP_MARGIN = re.compile(r"^  [+|] ", re.MULTILINE)
-# A syntax error in the main script has a location, but no heading.
+# The second alternative is for a syntax error in the main script, which is printed with a location
+# but without the "Traceback" heading.
 _EXCEPTION_LINE = re.compile(
     r"Traceback \(most recent call last\):\n(?: .*\n)++([\w.<>]+(?::.*)?)$"
     r"|^ .*\n((?:Syntax|Indentation|Tab)Error: .*)",

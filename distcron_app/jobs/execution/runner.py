@@ -74,7 +74,8 @@ _NOT_MAIN_THREAD = "only works in main thread"
 _UNLIMITED = contextlib.nullcontext()
 
 
-# Named tuples are faster to create than frozen dataclasses, and each run needs both.
+# Assignment and Outcome are named tuples because each run creates both, and frozen dataclasses are
+# slower to create.
 class Assignment(NamedTuple):
     """A request to a worker to execute one attempt. ``arguments`` are JSON values."""
 
@@ -99,14 +100,14 @@ class Assignment(NamedTuple):
     timeout_cause: str = ""
     kill_grace_seconds: float = 10.0
     memory_limit_mb: int | None = None
-    # In a process that runs no other job at the same time, but may be reused afterwards.
+    # Use a process that runs no other job at the same time, but may be reused afterwards.
     dedicated_process: bool = False
     recovered_from: EarlierAttempt | None = None
     parent: ParentRun | None = None
     fail_on_logged_error: bool = False
 
     def __repr__(self) -> str:
-        # The other fields may contain secrets.
+        # Show only these fields, because the others may contain secrets.
         return f"Assignment(run_id={self.run_id}, job={self.job!r}, attempt={self.attempt})"
 
     def context(
@@ -116,7 +117,8 @@ class Assignment(NamedTuple):
     ) -> JobContext:
         """Return a fresh context for this attempt. The callbacks must not block.
 
-        They get the run's id and a masked progress message, or the exact checkpoint.
+        Both receive the run's id. ``on_progress`` also gets the percentage and the masked message,
+        and ``on_checkpoint`` the unmasked checkpoint.
         """
         seconds = self.timeout_seconds
         return JobContext(
@@ -182,7 +184,7 @@ class Outcome(NamedTuple):
     # Dotted names of the exception class and its bases, and the delay from RetryLater.
     exceptions: tuple[str, ...] = ()
     retry_seconds: float | None = None
-    # The failure was logged in the worker, where its exception exists.
+    # The failure was already logged in the worker, which has the exception object.
     is_logged: bool = False
     # The job failed because it tried to install a signal handler in a thread.
     needs_main_thread: bool = False
@@ -241,7 +243,8 @@ def _execute(
         observe(exception)
     if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
         log_failure(fields, exception, assignment, context)
-        clean_up_connections(outer_transactions)  # a log handler may use the database
+        # again, because a log handler may have used the database
+        clean_up_connections(outer_transactions)
     return Outcome(
         run_id=assignment.run_id,
         fencing_token=assignment.fencing_token,
@@ -254,10 +257,12 @@ def _execute(
 def log_failure(
     fields: OutcomeFields, exception: BaseException, assignment: Assignment, context: JobContext
 ) -> None:
-    # Masked like the job's own records, but not added to its output.
+    # Log inside an empty buffer, so that the record is masked like the job's own records but is not
+    # added to its output.
     mask = assignment.masker()
     with captured(0, mask) as buffer, use_context(context):
-        # Without secrets, the traceback need not be formatted a second time.
+        # Bypass the buffer if there are no secrets to mask, which saves formatting the traceback a
+        # second time.
         buffer.takes_records = mask is not str
         run = (assignment.schedule_key, assignment.run_id, assignment.job, assignment.attempt)
         FailureRecord(*run, "failed", fields["reason"], fields["error"]).log(exception)
@@ -352,7 +357,8 @@ def with_logged_errors(
         return fields
     if logged.fails_run and fields["state"] == "succeeded":
         if context.cancel_reason and isinstance(logged.exception, RunStopped):
-            # The job's "except Exception" has caught the request to stop.
+            # The job caught RunStopped in an "except Exception" and logged it. Treat the run as
+            # stopped rather than as failed by a logged error.
             fields = _stopped(logged.exception, assignment, context)
         else:
             fields = logged.failure()
@@ -390,9 +396,14 @@ def _masked_parent_note(parent: ParentRun) -> str:
 def final_fields(
     fields: OutcomeFields, context: JobContext, *, started: float, pid: int
 ) -> OutcomeFields:
-    """Apply the timeout to a job that process ``pid`` called at the monotonic time ``started``."""
+    """Return the job's outcome, overridden if it has timed out.
+
+    ``pid`` is the process that called the job, and ``started`` is the monotonic time of the call. A
+    process that the job has forked exits here instead.
+    """
     if os.getpid() != pid:
-        # A child of os.fork() has left the job. Only the worker may commit and report.
+        # This is a child that the job created with os.fork(), and it has returned from the job.
+        # Exit now, because only the worker may commit and report.
         code = getattr(fields.get("exception"), "code", None)
         os._exit(code if isinstance(code, int) else fields["state"] != "succeeded")
     if context.cancel_reason == TIMEOUT and fields.get("reason") != TIMEOUT:
@@ -406,7 +417,8 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
         with _UNLIMITED if limit_mb is None else memory.limited(limit_mb), context.in_job():
             result = call()
             if inspect.iscoroutine(result):
-                # Unlike asyncio.run, it runs the ORM's calls in this thread, on its connections.
+                # Unlike asyncio.run(), async_to_sync() runs the ORM's calls in this thread, on its
+                # connections.
                 result, raised = async_to_sync(_await_job)(result, context)
                 if raised is not None:
                     raise raised
@@ -419,7 +431,8 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
         }
     except BaseException as error:  # noqa: BLE001 - whatever a job raises ends this run only
         if not context.cancel_reason and stop_signal.ended_program(error):
-            # Not in error_fields(), which must not block a shared event loop.
+            # Wait briefly to learn whether the same SIGTERM is stopping the node. The wait cannot
+            # be in error_fields(), which must not block a shared event loop.
             stop_signal.has_reached_node(within_seconds=stop_signal.SPREAD_SECONDS)
         fields = error_fields(error, assignment, context)
         in_thread = threading.current_thread() is not threading.main_thread()
@@ -461,10 +474,10 @@ def error_fields(
 
 def _stopped(error: RunStopped, assignment: Assignment, context: JobContext) -> OutcomeFields:
     if not context.cancel_reason:
-        # Raised by a lock that the job acquired itself.
+        # The run was not asked to stop, so a lock that the job acquired itself raised this.
         return _failure("error", error, assignment, with_traceback=True)
     state = "failed" if context.cancel_reason in (TIMEOUT, WORKER_DIED) else "cancelled"
-    # The traceback of a timeout shows where the job was blocked.
+    # Keep the traceback of a failure, because for a timeout it shows where the job was blocked.
     trace = traceback_text(error, assignment.masker()) if state == "failed" else ""
     fields = _failure(context.cancel_reason, error, assignment)
     return fields | {"state": state, "traceback": trace}

@@ -26,7 +26,10 @@ class _CachedStack(StackSummary):
 
 
 def use_cached_frames(error: TracebackException) -> None:
-    """Make ``error`` and the exceptions that led to it use the cache. Locals must be absent."""
+    """Make ``error`` and the exceptions that led to it use the cache.
+
+    They must not have captured local variables, which the cache key ignores.
+    """
     each: TracebackException | None = error
     while each is not None:
         each.stack = _CachedStack(each.stack)

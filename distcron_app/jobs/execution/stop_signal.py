@@ -1,6 +1,7 @@
 """Recognize a SIGTERM that was sent to every process of a node, as Heroku and systemd do.
 
-The processes get it in any order, so whoever sees it first waits a moment for the node's own.
+The processes receive the signal in any order. A worker whose program has died of it therefore waits
+a moment to learn whether the node has received it too.
 """
 
 from __future__ import annotations

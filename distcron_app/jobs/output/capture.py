@@ -78,7 +78,7 @@ class OutputBuffer:
         self._tail = bytearray()
         self._total = 0
         self._lines = 0
-        self.lock = threading.RLock()  # a job's signal handler may print
+        self.lock = threading.RLock()  # reentrant, because a job's signal handler may print
         self.is_closed = False
         self.takes_records = True
 
@@ -106,7 +106,7 @@ class OutputBuffer:
             )
         if total == len(head) + len(tail) and total <= self._head_limit + self._tail_limit:
             return (head + tail).decode()
-        # Only the two cut edges can hold part of a character.
+        # Ignore decoding errors, because the two cut edges may hold part of a character.
         first = _up_to_line_end(head.decode(errors="ignore"))
         last = tail[len(tail) - min(len(tail), self._tail_limit) :].decode(errors="ignore")
         last = _from_line_start(last)
@@ -123,7 +123,8 @@ class OutputBuffer:
             self._head += encoded[:remaining]
             encoded = encoded[remaining:]
         self._tail += encoded
-        # Cutting only at twice the limit keeps a write's cost constant on average.
+        # Trim the tail only once it is twice its limit, which keeps a write's cost constant on
+        # average.
         if len(self._tail) > 2 * self._tail_limit:
             del self._tail[: len(self._tail) - self._tail_limit]
 
@@ -148,7 +149,8 @@ class captured(contextlib.AbstractContextManager[OutputBuffer]):
             self._outer_target = _descriptors.target
             if self._outer_target is not None:
                 _descriptors.drain()  # pending output belongs to the enclosing block
-            # A buffer that keeps nothing would lose what the job's threads are still writing.
+            # If this buffer keeps nothing, leave the descriptors with the enclosing one. Output
+            # that the job's threads are still writing would otherwise be lost.
             if self._buffer.limit_bytes or self._outer_target is None:
                 _descriptors.target = self._buffer.write
         return self._buffer
@@ -235,13 +237,16 @@ def drain() -> None:
 
 
 def discard_later_output() -> None:
-    """Let the processes that inherited descriptors 1 and 2 write after this one has exited."""
+    """Keep processes that inherited descriptors 1 and 2 able to write after this one exits."""
     if _descriptors is not None:
         _descriptors.start_sink()
 
 
 def after_fork() -> None:
-    """In a process that a job has forked, write to the descriptors: the buffer is only a copy."""
+    """Make a process that a job has forked write its output to the descriptors.
+
+    Its buffer is only a copy, which the worker would never see.
+    """
     global _is_forked
     _is_forked = True
 
@@ -276,11 +281,12 @@ def _append(buffer: OutputBuffer, text: str) -> None:
         os.write(2, text.encode(errors="replace"))
         return
     if _descriptors is not None:
-        _descriptors.drain()  # keeps the order with the output of a child process
+        _descriptors.drain()  # Collect pending output of child processes first, to keep the order.
     buffer.write(text)
 
 
-# Half a line could show half a secret, which masking by value would not find.
+# Cut at line ends if possible. Half a line could show half a secret, which masking by value would
+# not find.
 def _up_to_line_end(text: str) -> str:
     end = text.rfind("\n", max(0, len(text) - _MAX_LINE_LENGTH))
     return text if end < 0 else text[: end + 1]
@@ -293,7 +299,7 @@ def _from_line_start(text: str) -> str:
 
 def _active_buffer() -> OutputBuffer | None:
     buffer = _active.get() or _process_buffer
-    # A thread that outlived its run still carries the run's context.
+    # Ignore a closed buffer, because a thread that has outlived its run still refers to it.
     return None if buffer is None or buffer.is_closed or _in_log_handler.get() else buffer
 
 
@@ -357,7 +363,7 @@ class _Router(io.TextIOBase):
 
 
 class _BinaryRouter(io.RawIOBase):
-    """``sys.stdout.buffer`` of a router: bytes are read as UTF-8."""
+    """The ``buffer`` attribute of a router. It decodes the bytes that it gets as UTF-8."""
 
     def __init__(self, router: _Router) -> None:
         super().__init__()
@@ -414,13 +420,18 @@ _PATCHES = (MethodPatch(logging.Logger, "callHandlers", _wrap_call_handlers), *i
 
 
 def report_error(record: logging.LogRecord) -> None:
-    """Count an error of another logging library, unless a log handler is forwarding it there."""
+    """Count an error that another logging library has received.
+
+    It is ignored if a ``logging`` handler is forwarding it to that library, because the original
+    record has been counted.
+    """
     if not _in_log_handler.get():
         _report_error(record, "")
 
 
 def _report_error(record: logging.LogRecord, line: str) -> None:
-    # Not the process's buffer, which also takes the records of threads that the job did not start.
+    # Do not fall back to the process's buffer, which also receives the records of threads that the
+    # job did not start.
     buffer = _active.get()
     if buffer is not None and not _is_forked and (on_error := buffer.on_error):
         on_error(record, line)
@@ -430,13 +441,18 @@ def _report_error(record: logging.LogRecord, line: str) -> None:
 def _stored_once(
     buffer: OutputBuffer, descriptors: DescriptorCapture, line: str, message: str
 ) -> Iterator[None]:
-    """Store a record's line after the block, unless a handler has printed it, as through loguru."""
+    """Store a record's line after its handlers have run, unless one of them has printed it.
+
+    A handler that forwards to loguru, for example, prints to a captured descriptor, so the record
+    would appear twice.
+    """
     printed = io.StringIO()
     try:
         with descriptors.copied_to(printed):
             yield
     finally:
-        # The same line from a process that the job has forked is another record.
+        # Ignore exact copies of the line in the printed text. They are separate records, from a
+        # process that the job has forked.
         if not message or message not in printed.getvalue().replace(line, ""):
             buffer.write(line)
 
@@ -446,7 +462,7 @@ def format_record(record: logging.LogRecord) -> str:
     try:
         return _FORMATTER.format(record) + "\n"
     except RunStopped:
-        raise  # from a signal that arrived just now
+        raise  # a signal handler has just asked the job to stop
     except Exception:  # noqa: BLE001 - the project's handlers report the malformed record
         return ""
 
@@ -457,7 +473,9 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
     if not (text := format_record(record)):
         return ""
     if buffer.mask(text) == text:
-        record.exc_text = exc_text  # the project's formatter may render tracebacks differently
+        # Drop the traceback text that was just cached, because the project's formatter may render
+        # tracebacks differently.
+        record.exc_text = exc_text
         return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)

@@ -12,12 +12,15 @@ from collections.abc import Callable, Iterator
 
 from distcron_app.platforms import native
 
-# The reader needs the GIL, so a C function that holds it can write this much before it blocks.
+# The pipe is large because its reader needs the GIL. A C function that holds the GIL blocks once it
+# has written this much.
 PIPE_BYTES = 1024 * 1024
-# Python buffers its output to a pipe, so it would arrive late, and be lost if the run is stopped.
+# Set for child processes. Python buffers its output to a pipe, so it would arrive late, and be lost
+# if the run is stopped.
 UNBUFFERED = {"PYTHONUNBUFFERED": "1"}
 _READ_BYTES = 65_536
-# The pipe does not block, and has a second reader until the worker exits.
+# The program of start_sink(), which discards its input. A read may find nothing, because the pipe
+# is non-blocking and the worker reads it too until it exits.
 _SINK = """
 import os, select
 while select.select([0], [], []):
@@ -36,7 +39,7 @@ class DescriptorCapture:
         # Reentrant, because a job's signal handler may print.
         self._lock = threading.RLock()
         self._decoder = native.output_decoder()
-        # Kept, because discarding a running Popen gives a ResourceWarning.
+        # Keep a reference, because discarding a running Popen gives a ResourceWarning.
         self._sink: subprocess.Popen[bytes] | None = None
         self._copies: list[io.StringIO] = []
         self._stderr = os.dup(2)
@@ -76,12 +79,14 @@ class DescriptorCapture:
             self._copies.remove(copy)
 
     def start_sink(self) -> None:
-        """Start a detached reader, without which a writer would die of SIGPIPE after this process.
+        """Start a detached process that reads the pipe and discards the output.
 
-        The reader exits when the last writer has closed the pipe.
+        Without a reader, the remaining writers would die of SIGPIPE once this process exits. The
+        reader exits when the last writer has closed the pipe.
         """
         with contextlib.suppress(OSError):
-            # Not posix_spawn(), which cannot start a session in some builds, such as conda-forge's.
+            # Use Popen, because posix_spawn() cannot start a session in some builds of Python, such
+            # as conda-forge's.
             self._sink = subprocess.Popen(  # noqa: S603
                 [sys.executable, "-I", "-S", "-c", _SINK],
                 stdin=self._pipe,

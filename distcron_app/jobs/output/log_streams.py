@@ -11,7 +11,8 @@ from typing import TextIO
 
 from distcron_app.private_apis import has_private
 
-# A wrapper that the project has put around a standard stream would close it when finalized.
+# Keeps the replaced streams alive. A wrapper that the project has put around a standard stream
+# would close that stream when it is finalized.
 _replaced: list[TextIO] = []
 
 
@@ -38,7 +39,8 @@ def _copy(descriptor: int, original: TextIO | None) -> TextIO:
 
 
 def _stream_handlers() -> list[logging.StreamHandler[TextIO]]:
-    # No logger leads to the handlers of a QueueListener.
+    # Use logging's private list of all handlers, because those of a QueueListener are not attached
+    # to any logger.
     references = vars(logging)["_handlerList"] if has_private(logging, "_handlerList") else ()
     handlers = [reference() for reference in list(references)]
     return [each for each in handlers if isinstance(each, logging.StreamHandler)]

@@ -14,16 +14,19 @@ from distcron_app.jobs.output.capture import TRUNCATION_MARKER
 from distcron_app.jobs.output.redraws import last_states
 
 LEVELS = ("debug", "info", "warning", "error", "critical")  # in ascending order
-# Per page; more lines slow down the browser.
+# The maximum number of lines per page. More would slow down the browser.
 MAX_LINES = 2000
-# The download contains the full lines.
+# Longer lines are truncated on the page. The download contains them in full.
 MAX_LINE_LENGTH = 5000
 _RECORD = re.compile(rf"({'|'.join(LEVELS).upper()}) ")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class OutputLine:
-    """``level`` is empty outside log records. ``hidden`` counts truncated characters."""
+    """One numbered line of output.
+
+    ``level`` is empty outside log records. ``hidden`` is the number of truncated characters.
+    """
 
     number: int
     text: str
@@ -98,7 +101,8 @@ class _NumberedLines:
         cut = TRUNCATION_MARKER.search(text)
         self._cut_at = text.count("\n", 0, cut.start()) if cut else len(lines)
         self._tail_start = int(cut["line"]) if cut else 0
-        # A client that polls from within the truncated part must receive the marker.
+        # Number the marker no lower than ``since``, so that a client that polls from within the
+        # truncated part still receives it.
         first = min(self._cut_at + 1, self._tail_start)
         self._cut_number = max(first, since) if since < self._tail_start else first
 

@@ -8,7 +8,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.platforms import IS_POSIX
 
-# How long a process that a successful job has just started gets to enter its own session.
+# How long to wait after a successful job before killing what it left, so that a process that it has
+# just started can still detach into its own session.
 DETACH_SECONDS = 1.0
 _LISTED_NAMES = 5
 

@@ -20,7 +20,8 @@ def last_states(lines: list[str]) -> dict[int, str]:
     states: dict[int, str] = {}
     previous = 0
     for index, line in enumerate(lines):
-        # tqdm moves down, draws and moves up again if the process has another bar, in any run.
+        # If the process has another bar, even in another run, tqdm moves down, draws and moves up
+        # again. Keep only the latest of these drawings.
         if line.startswith("\r") and lines[previous].endswith(_CURSOR_UP):
             for replaced in range(previous, index):
                 del states[replaced]

@@ -1,7 +1,8 @@
 """Find the secrets in a management command's arguments, however its parser lets them be spelled.
 
-The parser is only inspected, because invalid lines need masking too. Whether a word is secret
-depends only on it and on the words before it, which ``command_search`` relies on.
+The parser is inspected rather than run, because invalid lines need masking too. Whether a word is
+secret depends only on that word and the words before it, which ``command_search`` relies
+on.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from distcron_app.jobs.commands import command_line
 else:
-    # They import the database layer, which the job registry must not.
+    # Deferred because these modules load the database layer, which the job registry must not do.
     management = deferred("django.core.management")
     command_line = deferred("distcron_app.jobs.commands.command_line")
 
@@ -35,7 +36,8 @@ logger = logging.getLogger("distcron.jobs")
 _LINE = re.compile(r"manage\.py\s+(\w+)(?!\S)")
 _WORD = re.compile(r"""(?:'[^']*+'|"(?:\\.|[^"\\])*+"|\\.|\S)++""")
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")
-# The fewest and the most values for an ``nargs``. Any other text allows any number.
+# The minimum and maximum number of values for each ``nargs``. Any other string, such as "*", allows
+# any number.
 _COUNTS: dict[Any, tuple[int, float]] = {None: (1, 1), "?": (0, 1), "+": (1, math.inf)}
 
 
@@ -131,10 +133,12 @@ def _scan(grammar: _Grammar, words: Sequence[str], offset: int) -> Iterator[tupl
     options, current, taken, position = grammar.options, _Argument(), 0, 0
     is_after_dashes = False
     for index, word in enumerate(words[offset:], offset):
-        # After "--", a word is positional, unless a wrapper passes it on as an option.
+        # After "--", treat every word as secret if any positional argument is. The word is normally
+        # positional, but is still scanned below, because a wrapper may pass it on as an option.
         if is_after_dashes and grammar.secret_positions:
             yield index, 0
-        # "-t -abc" is invalid, but "-abc" was meant as the value.
+        # Mask the word after a secret option even if it starts with a dash. argparse rejects "-t
+        # -abc", but "-abc" was meant as the value.
         needs_value = current.is_secret and taken < current.fewest and not word.startswith("--")
         if word == "--":
             is_after_dashes = True
@@ -158,7 +162,10 @@ def _scan(grammar: _Grammar, words: Sequence[str], offset: int) -> Iterator[tupl
 
 
 def _option(options: dict[str, _Argument], word: str) -> tuple[_Argument, int | None] | None:
-    """Return the option that a word names and where its attached value starts, if it is one."""
+    """Return the option that a word names, and the offset of its attached value, if any.
+
+    Return None if the word is not an option.
+    """
     if len(word) < 2 or not any(name[0] == word[0] for name in options):
         return None
     name = word.partition("=")[0].partition(" ")[0]
@@ -166,7 +173,7 @@ def _option(options: dict[str, _Argument], word: str) -> tuple[_Argument, int | 
     if name in options:
         return options[name], start
     if word[:2] in options and word[1] != word[0]:
-        # Flags, and then perhaps an option with its value.
+        # Combined short options: flags, perhaps followed by an option with its value.
         for end, letter in enumerate(word[1:], 2):
             if (option := options.get(word[0] + letter, _Argument())).most:
                 return option, None if end == len(word) else end + (word[end] == "=")

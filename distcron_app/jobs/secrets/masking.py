@@ -1,10 +1,11 @@
 """Mask secrets for display, and restore them when masked arguments are submitted again.
 
-``declared`` maps parameter names to whether they are secret and overrides recognition.
+``declared`` maps parameter names to whether they are secret, and overrides recognition by name.
 ``registry.declared_secrets`` looks it up by job. User input is restored through
 ``restoring.restore_secrets()``, which also checks that the secrets stay masked.
 
-Beside a ``command``, the value of ``args`` is also read as that management command would read it.
+If the arguments have a ``command``, their ``args`` are also read as that management command would
+read them.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from distcron_app.jobs.secrets.secret_patterns import (
     is_secret_name,
 )
 
-# Shorter values are ordinary words: hiding each would make a text unreadable.
+# Shorter secrets are not masked in free text. They match ordinary words, and hiding every match
+# would make the text unreadable.
 SHORTEST_MASKED_VALUE = 4
 
 Declared = Mapping[str, bool]
@@ -68,7 +70,10 @@ def masked_data(data: Any, arguments: Mapping[str, Any], declared: Declared = _U
 def masked_problems(
     problems: Mapping[str, str], arguments: Mapping[str, Any], declared: Declared
 ) -> dict[str, str]:
-    """Mask errors by parameter, which quote a shortened form of the value or of a part of it."""
+    """Mask the secrets in error messages, which are keyed by parameter name.
+
+    A message may quote a shortened form of the value, or of a part of it.
+    """
     shown, replace = masked_arguments(arguments, declared), masker(arguments, declared)
     return {
         name: replace(_requoted(message, arguments.get(name), shown.get(name)))
@@ -174,7 +179,10 @@ def _hidden(text: str, spans: Iterable[SecretSpan]) -> str:
 
 
 def _matches(pattern: re.Pattern[str], text: str) -> Iterator[SecretSpan]:
-    """Yield overlapping matches too, or a secret that covers the start of another would hide it."""
+    """Yield all matches, including those that overlap.
+
+    Otherwise a secret that overlaps the start of another would leave the rest of it visible.
+    """
     position = 0
     while match := pattern.search(text, position):
         yield SecretSpan(*match.span(), "")
@@ -184,7 +192,8 @@ def _matches(pattern: re.Pattern[str], text: str) -> Iterator[SecretSpan]:
 def _requoted(message: str, value: Any, shown: Any, *, is_part: bool = False) -> str:
     if value == shown:
         return message
-    # A bare number would also match the position of an item.
+    # Do not replace a number that is part of a larger value: it would also match an item's position
+    # in the message.
     if not is_part or isinstance(value, str | list | dict):
         message = message.replace(short_repr(value), short_repr(shown))
     keys = range(len(value)) if isinstance(value, list) else value

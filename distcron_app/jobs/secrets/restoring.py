@@ -54,7 +54,7 @@ def restore_secrets(
     restored = unmasked(typed, stored)
     if json_problem(restored):
         return restored
-    # Masks that stand for public values are resolved, and those of secrets are not.
+    # The same arguments with only the non-secret masks resolved: what the user is allowed to see.
     public = unmasked(typed, masked_arguments(stored, declared_before))
     types = {parameter.name: parameter.type for parameter in parameters}
     for name in restored:
@@ -90,9 +90,10 @@ def _stays_masked(
     # the value, which can change the text around a secret: a Path drops the second slash of a URL.
     saved = restored
     if shown[name] != MASK:
-        with contextlib.suppress(ValueError):  # Validation reports it.
+        with contextlib.suppress(ValueError):  # validation reports an invalid value
             saved = to_json(type_.convert(restored))
-    # Counting, unlike a search, gives the same answer if the user's text contains a right guess.
+    # Compare the number of occurrences with and without the secrets. A plain search would give a
+    # different answer if the user's text contained a correct guess, and so reveal the secret.
     found = Counter(find_secrets(alone | {name: saved}, declared))
     found.subtract(find_secrets(alone | {name: public}, declared))
     with_secrets, without = (json.dumps(each, ensure_ascii=False) for each in (restored, public))

@@ -18,7 +18,8 @@ _OTHER_WORD = re.compile(
     "|(api|access|app|auth|private|secret|signing|encryption|license|master|ssh)key"
     "|(db|pg|ssh|smtp|ftp|user|admin|store|key)pass)s?[0-9]*"
 )
-# An unknown kind of key stays secret: showing stripe_key is worse than hiding shelf_key.
+# Names that contain "key", "token" or "pass" but are not secret. Any other kind of key stays
+# secret, because showing stripe_key is worse than hiding shelf_key.
 _ORDINARY = re.compile(
     r"\b(sort|sorting|order|group|lookup|search|filter|join|index|primary|foreign|natural|unique"
     r"|partition|shard|row|column|field|cache|redis|s3|object|blob|bucket|file|source|target"

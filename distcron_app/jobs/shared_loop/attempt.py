@@ -57,14 +57,15 @@ class LoopAttempt:
             else:
                 fields = await self._run_with_shared_threads()
         if finished_threads.have_connections():
-            # This pool has no limit, so the run does not wait for the calls of others.
+            # Use the middleware pool because it has no size limit, so this run does not wait for
+            # the calls of other runs.
             released = threads.middleware.submit(finished_threads.release_connections)
             await asyncio.wrap_future(released)
         seconds = context.clock.monotonic() - started
         exception = fields.pop("exception", None)
         if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
             on_failure()
-            # A log handler may send email or use the database.
+            # Log in a thread, because a log handler may block on email or the database.
             await sync_to_async(
                 runner.log_failure, thread_sensitive=False, executor=threads.failure_log
             )(fields, exception, assignment, context)
@@ -105,7 +106,8 @@ class LoopAttempt:
         executor = RunExecutor(self._threads.calls)
         async with ThreadSensitiveContext(executor=executor):
             fields = await self._run()
-        # Cancelling an await does not stop its call, and a retry must not overlap with it.
+        # Wait for a synchronous call that is still executing. Cancelling the await does not stop
+        # the call, and a retry must not overlap with it.
         if (busy := executor.close()) is not None:
             await asyncio.wrap_future(busy)
         return fields
@@ -121,14 +123,14 @@ class LoopAttempt:
             return runner.with_logged_errors(fields, logged, self._assignment, self._context)
 
     async def _call_job(self) -> OutcomeFields:
-        if self._has_validator():  # which may use the ORM
+        if self._has_validator():  # A validator may use the ORM, so it must run in a thread.
             call = await sync_to_async(runner.bind_job)(self._assignment, self._context)
         else:
             call = runner.bind_job(self._assignment, self._context)
         if isinstance(call, dict):
             return call
         result: Any = call()
-        if inspect.iscoroutine(result):  # a synchronous decorator may have returned early
+        if inspect.iscoroutine(result):  # a synchronous decorator may have returned a plain value
             result = await result
         result = results.storable_result(result, self._assignment.masker())
         return {"state": "succeeded", "result": result}

@@ -17,9 +17,10 @@ from distcron_app.jobs.shared_loop.threads import CleanThreadPool
 
 T = TypeVar("T")
 
-# An exception raised at an arbitrary point in these could corrupt state that all runs share.
+# Never interrupt code in these packages. An exception at an arbitrary point could corrupt state
+# that all runs share.
 _UNINTERRUPTIBLE = frozenset({"asyncio", "asgiref", "concurrent", "distcron_app", "logging"})
-# These are as safe to interrupt as their caller.
+# Frames in these modules are skipped, because they are as safe to interrupt as their caller.
 _PRIMITIVES = frozenset({"threading", "queue", "weakref", "_weakrefset", "contextlib"})
 
 _current: contextvars.ContextVar[JobScope] = contextvars.ContextVar("distcron_job_scope")
@@ -118,7 +119,8 @@ class JobScope:
                 await asyncio.wait(pending)
         task = asyncio.current_task()
         if task is not None and task.cancelling():
-            # A job that cancels itself and returns leaves the cancellation pending.
+            # A job that cancels itself and returns leaves the cancellation pending, so consume it
+            # here.
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)
 

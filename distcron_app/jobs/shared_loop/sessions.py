@@ -14,7 +14,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-# State that these miss is lost when the connection is reset. It never reaches another run.
+# Statements and functions that change the session's state. Any state that they miss is lost when
+# the connection is reset, so it never reaches another run.
 _STATEFUL_COMMAND = re.compile(
     r"\s*(SET\s+(?!LOCAL|TRANSACTION|CONSTRAINTS)|CREATE\s+TEMP|USE|LISTEN|PREPARE|DECLARE|LOCK)",
     re.IGNORECASE,
@@ -23,7 +24,7 @@ _STATEFUL_FUNCTIONS = ("advisory_lock", "get_lock", "set_config")
 
 
 class SessionWatcher:
-    """Watches the queries of one thread."""
+    """Watches one thread's queries for signs that it still needs its database session."""
 
     def __init__(self) -> None:
         self._changed_aliases: set[str] = set()
@@ -33,8 +34,8 @@ class SessionWatcher:
     def watching(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             for connection in _available_connections():
-                # Not execute_wrapper(): it removes the last wrapper, which may be one that a
-                # connection_created receiver has added since.
+                # Add and remove the wrapper directly. execute_wrapper() removes the last wrapper,
+                # which may be one that a connection_created receiver has added since.
                 connection.execute_wrappers.append(self)
                 stack.callback(connection.execute_wrappers.remove, self)
             yield

@@ -32,7 +32,8 @@ class LoopThreads:
     def __init__(self, size: int) -> None:
         self.calls = CleanThreadPool(size, "job")
         self.failure_log = CleanThreadPool(size, "failure-log")
-        # Middleware is synchronous, so it waits in a thread for as long as its job runs.
+        # This pool has no limit. Middleware is synchronous, so each run occupies a thread for as
+        # long as its job runs.
         self.middleware = CleanThreadPool(sys.maxsize, "middleware")
         self.before_job = threading.Semaphore(size)
         self.after_job = threading.Semaphore(size)

@@ -15,14 +15,16 @@ from distcron_app.conf import get_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.private_apis import has_private
 
-# Celery sets none of these, so a silent connection would block for ever. By type of transport.
+# The timeout options of each transport type. Celery sets none of them, so a silent connection would
+# block forever.
 _TIMEOUT_OPTIONS = {
     "redis": ("socket_timeout", "socket_connect_timeout"),
     "amqp": ("read_timeout", "write_timeout"),
 }
 
 _loaded: weakref.WeakSet[Any] = weakref.WeakSet()
-# The first choice is kept, so that an app that a job or task module creates cannot replace it.
+# The app that selected_app() chose first. The choice is kept, so that an app that a job or task
+# module creates later cannot replace it.
 _chosen: weakref.WeakSet[Any] = weakref.WeakSet()
 _lock = threading.RLock()
 
@@ -56,7 +58,8 @@ def selected_app() -> Any:
 
     if (state := _app_state()) is None:
         return app_or_default()
-    # Only set_current() makes such an app current, as Celery's test fixtures do.
+    # Honor an explicit set_current(), as in Celery's test fixtures. That is the only way in which
+    # an app with set_as_current=False becomes current.
     current = state._tls.current_app
     if current is not None and not current.set_as_current and current.main != "default":
         return current
@@ -93,7 +96,7 @@ def loaded_apps() -> list[Any]:
 
 
 def _app_state() -> Any:
-    """Return the module in which Celery lists its apps, or None if it has changed."""
+    """Return the private module in which Celery lists its apps, or None if its API has changed."""
     import celery.app
 
     is_known = (
@@ -114,7 +117,10 @@ def _rank(app: Any) -> tuple[bool | str, ...]:
 
 
 def is_fallback(app: Any) -> bool:
-    """Return whether Celery made this app for lack of another. It would send to localhost."""
+    """Return whether this is the default app that Celery creates if the project has none.
+
+    That app would send tasks to localhost.
+    """
     return app.main == "default" and not app.conf.broker_url and not get_config().celery_app
 
 
@@ -130,21 +136,24 @@ def broker_address(app: Any) -> str:
 
 
 def _without_credentials(url: str) -> str:
-    # Not kombu's as_uri(), which keeps the user name and the query. Either can hold a key.
+    # kombu's as_uri() is not enough: it keeps the user name and the query, and either can hold a
+    # key.
     scheme, separator, rest = url.partition("://") if "://" in url else ("", "", url)
     credentials, _at, location = rest.rpartition("@")
-    # With both characters, either a password or an option may follow the "@".
+    # If a "?" precedes the last "@", show no location. It is unclear whether the "?" is in a
+    # password or the "@" is in an option.
     return scheme + separator + ("" if "?" in credentials else location.partition("?")[0])
 
 
 def _import_tasks(app: Any) -> None:
     from celery.signals import import_modules
 
-    # Celery's Django integration would run the system checks and call django.setup() again, which
-    # replaces the log handlers of a running process.
+    # Suspend Celery's Django integration during the import. It would run the system checks and call
+    # django.setup() again, which replaces the log handlers of a running process.
     fixups = app._fixups if has_private(app, "_fixups") else ()
     receivers = [getattr(fixup, "on_import_modules", None) for fixup in fixups]
-    # Celery 5.7 connects them for their own app, and earlier versions for any sender.
+    # Try both senders: Celery 5.7 connects the receivers for their own app, and earlier versions
+    # for any sender.
     connected = [(each, sender) for each in receivers if each for sender in (app, None)]
     suspended = [pair for pair in connected if import_modules.disconnect(*pair)]
     try:
@@ -173,7 +182,10 @@ def broker_connection(app: Any, timeout_seconds: float, *, confirm: bool) -> Any
 
 
 def _kafka_producer_config(options: Any, timeout_seconds: float) -> dict[str, Any]:
-    """kombu waits until each message is delivered or has timed out, but does not ask which."""
+    """Return Kafka producer settings under which a failed delivery raises an error.
+
+    kombu waits until each message is delivered or has timed out, but does not check which.
+    """
     from confluent_kafka import KafkaException
 
     config = {
@@ -188,7 +200,8 @@ def _kafka_producer_config(options: Any, timeout_seconds: float) -> dict[str, An
         if error is not None:
             raise KafkaException(error)
 
-    # Two names for one setting, which is five minutes by default.
+    # Shorten the delivery timeout, five minutes by default, unless the project has set it under
+    # either of its two names.
     if not config.keys() & {"message.timeout.ms", "delivery.timeout.ms"}:
         config["message.timeout.ms"] = round(timeout_seconds * 1000)
     return config | {"on_delivery": on_delivery}

@@ -1,8 +1,9 @@
 """The headers and destinations that a schedule must not give to a Celery message.
 
 Celery merges custom headers into its own, and a worker copies all of them onto the task's request.
-They can therefore select another task, and the worker's main process trusts their types. The
-reserved names come from the installed Celery, because each release adds some.
+A custom header could therefore select another task, or give the worker's main process a value of a
+type that it does not expect. The reserved names come from the installed Celery, because each
+release adds some.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-# RabbitMQ copies a message to the queues that these name.
+# RabbitMQ copies a message to the queues that are named in these headers.
 _AMQP_ROUTING_HEADERS = ("CC", "BCC")
-# On Redis a queue is a key, and these hold the state of workers. Names of transport options.
+# The transport options that name the Redis keys in which workers keep their state. A queue is a key
+# too, so it must not have one of those names.
 _REDIS_KEY_OPTIONS = ("unacked_key", "unacked_index_key", "unacked_mutex_key")
 
 
@@ -51,9 +53,11 @@ def _reserved_headers(app: Any, names: set[str]) -> set[str]:
     from celery.app import task
 
     protocol = app.amqp.as_task_v2("id", "name").headers
-    # Methods too: a header hides the request's attribute of the same name.
+    # Reserve the names of methods too, because a header hides the request's attribute of the same
+    # name.
     others = names.difference(protocol, dir(task.Context), getattr(task, "X_DEATH_HEADERS", ()))
-    # A request leaves out the remaining ones that are not custom, such as kombu's "compression".
+    # Find the remaining reserved names, such as kombu's "compression", by building a request: it
+    # keeps only the custom ones in ``headers``.
     return names.difference(task.Context(dict.fromkeys(others)).headers or ())
 
 
@@ -61,8 +65,10 @@ def _is_carried(app: Any, name: str, value: object) -> bool:
     from amqp.serialization import dumps  # type: ignore[import-untyped]
     from kombu.utils import json
 
-    # Most transports decode the headers as JSON with type markers, and a failure stops the worker.
-    if name == "__type__":  # with task protocol 1, the headers as a whole could be a marker
+    # Most transports decode the headers as JSON with type markers. A value that fails to decode
+    # would stop the worker, so try it here.
+    # With task protocol 1, this name could turn the whole set of headers into a type marker.
+    if name == "__type__":
         return False
     try:
         json.loads(json.dumps(value))

@@ -33,7 +33,7 @@ class Publication:
 
     @contextlib.contextmanager
     def observed(self) -> Iterator[None]:
-        """Apply to the messages that this thread publishes in the block."""
+        """Pass each message that this thread publishes inside the block to ``add()``."""
         from celery.signals import before_task_publish
 
         before_task_publish.connect(_before_publish)
@@ -51,9 +51,11 @@ class Publication:
         if not self.tracked:
             return
         if fields.get("expires"):
-            # RabbitMQ would delete the message, and no worker would record that it expired.
+            # Leave expiry to the worker. With this property RabbitMQ would delete the message, and
+            # no worker would record that it expired.
             properties.pop("expiration", None)
-        # A revocation reaches only the workers that are online.
+        # Make the message expire when the run times out. Revoking it is not enough, because a
+        # revocation reaches only the workers that are online.
         if self.timeout_at and not _expires_before(fields.get("expires"), self.timeout_at):
             fields["expires"] = self.timeout_at.isoformat()
             self.expires_at_timeout = True

@@ -60,12 +60,14 @@ def _call_problems(name: str, args: list[Any], kwargs: dict[str, Any]) -> Iterat
     elif (app := project_app()) is None:
         yield "task", _("No Celery app was found. Import it in the project's __init__.py.")
     elif (task := app.tasks.get(name)) is None:
-        # A task of another service has to be listed by its exact name.
+        # An unregistered task may belong to another service. Accept it only if CELERY_TASKS lists
+        # its exact name.
         if name not in allowed or "*" in name:
             similar = ", ".join(difflib.get_close_matches(name[:200], allowed_tasks())) or _("none")
             message = _("%(task).200r is not a registered Celery task. Similar tasks: %(similar)s.")
             yield "task", message % {"task": name, "similar": similar}
-    # The stub with which apply_async() checks arguments. Class-based tasks have none.
+    # Check the arguments against __header__, the stub that apply_async() uses for this. Class-based
+    # tasks have none.
     elif task.typing and (header := getattr(task, "__header__", None)):
         try:
             inspect.signature(header).bind(*args, **kwargs)
@@ -126,7 +128,7 @@ def celery_task(
         "headers": headers,
         "expires": min(deadlines, default=None),
     }
-    # Passing None would override the task's own options.
+    # Leave out unset values, because passing None would override the task's own options.
     options = {**(options or {}), **{k: v for k, v in given.items() if v not in (None, "")}}
     if registered is not None and app.conf.task_always_eager:
         return registered.apply(args, kwargs, **options).get(disable_sync_subtasks=False)
@@ -143,14 +145,15 @@ def celery_task(
     )
     with _connected(app) as connection, publication.observed():
         ctx.check()
-        # Repeating a publish whose reply was lost would send the task twice.
+        # Turn off retries, because repeating a publish whose reply was lost would send the task
+        # twice.
         options |= {"producer": app.amqp.Producer(connection), "retry": False}
         if registered is None:
             result = app.send_task(task, args, kwargs, **options)
         else:
             result = registered.apply_async(args or (), kwargs or {}, **options)
     if result is None and ctx.is_transactional and not publication.ids:
-        result = app.AsyncResult(task_id)  # the class may send it on commit
+        result = app.AsyncResult(task_id)  # the task's class may send it on commit
     return _follow(app, publication, result, tracked=tracked, stale=stale)
 
 
@@ -168,10 +171,12 @@ def _follow(
     if not task_id:
         if not publication.ids:
             return report_not_sent(task)
-        task_id, tracked = publication.ids[-1], False  # it sent other tasks instead
+        # The task's class sent other tasks instead. Report the last one, without tracking it.
+        task_id, tracked = publication.ids[-1], False
     is_duplicate = not publication.ids and task_id != publication.proposed_id
     if is_duplicate and tracked and _is_revoked(app, task, task_id):
-        # celery-singleton keeps the lock of such a task, so no later run would send it either.
+        # Fail visibly. celery-singleton keeps the lock of a revoked task, so no later run would
+        # send it either.
         message = _(
             "Nothing was sent: %(task)s returned the revoked or expired task %(task_id)s. "
             "Release the lock that its class holds."
@@ -202,7 +207,8 @@ gettext_noop("countdown, time_limit, soft_time_limit or ignore_result.")
 
 
 def _task_id(ctx: JobContext) -> str:
-    # A retry needs a new id, because the backend still holds the failure under the old one.
+    # A retry needs a new id, because the backend still holds the failure under the old one. A
+    # recovery keeps the id of the interrupted attempt.
     attempt = ctx.recovered_from.number if ctx.recovered_from else ctx.attempt
     name = f"distcron:{get_config().namespace}:{ctx.idempotency_key}:{ctx.run_id}:{attempt}"
     return str(uuid.uuid5(uuid.NAMESPACE_URL, name))
@@ -212,7 +218,7 @@ def _stores_result(task: Any, options: dict[str, Any]) -> bool:
     from celery.backends.base import DisabledBackend
     from celery.backends.rpc import RPCBackend
 
-    # Only the sender can read an rpc:// result.
+    # Nodes cannot track an rpc:// result, because only its sender can read it.
     is_readable = not isinstance(task.backend, DisabledBackend | RPCBackend)
     return is_readable and not task.ignore_result and not options.get("ignore_result")
 

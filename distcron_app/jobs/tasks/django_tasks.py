@@ -21,7 +21,8 @@ _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 
 
 def is_task(value: object) -> bool:
-    # type() does not evaluate lazy objects, and comparing names imports neither framework.
+    # Use type(), which does not evaluate lazy objects, and compare names, so that neither framework
+    # has to be imported.
     return any(
         kind.__name__ == "Task" and kind.__module__ in _FRAMEWORKS for kind in type(value).__mro__
     )
@@ -50,7 +51,8 @@ def _import_if_present(name: str) -> None:
     try:
         import_module(name)
     except ModuleNotFoundError as error:
-        # A system check reports patterns that match nothing.
+        # Ignore only the absence of this module itself. A system check reports patterns that match
+        # nothing.
         if not f"{name}.".startswith(f"{error.name}."):
             raise
 
@@ -65,7 +67,7 @@ def enqueuing_function(task: Any) -> Callable[..., Any]:
         if outcome is None:
             tracked = task.get_backend().supports_get_result
             return SentTask(task=task.module_path, task_id=str(result.id), tracked=tracked).report()
-        # The immediate backend has already run it.
+        # The task has already finished, as it has with the immediate backend.
         if outcome.state == "failed":
             error = JobError(outcome.error)
             error.add_note(outcome.traceback)
@@ -94,7 +96,7 @@ def _outcome(result: Any) -> TaskOutcome | None:
         exception_class = error.exception_class
     except (ImportError, ValueError):
         exception_class = Exception
-    # The message is stored only as part of the traceback.
+    # Extract the error message from the traceback, which is the only place where it is stored.
     name = error.exception_class_path.removeprefix("builtins.")
     _frames, found, message = error.traceback.rpartition(f"\n{name}")
     return TaskOutcome(

@@ -29,13 +29,15 @@ class SentTask:
     task_id: str
     # Whether the queue stores an outcome that nodes can read.
     tracked: bool
-    # The task's class sent nothing and returned a task that is not this run's to revoke.
+    # True if the task's class sent nothing and returned an existing task, which this run must not
+    # revoke.
     is_duplicate: bool = False
     # The message expires at the run's timeout, rather than at a time that the user chose.
     expires_at_timeout: bool = False
-    # If the ID was used before: when the outcome that the backend still held was stored.
+    # If the backend still held an outcome from an earlier use of this ID, the time at which that
+    # was stored. An outcome with this time is ignored.
     stale_outcome_at: str = ""
-    # The W3C trace context of the sending, in which the outcome is recorded.
+    # The W3C trace context in which the task was sent. Its outcome is recorded in the same trace.
     traceparent: str = dataclasses.field(default_factory=current_traceparent.get)
 
     def report(self) -> dict[str, Any]:

@@ -71,14 +71,16 @@ class SessionLocks(abc.ABC, Generic[Key]):
         """
 
 
-# A key is (is a schedule, number): a schedule's id, or 64 bits of a hash as a signed number.
+# A key is (is_schedule, number). The number is a schedule's id, or else a signed 64-bit hash of the
+# name.
 _AdvisoryKey = tuple[bool, int]
-# Second half of the key that marks a session as part of a namespace. Never a schedule id.
+# Each session takes a shared lock with this number, which marks it as a member of the namespace. It
+# cannot be a schedule's id.
 _NAMESPACE_MARK = 0xFFFF_FFFF
 _MAX_CACHED_NAMES = 10_000
 
-# Client keepalives do not help the server. With these, it detects a dead host within 20 s. Idle
-# sessions never time out.
+# Turn on the server's own keepalives, so that it detects a dead client host within 20 s; the
+# client's keepalives do not help with that. Turn off the timeout for idle sessions.
 _PREPARE = """
 SELECT set_config('statement_timeout', '3s', false),
        set_config('idle_session_timeout', '0', false),
@@ -89,7 +91,8 @@ SELECT set_config('statement_timeout', '3s', false),
        pg_try_advisory_lock_shared(%s::int, -1),
        pg_is_in_recovery()
 """
-# Without WHERE, ORDER BY or LIMIT, functions in the select list run exactly once per row.
+# Do not add WHERE, ORDER BY or LIMIT. Without them, the lock functions in the select list run
+# exactly once per row.
 _ACQUIRE = """
 SELECT wanted.paired, wanted.number, pg_backend_pid(),
        CASE WHEN wanted.paired THEN pg_try_advisory_lock(%s::int, wanted.number::int)
@@ -231,7 +234,8 @@ def _postgresql_holder(
     return ", ".join(detail for detail in details if detail)
 
 
-# Each name is one result column, and a row is limited to 4,096 columns.
+# The number of names per statement. Each name is one result column, and a row is limited to 4,096
+# columns.
 _CHUNK_SIZE = 1000
 _PLAIN = re.compile("[a-z0-9_.:-]{1,64}")
 
@@ -244,14 +248,15 @@ class _MySQLLocks(SessionLocks[str]):
 
     def key(self, name: str) -> str:
         plain = self._prefix + name
-        # Names are at most 64 characters, and MySQL compares them without regard to case.
+        # Hash a name that is long or has other characters, such as capitals. Lock names are limited
+        # to 64 characters, and MySQL compares them without regard to case.
         return plain if _PLAIN.fullmatch(plain) else f"distcron.{_hash(plain, size=16):032x}"
 
     def name(self, key: str) -> str:
         return f"#{key}"
 
     def prepare(self, session: LockSession) -> None:
-        # The maximum, one year, so that a paused client keeps its locks.
+        # Set the idle timeout to its maximum, one year, so that a paused client keeps its locks.
         session.query("SET SESSION wait_timeout = 31536000")
 
     def acquire(self, session: LockSession, keys: Collection[str]) -> set[str]:

@@ -19,11 +19,12 @@ from distcron_app.clock import EPOCH
 _MILLISECOND = timedelta(milliseconds=1)
 _SCOPE_PREFIX = "scope:"
 _LIVENESS_PREFIX = "running:"
-# Digits of a 64-bit id; a longer one would overflow in the database.
+# The number of digits in the largest 64-bit id. Ids must be shorter, so that they cannot overflow
+# in the database.
 _MAX_ID_DIGITS = 19
 
 
-# A NamedTuple, because one is created for nearly every run.
+# Lease is a NamedTuple for speed: one is created for nearly every run.
 class Lease(NamedTuple):
     """A lock held until ``expires_at``, in ``Clock.monotonic()`` seconds.
 
@@ -119,7 +120,10 @@ class LockBackend(abc.ABC):
         """Return the backend's response time in seconds."""
 
     def disconnect_if_idle(self) -> None:  # noqa: B027 - optional
-        """Close a database session that holds no lock. Nodes keep theirs; others call this."""
+        """Close the backend's database session if it holds no lock.
+
+        Nodes keep their session open. Other processes call this method.
+        """
 
     @abc.abstractmethod
     def close(self) -> None:

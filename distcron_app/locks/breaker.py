@@ -18,7 +18,8 @@ logger = logging.getLogger("distcron.locks")
 
 # One failure may be a restart of Redis; two in a row are an outage.
 _FAILURES_TO_OPEN = 2
-# A failure this slow has already been retried, or has taken as long as two.
+# A single failure that takes this long opens the breaker too. It has either been retried already,
+# or has cost as much time as two failures.
 _SLOW_SECONDS = 0.6
 _PROBE_SECONDS = 1.0
 
@@ -91,7 +92,8 @@ class CircuitBreaker(LockBackend):
 
     def _call(self, call: Callable[[], _Result], *, creates_key: bool = False) -> _Result:
         if self._pid != os.getpid():
-            # The probe thread belongs to the parent, and the mutex may be locked forever.
+            # Start afresh in a forked child. The probe thread exists only in the parent, and the
+            # mutex may be locked forever.
             self._reset()
         if self.state == "open" and (creates_key or not self._refused):
             down_seconds = self._clock.monotonic() - self.since
@@ -129,7 +131,8 @@ class CircuitBreaker(LockBackend):
             except LockUnavailable:
                 continue
             except Exception:
-                # Only this thread ends an outage. An error is expected if close() cut the ping off.
+                # Keep probing after any error, because only this thread can close the breaker. Do
+                # not log an error that close() caused by cutting the ping off.
                 if not (is_logged or closing.is_set()):
                     logger.exception("locks_probe_failed backend=%s", self.name)
                     is_logged = True

@@ -62,7 +62,8 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
                 **params,
             )
         except RedisClusterException as error:
-            # redis-py reports every rejection of CLUSTER SLOTS as "Cluster mode is not enabled".
+            # Expose a permission error. redis-py reports every rejection of CLUSTER SLOTS as
+            # "Cluster mode is not enabled".
             rejection = error.__cause__ and error.__cause__.__context__
             if isinstance(rejection, NoPermissionError):
                 raise rejection from None

@@ -10,10 +10,10 @@ from distcron_app.locks.base import Lease, LockBackend, LockInfo
 
 
 class CombinedLockBackend(LockBackend):
-    """Acquires ``parts`` in order, cheapest first, so that losers skip the expensive ones.
+    """Acquires a lock from each of the backends in ``parts``, in order.
 
-    A lease expires with its earliest part. Lock details come from the first part, which can list
-    names.
+    The cheapest part comes first, so that a node that loses skips the expensive ones. A lease
+    expires with its earliest part. Lock details come from the first part, which can list names.
     """
 
     def __init__(self, parts: Sequence[LockBackend]) -> None:
@@ -40,7 +40,10 @@ class CombinedLockBackend(LockBackend):
         return _earliest(won, remaining)
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
-        """Extend the leases that every part still grants; the rest of a lost one is released."""
+        """Extend the leases that every part still grants.
+
+        A lease that one part has lost is released in the other parts.
+        """
         extended = [part.renew(leases, ttl_ms) for part in self._parts]
         kept = [
             lease.name
@@ -91,7 +94,8 @@ class CombinedLockBackend(LockBackend):
         """Return the held locks that any part lists."""
         infos: dict[str, LockInfo] = {}
         for part in self._parts:
-            # The database backend can map a hashed key to a name only after seeing the name.
+            # Show this part the names found so far. The database backend can map a hashed key to a
+            # name only after it has seen the name.
             part.inspect(infos)
             infos = {info.name: info for info in part.held()} | infos
         return [infos[name] for name in sorted(infos)]

@@ -32,7 +32,8 @@ from distcron_app.platforms import after_fork
 
 # Minimum interval between connection attempts, since each may take several seconds.
 _RECONNECT_DELAY_SECONDS = 1.0
-# On a busy pooler, the probe's two clients may stay on separate sessions by chance.
+# The pooler probe is repeated, because on a busy pooler its two clients may stay on separate
+# sessions by chance.
 _PROBE_ROUNDS = 5
 
 
@@ -175,7 +176,8 @@ class DatabaseLockBackend(LockBackend):
             return self._clock.monotonic() - started
 
     def disconnect_if_idle(self) -> None:
-        # Django does not know this session, so its test runner could not drop the database.
+        # Django does not know about this session, so if it stayed open, the test runner could not
+        # drop the database.
         with self._mutex:
             if not self._held:
                 self._close_session()
@@ -197,7 +199,8 @@ class DatabaseLockBackend(LockBackend):
             inherited.abandon()
 
     def _acquire_new(self, names: Collection[str]) -> dict[str, Any]:
-        # Session locks are reentrant, so names that share a key must be excluded here.
+        # Skip names whose key this session already holds. Session locks are reentrant, so the
+        # server would grant that key a second time.
         taken = {held.key for held in self._held.values()}
         wanted: dict[Any, str] = {}
         for name in names:

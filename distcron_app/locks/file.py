@@ -37,9 +37,10 @@ _SUFFIX = ".lock"
 _TEMP_SUFFIX = ".new"
 # Separates a truncated name from its hash. quote() never produces it.
 _HASH_SEPARATOR = "%%"
-# A retry is needed only if another process releases and deletes the file in between.
+# How often to try opening and locking a file. A retry is needed only if another process releases
+# and deletes the file between those two steps.
 _ATTEMPTS = 5
-_MAX_RECORD_BYTES = 16_384  # bytes
+_MAX_RECORD_BYTES = 16_384
 _UNWRITABLE = {errno.EACCES, errno.EDQUOT, errno.ENOENT, errno.ENOSPC, errno.ENOTDIR, errno.EROFS}
 
 
@@ -237,7 +238,8 @@ class FileLockBackend(LockBackend):
             return False
         if _is_in_place(held.fd, self._path(lease.name)):
             return True
-        # Force-released: the name may already belong to the holder of a new file.
+        # The file was deleted by a forced release. Another holder may already have a new file under
+        # this name.
         self._drop(lease.name)
         return False
 
@@ -252,7 +254,7 @@ class FileLockBackend(LockBackend):
         try:
             if _is_future(held.reserved_until, self._clock):
                 return
-            # Deleted before it is unlocked: afterwards it may be another holder's file.
+            # Delete the file before unlocking it. Afterwards it may belong to another holder.
             if _is_in_place(held.fd, self._path(name)):
                 files.remove(self._path(name))
         finally:
@@ -336,13 +338,15 @@ def _open_shared(path: str, group: int) -> int | None:
     if stat.S_ISREG(stats.st_mode) and stats.st_gid == group:
         return fd
     os.close(fd)
-    # A hard link to an unrelated file would be overwritten with the lock's details.
+    # Refuse any other file. It could be a hard link to an unrelated file, which would be
+    # overwritten with the lock's details.
     raise PermissionError(errno.EPERM, _("not a lock file owned by the directory's group"), path)
 
 
 def _create_shared(path: str) -> int | None:
-    # Link the final name last. Until fchmod() has undone the umask, other members of the group
-    # could not open the file to check whether its holder is alive.
+    # Create the file under a temporary name, and link the final name last. Until fchmod() has
+    # undone the umask, other members of the group could not open the file to check whether its
+    # holder is alive.
     temp_path = f"{path}.{secrets.token_hex(8)}{_TEMP_SUFFIX}"
     fd = files.open_file(temp_path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o660)
     try:
@@ -350,7 +354,8 @@ def _create_shared(path: str) -> int | None:
         os.fchmod(fd, 0o660)
         os.link(temp_path, path)
     except (FileExistsError, FileNotFoundError, BlockingIOError):
-        # Another process created it first, or deleted this one as a dead process's leftover.
+        # Another process created the lock file first, or took the temporary file for a dead
+        # process's leftover.
         os.close(fd)
         return None
     except BaseException:
@@ -400,7 +405,8 @@ def _is_reserved(fd: int, clock: Clock) -> bool:
 def _is_future(until: tuple[float, float] | None, clock: Clock) -> bool:
     if until is None:
         return False
-    # Both must agree: the monotonic clock restarts at boot, and wall time can be set back.
+    # Require both clocks to agree, because the monotonic clock restarts at boot and the wall clock
+    # can be set back.
     monotonic, wall = until
     return clock.monotonic() < monotonic and clock.now().timestamp() < wall
 
@@ -413,7 +419,7 @@ def _read_record(path: str) -> dict[str, Any] | None:
     except FileNotFoundError:
         return None
     except ValueError:
-        # The holder may be writing at this moment.
+        # The content is incomplete, perhaps because the holder is writing it at this moment.
         return {}
     return value if isinstance(value, dict) else {}
 

@@ -21,12 +21,12 @@ if IS_POSIX:
     import grp
     import pwd
 
-# flock on these is missing, emulated, or per machine.
+# On these file systems, flock() is missing, emulated, or effective only on one machine.
 _NETWORK_FILESYSTEMS = ("nfs", "cifs", "smb", "9p", "afs", "ceph", "glusterfs", "fuse.sshfs")
 
 
 def directory_problem(path: str) -> str | None:
-    """Return why a directory cannot hold locks, or None if it can or is out of reach."""
+    """Return why a directory cannot hold locks, or None if it can or cannot be inspected."""
     if not IS_POSIX:
         return None  # Windows has no modes, and gives each user a private temporary directory.
     try:
@@ -86,7 +86,8 @@ def _shared_problem(path: str, stats: os.stat_result) -> str:
             )
             % params
         )
-    # Root can use any group's files, and the files it creates inherit this group.
+    # Root need not be a member: it can use any group's files, and the files that it creates inherit
+    # the directory's group.
     if os.geteuid() != 0 and stats.st_gid not in (os.getegid(), *os.getgroups()):
         return (
             _(

@@ -49,14 +49,14 @@ from distcron_app.platforms import after_fork
 logger = logging.getLogger("distcron.locks")
 
 _MAX_NAME_LENGTH = 200
-_MIN_TTL, _MAX_TTL = 1, 3600  # seconds, as of LOCK_TTL_SECONDS
+_MIN_TTL, _MAX_TTL = 1, 3600  # in seconds; the same range as for LOCK_TTL_SECONDS
 _MAX_HOLD = 7 * 86_400  # seconds
 # Polling backs off to about once per second, which limits the load from many waiters.
 _FIRST_POLL_SECONDS, _MAX_POLL_SECONDS = 0.05, 1.0
 _RENEWALS_PER_TTL = 3
-# Short enough to retry a failed renewal within the minimum TTL.
+# The delay before a failed renewal is retried. It must fit within the minimum TTL.
 _RETRY_SECONDS = 0.25
-# Event.wait() does not accept infinity.
+# Cap each sleep, because a wait may be infinite and Event.wait() does not accept that.
 _MAX_SLEEP_SECONDS = 60.0
 _MAX_PROGRAM_LENGTH = 60
 # Limits concurrent backend calls, because an exhausted connection pool raises an error.
@@ -173,7 +173,7 @@ class Held:
         self._renew_at = math.inf if self._cause else _clock.monotonic() + interval
 
     def _extend(self, lease: Lease) -> None:
-        # A loss is permanent, because the block may already have seen it.
+        # Do not revive a lost lease, because the block may already have seen the loss.
         with self._mutex:
             if not self._cause:
                 self._lease = lease
@@ -231,7 +231,7 @@ class NamedLock:
 
         @functools.wraps(function)
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
-            # One object per call, because calls can overlap after a lost lease.
+            # Use a copy of this lock for each call, because calls can overlap after a lost lease.
             guard = dataclasses.replace(self)
             try:
                 guard._acquire()
@@ -292,7 +292,8 @@ class NamedLock:
 
     def _try_acquire(self, backend: LockBackend, ttl_ms: int) -> Held | None:
         if self._held is not None:
-            # A block of this object is still running, even if it has lost its lease.
+            # Another thread is still inside a block of this object. Treat the lock as busy, even if
+            # that block has lost its lease.
             return None
         name = named_lock_name(self.name)
         with _request_slots:
@@ -334,7 +335,9 @@ class NamedLock:
     def _exit(self) -> None:
         held = self._held
         if held is not None and held._hold_left_ms() and not held.lost and self._needs_session():
-            # Not a daemon: the process stays alive, and with it the database session.
+            # A session lock ends with its session, so keep holding it until a timer ends the
+            # minimum hold. The timer is not a daemon, which keeps the process and its session
+            # alive.
             successor = dataclasses.replace(self)
             _renewer.transfer(self, successor)
             timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
@@ -349,7 +352,8 @@ class NamedLock:
         return "database" in parts and parts.isdisjoint({"redis", "redlock"})
 
     def _release_now(self) -> None:
-        # A renewal in flight could arrive after the minimum hold is stored, and cut it short.
+        # Wait for any renewal in flight. It could otherwise arrive after the minimum hold is
+        # stored, and cut the hold short.
         with _renewer.renewing if self.hold_at_least else contextlib.nullcontext():
             held = _renewer.remove(self)
         if held is None:
@@ -368,7 +372,7 @@ class _Renewer:
     def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._changed = threading.Event()
-        # Held for the length of a renewal.
+        # A mutex that the thread holds during each renewal, so that a release can wait for it.
         self.renewing = threading.Lock()
         self._thread: threading.Thread | None = None
         self._guards: dict[Held, NamedLock] = {}
@@ -479,7 +483,8 @@ class _Renewer:
             elif held in current:
                 held._extend(lease)
             else:
-                # The block exited during the renewal, which may have arrived after the release.
+                # The block exited during the renewal. Release the lock again, because the renewal
+                # may have reached the backend after the first release.
                 _release(held)
 
 
@@ -519,7 +524,8 @@ def _release_in_backend(held: Held) -> bool:
                 f"expires in {remaining:.1f} s" if is_last else "retry",
                 exc_info=not isinstance(error, LockUnavailable),
             )
-    # The outcome is unknown, but it is not a loss: the lock stays held until it expires.
+    # Both tries failed, so the outcome is unknown. That does not count as a loss: the lock stays
+    # held until it expires.
     return True
 
 

@@ -9,7 +9,10 @@ from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 
 
 class NoLockBackend(LockBackend):
-    """No mutual exclusion. More nodes reach the claim transaction, which only one of them wins."""
+    """Provides no mutual exclusion.
+
+    More nodes then attempt the transaction that claims a run, and only one of them wins it.
+    """
 
     name = "none"
 

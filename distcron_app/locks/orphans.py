@@ -1,8 +1,8 @@
 """Release the ``lock()`` leases of killed jobs, which would otherwise last for their TTL.
 
-A job's process reports each lease to its node's fork server (see ``fork_server.held_locks``). That
-hands them to ``release()`` once the worker and everything that it started have exited. A report
-that is lost only means that the lock expires.
+A job's process reports each lease to its node's fork server (see ``held_locks``). The
+server passes the reports to ``release()`` once the worker and everything that it started have
+exited. If a report is lost, the lock simply expires.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from distcron_app.locks.levels import part_backends
 
 logger = logging.getLogger("distcron.locks")
 
-# File and database locks end with their process.
+# Only these backends need a release. File and database locks end with their process.
 _EXPIRING_PARTS = frozenset({"redis", "redlock"})
 
 
@@ -57,7 +57,8 @@ def release(reports: Iterable[Mapping[str, Any]]) -> None:
 def _send(lease: Lease, report: Mapping[str, Any] | None) -> None:
     with contextlib.suppress(KeyError, OSError, ValueError):
         path, inode, worker = os.environ["DISTCRON_LOCK_PIPE"].split()
-        # A detached process can outlive the server, whose pid another process may then have.
+        # Check that the path is still the server's pipe. A detached process can outlive the server,
+        # and another process may then have the pid in that path.
         if os.stat(path).st_ino == int(inode):
             line = json.dumps([int(worker), lease.owner_token, report]) + "\n"
             with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as pipe:

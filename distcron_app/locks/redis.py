@@ -21,7 +21,7 @@ from distcron_app.locks import scripts
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 from distcron_app.locks.redis_connection import RedisConnection
 
-# The largest allowed BATCH_SIZE.
+# The maximum number of tokens that await release. It equals the largest allowed BATCH_SIZE.
 _ABANDONED_LIMIT = 10_000
 _PROBE_TTL_MS = 1000
 
@@ -88,13 +88,17 @@ class RedisLockBackend(LockBackend):
         info = self.inspect([name]).get(name)
         if info is None:
             return False
-        # By token if the value is a lock's, so that a resend cannot delete the next holder's lock.
+        # Delete by owner token if the value is one of our locks, so that a resent script cannot
+        # delete the next holder's lock.
         script = scripts.FORCE_RELEASE if info.granted_ms is None else scripts.RELEASE
         (deleted,) = self._run(script, [(name, info.owner_token or "")])
         return bool(deleted)
 
     def ping(self) -> float:
-        """Return the duration of one write in seconds. A read-only Redis cannot hold locks."""
+        """Return the duration of one write in seconds.
+
+        The ping is a write so that it fails on a read-only Redis, which cannot hold locks.
+        """
         sent_at = self._clock.monotonic()
         key = scripts.probe_key(self._namespace)
         self._connection.evaluate(scripts.PROBE, key, self._note, str(_PROBE_TTL_MS))
@@ -128,7 +132,7 @@ class RedisLockBackend(LockBackend):
                 self.release(())
 
     def _take_abandoned(self) -> list[scripts.Owner]:
-        # One by one, so that a token that another thread adds meanwhile is never lost.
+        # Pop the tokens one by one, so that a token that another thread adds meanwhile is not lost.
         taken = []
         with contextlib.suppress(IndexError):
             while self._abandoned:

@@ -37,9 +37,10 @@ else:
 _TIMEOUTS = ("socket_timeout", "socket_connect_timeout")
 # With one retry by the caller, a hung Redis delays a node by about a second.
 _DEFAULT_TIMEOUT_SECONDS = 0.5
-# Locks retry by owner token. Retries inside redis-py would multiply the timeout.
+# These options are dropped. The lock backend retries by itself, safely by owner token, and retries
+# inside redis-py would multiply the timeout.
 _RETRY_OPTIONS = ("retry", "retry_on_timeout", "retry_on_error")
-# Lock keys are always UTF-8, whatever the cache uses.
+# The cache's encoding options are dropped too, because lock keys are always UTF-8.
 _IGNORED_OPTIONS = (*_RETRY_OPTIONS, "decode_responses", "encoding", "encoding_errors")
 
 _connectors: dict[str, _Connector] = {}
@@ -63,7 +64,7 @@ def get_timeouts(source: str) -> tuple[float | None, float | None]:
 
 def take_connection(pool: Any) -> Any:
     """Take a connection from ``pool`` on any supported version of redis-py."""
-    # The command name is unused, required before 5.3 and deprecated since.
+    # redis-py requires a command name before 5.3 and deprecates it from then on. It is never used.
     return pool.get_connection() if redis.VERSION >= (5, 3) else pool.get_connection("PING")
 
 
@@ -73,7 +74,10 @@ def is_url(source: str) -> bool:
 
 
 def setting_name(source: str) -> str:
-    """Return the setting that defines ``source``, for messages. A URL may hold a password."""
+    """Return the name of the setting that defines ``source``.
+
+    Messages show this instead of the URL, which may hold a password.
+    """
     return "DISTCRON['REDIS_URL']" if is_url(source) else f"CACHES[{source!r}]"
 
 
@@ -153,7 +157,8 @@ def _from_alias(alias: str) -> _Connector:
         else:
             client = RedisCacheClient(locations[:1], **_pool_options(options))
         return _Connector(functools.partial(client.get_client, write=True))
-    # django-redis shares pools by URL. redis-py ignores the fragment that makes this one unique.
+    # Add a unique fragment to the URL, which redis-py ignores. django-redis shares pools by URL, so
+    # this client would otherwise get the cache's own pool.
     location = f"{locations[0]}#distcron-{next(_pool_numbers)}"
     client = backend(location, {**cache, "OPTIONS": _django_redis_options(options)}).client
     return _Connector(functools.partial(client.get_client, write=True), client.connection_factory)

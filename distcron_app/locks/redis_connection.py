@@ -27,17 +27,19 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks.redis_clients import get_client, take_connection
 from distcron_app.locks.scripts import Script, ScriptCall
 
-# Retry only if the whole call still takes about one second.
+# Retry only a failure that came this quickly, so that the whole call takes about one second.
 _RETRY_WITHIN_SECONDS = 0.6
 # How often a cached connection asks the sentinels for the current primary. A planned failover
 # leaves the old primary writable for about 8 seconds.
 _PRIMARY_CHECK_SECONDS = 1.0
-# The interval after the sentinels failed to respond, since asking them may block.
+# How long to wait before asking the sentinels again after they have failed to respond. Each request
+# to them may block.
 _SENTINEL_BACKOFF_SECONDS = 30.0
 # After these errors, the request may or may not have been executed.
 _CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, RedisClusterException, OSError)
-# Redis 6 wraps these codes in a script error, and redis-py has no class for NOREPLICAS. Up to 5.2,
-# it has one for MASTERDOWN only in a Cluster.
+# Match these error codes in the message, because the exception class is unreliable. Redis 6 wraps
+# them in a script error, redis-py has no class for NOREPLICAS, and up to version 5.2 it has one for
+# MASTERDOWN only in a Cluster.
 _FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS|MASTERDOWN) ")
 
 _Command = Sequence[str | bytes | int]
@@ -63,8 +65,8 @@ def publish(source: str, channel: str) -> None:
         client.publish(channel, b"1")
         return
     with contextlib.closing(_ServerRoute(client.connection_pool)) as route:
-        # A replica accepts PUBLISH, but does not pass it to the primary's subscribers. It rejects
-        # the DEL, whose key never exists.
+        # Send a harmless DEL first, in order to detect a replica, which rejects it. A replica
+        # accepts PUBLISH, but does not pass the message to the primary's subscribers.
         _, reply = route.execute([("DEL", channel), ("PUBLISH", channel, 1)], now=0.0)
     if isinstance(reply, redis.ResponseError):
         raise reply
@@ -94,12 +96,14 @@ class RedisConnection:
         A second round trip is needed if Redis has lost a script after a restart, a failover or
         SCRIPT FLUSH.
         """
-        # If Redis had only one of two scripts, the second round trip would change their order.
+        # Send the full text if there are different scripts. If Redis had only one of them cached,
+        # the other would be resent afterwards, which would change their order.
         is_mixed = len({call.script for call in calls}) > 1
         to_command = ScriptCall.eval_command if is_mixed else ScriptCall.evalsha_command
         replies = self._execute([to_command(call) for call in calls])
         not_loaded = [i for i, reply in enumerate(replies) if isinstance(reply, NoScriptError)]
-        # None of these was executed; EVAL loads the script as well.
+        # Resend the calls whose script was missing, none of which was executed. EVAL also loads the
+        # script for next time.
         for i, reply in zip(
             not_loaded, self._execute([calls[i].eval_command() for i in not_loaded]), strict=True
         ):
@@ -135,7 +139,8 @@ class RedisConnection:
             try:
                 return self._execute_once(commands, started)
             except (*_CONNECTION_ERRORS, redis.ResponseError) as error:
-                # A replica without a primary may already reject redis-py's health check.
+                # A failover error can be raised rather than returned, because a replica without a
+                # primary may reject redis-py's health check.
                 may_retry = isinstance(error, _CONNECTION_ERRORS) or suggests_failover(error)
                 now = self._clock.monotonic()
                 if not may_retry or now - started > _RETRY_WITHIN_SECONDS:
@@ -192,22 +197,23 @@ class _ServerRoute:
         try:
             replies = self._exchange(commands)
             if any(map(suggests_failover, replies)):
-                # The address may lead to a new primary, while the pool's other connections are as
-                # stale as this one. All commands are resent, since the new primary may lack what
-                # the old one accepted last.
+                # Reconnect, because the address may now lead to a new primary. Another connection
+                # from the pool would be as stale as this one. Resend all commands, because the new
+                # primary may lack what the old one accepted last.
                 self._reconnect()
                 replies = self._exchange(commands)
                 if not any(map(suggests_failover, replies)):
                     _ServerRoute.failovers += 1
         except BaseException:
-            # A reply may still be in flight, and the next call would read it as its own.
+            # Drop the connection. A reply may still be in flight, and the next call would read it
+            # as its own.
             self._connection.disconnect()
             raise
         return replies
 
     def close(self) -> None:
         if self._is_closed:
-            # A second release would take the connection away from its next user.
+            # Releasing the connection twice would take it away from its next user.
             return
         self._is_closed = True
         self._pool.release(self._connection)
@@ -231,7 +237,8 @@ class _SentinelRoute(_ServerRoute):
     """A connection to the current primary of a Sentinel service."""
 
     def __init__(self, pool: Any) -> None:
-        # By default redis-py tries a hung sentinel eleven times before moving to the next.
+        # Turn off retries. By default, redis-py tries a hung sentinel eleven times before it moves
+        # on to the next.
         for sentinel in pool.sentinel_manager.sentinels:
             sentinel.set_retry(Retry(NoBackoff(), 0))
         self._check_primary_at = 0.0
@@ -249,7 +256,7 @@ class _SentinelRoute(_ServerRoute):
             if self._pool.get_master_address() != (connection.host, connection.port):
                 self._reconnect()
         except MasterNotFoundError:
-            # No sentinel is reachable, but the server itself may be healthy.
+            # No sentinel is reachable. Keep using the current server, which may be healthy.
             self._check_primary_at = now + _SENTINEL_BACKOFF_SECONDS
 
 
@@ -268,7 +275,7 @@ class _ClusterRoute:
                     pipe.execute_command(*args)
                 return list(pipe.execute(raise_on_error=False))
         except SlotNotCoveredError:
-            # Without a refresh, redis-py would treat the slot as uncovered forever.
+            # Refresh the slot map, or redis-py would treat the slot as uncovered forever.
             self._client.nodes_manager.initialize()
             raise
 
@@ -283,7 +290,10 @@ class _ClusterRoute:
 
 
 def _pack(command: _Command) -> bytes:
-    """Encode a command as a RESP array. For a batch of locks, redis-py takes 3 times as long."""
+    """Encode a command as a RESP array.
+
+    redis-py's own encoder takes three times as long for a batch of locks.
+    """
     values = [each if isinstance(each, bytes) else str(each).encode() for each in command]
     strings = [b"$%d\r\n%b\r\n" % (len(value), value) for value in values]
     return b"*%d\r\n%b" % (len(strings), b"".join(strings))

@@ -58,8 +58,9 @@ class ScriptCall:
         return ("EVALSHA", self.script.sha, self.key_count, *self.values)
 
 
-# Prefix of the scripts that may end without a write. On a former primary, they would report stale
-# data. The SREM changes nothing, and other errors, such as a full disk, do not prevent reading.
+# A prefix for the scripts that may end without a write, which would report stale data on a former
+# primary. It tries an SREM that changes nothing, and fails if the server is not a primary. Other
+# errors, such as a full disk, are ignored because they do not prevent reading.
 _REQUIRE_PRIMARY = """
 local probe = redis.pcall('SREM', KEYS[1], '')
 if type(probe) == 'table' and (probe.err:find('READONLY') or probe.err:find('NOREPLICAS')) then
@@ -72,8 +73,9 @@ local call = redis.call
 local time = call('TIME')
 local listed = {}
 """
-# Their epilogue. It adds in chunks because unpack() is limited by Lua's stack size. About one call
-# in 16, chosen by its microsecond, also removes expired keys from the index.
+# Epilogue of the scripts that add to the index. It adds keys in chunks because unpack() is limited
+# by Lua's stack size. About one call in 16, chosen by its microsecond, also removes expired keys
+# from the index.
 _EPILOGUE = """
 for first = 1, #listed, 1000 do
   call('SADD', KEYS[1], unpack(listed, first, math.min(first + 999, #listed)))
@@ -154,8 +156,8 @@ end
 # KEYS[1] index; KEYS[2..n] lock keys
 # ARGV[1..n-1] owner tokens
 # Returns 1 (deleted) or 0 (gone, or somebody else's) for each key.
-# Atomic, since between GET and DEL the lock may pass to another node, whose lock
-# would then be deleted. Only commands that Redis accepts with its memory full.
+# Atomic, since between GET and DEL the lock may pass to another node, whose lock would then be
+# deleted. It uses only commands that Redis accepts when its memory is full.
 RELEASE = Script(
     _REQUIRE_PRIMARY
     + """
@@ -180,7 +182,7 @@ return released
 # KEYS[1] index; KEYS[2..n] lock keys
 # ARGV as for RELEASE, unused
 # Returns 1 (there was a lock) or 0 for each key, whoever owned it.
-# Atomic, so that the index never lists a lock that an operator saw go.
+# Atomic, so that the index never lists a lock that an operator has just released.
 FORCE_RELEASE = Script(
     """
 local released = {}
@@ -215,7 +217,7 @@ return found
 LIST_KEYS = Script(_REQUIRE_PRIMARY + "return redis.call('SMEMBERS', KEYS[1])")
 
 # KEYS[1] probe key; ARGV[1] note; ARGV[2] TTL in ms
-# A script, so that it also fails if only scripts are rejected.
+# The probe is a script rather than a plain SET, so that it fails if the server rejects scripts.
 PROBE = Script("return redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])")
 
 

@@ -24,7 +24,7 @@ from distcron_app.private_apis import has_private
 BACKEND = "database"
 APPLICATION = "distcron-lock"
 _CONNECT_SECONDS = 3
-# Client-side limit. The server's statement timeout is 3 s.
+# The client's limit for a response. It is longer than the server's statement timeout of 3 s.
 _RESPONSE_SECONDS = 5
 
 
@@ -56,7 +56,8 @@ class LockSession:
             raise LockUnavailable(BACKEND, _describe(error)) from error
         try:
             with self._timeout():
-                # Django's connect() would run more queries, without a timeout.
+                # Set the session up directly, because Django's connect() would run more queries,
+                # without a timeout.
                 self._enable_autocommit()
                 self.id = self._fetch_session_id()
         except Error as error:
@@ -86,7 +87,7 @@ class LockSession:
         generation, sql = current_primary().generation, f"SELECT {SERVER_SQL[self.vendor]}"
         own = self.query(sql)
         with (
-            contextlib.suppress(LockUnavailable),  # the next call tries again
+            contextlib.suppress(LockUnavailable),  # the next call repeats the check
             contextlib.closing(LockSession(self._wrapper.alias, label="probe")) as new,
         ):
             if new.query(sql) != own:
@@ -127,7 +128,7 @@ class LockSession:
                 self._wrapper.connection.autocommit(True)
 
     def _execute(self, sql: str, params: Sequence[Any]) -> list[tuple[Any, ...]]:
-        # Not Django's cursor, which records every statement when DEBUG is on.
+        # Use the driver's cursor, because Django's records every statement when DEBUG is on.
         with self._wrapper.wrap_database_errors, self._wrapper.connection.cursor() as cursor:
             cursor.execute(sql, params or None)
             return list(cursor.fetchall()) if cursor.description else []
@@ -144,7 +145,7 @@ class LockSession:
         return SessionLost(BACKEND, cause)
 
     def _descriptor(self) -> int:
-        # Not cached: the number may be reused after the driver closes the socket.
+        # Do not cache the descriptor: its number may be reused after the driver closes the socket.
         connection = self._wrapper.connection
         with self._wrapper.wrap_database_errors:
             if hasattr(connection, "fileno"):
@@ -157,7 +158,7 @@ class LockSession:
     def _timeout(self) -> Iterator[None]:
         """Shut down the socket if the server does not respond in time, to unblock the driver."""
         if self.vendor != "postgresql":
-            # MySQL drivers support read_timeout.
+            # MySQL drivers enforce their own read_timeout, so they need no timer.
             yield
             return
         sock = socket.fromfd(self._descriptor(), socket.AF_INET, socket.SOCK_STREAM)
@@ -185,7 +186,7 @@ def _create_wrapper(alias: str, label: str) -> Any:
 
 
 def _postgresql_options(label: str) -> dict[str, Any]:
-    # The server would print other characters as "?" as well.
+    # Replace anything but printable ASCII with "?", as the server itself would.
     name = "".join(letter if " " <= letter <= "~" else "?" for letter in label)
     return {
         "application_name": f"{APPLICATION} {name}".strip(),

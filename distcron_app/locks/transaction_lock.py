@@ -39,7 +39,7 @@ class TransactionLock:
 
     def _make_key(self, namespace: str, name: str) -> Any:
         key = session_locks(self._connection.alias, namespace).key(f"effects:{name}")
-        # A PostgreSQL key is (is a schedule, number).
+        # A PostgreSQL key is (is_schedule, number), and only the number is needed here.
         return key[1] if isinstance(key, tuple) else key
 
     def _fetch_value(self, sql: str) -> Any:

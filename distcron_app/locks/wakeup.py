@@ -30,7 +30,8 @@ else:
 
 logger = logging.getLogger("distcron.wakeup")
 
-# A message ends the wait at once. This bounds how late the thread notices a failover or a stop.
+# The longest wait for a message. It does not delay wake-ups, but bounds how late the thread notices
+# a failover or a stop.
 _WAIT_SECONDS = 3.0
 _FIRST_BACKOFF_SECONDS = 0.1
 _MAX_BACKOFF_SECONDS = 5.0
@@ -106,14 +107,18 @@ class WakeupListener:
                 backoff_seconds = _next_backoff(0.0 if was_ready else backoff_seconds)
                 logger.info("wakeup_disconnected cause=%r", str(error))
             except Exception:
-                # After a stop, the process may close the connection in the middle of the wait.
+                # Ignore any error after a stop, because the process may have closed the connection
+                # in the middle of the wait.
                 if not self._stopping.is_set():
                     raise
             finally:
                 self.ready.clear()
 
     def _listen(self, config: Config, *, is_first: bool) -> None:
-        """Return after a failover, because a former primary may keep the subscription open."""
+        """Handle messages until a stop or a failover.
+
+        A failover needs a new subscription, because the former primary may keep the old one open.
+        """
         failovers = redis_connection.failover_count()
         with get_client(config.redis_source).pubsub() as subscription:
             subscription.subscribe(_channel(config))
@@ -139,8 +144,8 @@ class WakeupListener:
 
 
 def _channel(config: Config) -> str:
-    # Uses the locks' hash tag, so in a Cluster it works whenever the locks do, and lock traffic
-    # keeps the slot's server up to date.
+    # Use the locks' hash tag. In a Cluster, the channel then works whenever the locks do, and lock
+    # traffic keeps the client informed of which server has the slot.
     return f"{{{config.namespace}:lock}}-wakeup"
 
 

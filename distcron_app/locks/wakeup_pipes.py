@@ -1,7 +1,7 @@
 """Wake-ups for the nodes on this host, through one named pipe per node in the lock directory.
 
 A pipe keeps a wake-up until it is read, so none is lost while a sleeping node hands its pipe to its
-parent. Unlike a socket's, its path may be of any length.
+parent process. A pipe's path may also be of any length, unlike a socket's.
 
 The pipe of a node that may sleep has the node's id in its name. Only a killed process leaves a pipe
 without a reader, so such a pipe shows that its node will not wake. An absent pipe proves nothing.
@@ -29,7 +29,8 @@ from distcron_app.platforms import IS_POSIX
 
 _SUFFIX = ".pipe"
 _NODE_ID = re.compile(r"([0-9a-f]{32})-")
-# A burst of changes wakes the node once in this time, because each wake-up costs a sweep.
+# The minimum time between wake-ups. A burst of changes wakes the node only once in this time,
+# because each wake-up makes it query the database.
 _PAUSE_SECONDS = 0.1
 _CAPACITY = 65_536
 
@@ -40,7 +41,8 @@ class Pipes:
 
     held: frozenset[uuid.UUID]
     abandoned: frozenset[uuid.UUID]
-    # A node that never sleeps, or one of release 0.6.0, is listening.
+    # Whether a pipe without a node id has a reader. That is a node that never sleeps, or a node of
+    # release 0.6.0.
     has_unnamed: bool
 
 
@@ -168,7 +170,7 @@ def _list_pipes() -> dict[str, uuid.UUID | None]:
 
 
 def _reach(path: str, message: bytes = b"") -> bool | None:
-    """Send any message, and return whether the pipe has a reader, or None if that is unknown."""
+    """Write ``message``, if any, to a pipe. Return whether it has a reader, or None if unknown."""
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
     except OSError as error:
@@ -177,7 +179,7 @@ def _reach(path: str, message: bytes = b"") -> bool | None:
         if not stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             return None
         if message:
-            with contextlib.suppress(OSError):  # A full pipe has enough wake-ups.
+            with contextlib.suppress(OSError):  # A full pipe already holds enough wake-ups.
                 os.write(descriptor, message)
         return True
     finally:
@@ -191,17 +193,20 @@ def _create_pipe(node_id: uuid.UUID | None) -> tuple[str, int]:
     with contextlib.suppress(FileExistsError):
         os.mkdir(directory, 0o700)
     if group is not None:
-        # At every start, because the lock directory may have been private before.
+        # Set the permissions at every start, because the lock directory may have been private when
+        # this directory was created.
         _share(directory, group, 0o2770)
     remove_abandoned([None])
-    # Each process has its own name, because the parent removes the previous pipe of its node.
+    # Give each process its own pipe name, even for the same node, because the parent process
+    # removes the node's previous pipe.
     prefix = f"{node_id.hex}-" if node_id else ""
-    # It gets its suffix once it is open, so that another node does not take it for abandoned.
+    # Add the suffix only once the pipe is open. Another node would take a pipe without a reader for
+    # an abandoned one.
     draft = os.path.join(directory, prefix + uuid.uuid4().hex)
     os.mkfifo(draft, 0o600)
     if group is not None:
         _share(draft, group, 0o660)
-    # Also for writing: a pipe without a writer is always readable.
+    # Open it for writing too. A pipe without a writer is always readable, so select() would spin.
     descriptor = os.open(draft, os.O_RDWR | os.O_NONBLOCK)
     os.rename(draft, draft + _SUFFIX)
     return draft + _SUFFIX, descriptor
@@ -215,7 +220,8 @@ def _share(path: str, group: int, mode: int) -> None:
             if os.fstat(descriptor).st_gid != group:
                 os.fchown(descriptor, -1, group)
             if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
-                # systemd's RestrictSUIDSGID refuses the setgid bit, which only 0.6.0 needs.
+                # Set the mode without the setgid bit first, because systemd's RestrictSUIDSGID
+                # refuses that bit. Only release 0.6.0 needs it.
                 os.fchmod(descriptor, mode & ~stat.S_ISGID)
                 os.fchmod(descriptor, mode)
     finally:

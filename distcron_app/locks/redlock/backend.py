@@ -38,7 +38,8 @@ _DRIFT_MS = 2
 # Retry delays vary by up to 50%, so that contenders that split the vote do not collide again.
 _JITTER = 0.5
 _PROBE_TTL_MS = 1000
-# A shorter extension may be over before the votes arrive, and would look like a lost lease.
+# The shortest hold that release_after() requests. A shorter one could end before the votes arrive,
+# and would look like a lost lease.
 _MIN_HOLD_MS = 250
 
 

@@ -64,6 +64,7 @@ def majority_holder(infos: Sequence[LockInfo], quorum: int) -> LockInfo | None:
     agreeing = [info for info in infos if info.owner_token == token]
     oldest = max(agreeing, key=lambda info: info.age_ms or 0)
     ttls = [info.ttl_ms for info in agreeing if info.ttl_ms is not None]
-    # A renewal returns once a quorum has it, so some instances may be behind.
+    # Take the details from the most often renewed copy. A renewal returns once a quorum has it, so
+    # some instances may be behind.
     latest = max(agreeing, key=lambda info: info.renewals or 0)
     return dataclasses.replace(latest, age_ms=oldest.age_ms, ttl_ms=min(ttls, default=None))

@@ -21,7 +21,8 @@ from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.redis_connection import suggests_failover
 from distcron_app.locks.scripts import ScriptCall
 
-# Bounds the queue while the instance hangs. Socket timeouts do not apply to DNS lookups.
+# The maximum number of requests that may queue up while the instance hangs. The hang can be long,
+# because socket timeouts do not apply to DNS lookups.
 _MAX_QUEUED = 1000
 # A request is sent once more if its connection breaks. Every lock script is idempotent.
 _MAX_SENDS = 2
@@ -51,13 +52,13 @@ class InstanceChannel:
         self._pool = get_client(alias).connection_pool
         self.timeout_seconds: float = self._pool.connection_kwargs["socket_timeout"]
         self._on_connect = on_connect
-        # None only wakes the thread.
+        # Putting None in the inbox wakes the thread without giving it a request.
         self._inbox: queue.SimpleQueue[_Request | None] = queue.SimpleQueue()
         self._is_closed = False
         self._thread = threading.Thread(
             target=self._run, name=f"distcron-redlock-{alias}", daemon=True
         )
-        # Only the thread uses these three.
+        # Only the channel's thread uses these three attributes, so they need no lock.
         self._connection: Any = None
         self._unsent: collections.deque[_Request] = collections.deque()
         self._in_flight: collections.deque[_Request] = collections.deque()
@@ -98,8 +99,8 @@ class InstanceChannel:
     def _connect(self) -> bool:
         """Open the connection. If that fails, fail the waiting requests and return False."""
         try:
-            # Not taken from the pool: after pool.disconnect(), redis-py would reconnect silently,
-            # and on_connect would miss a restart of the server.
+            # Create the connection outside the pool. After pool.disconnect(), redis-py would
+            # reconnect a pooled one silently, and on_connect would miss a restart of the server.
             self._connection = self._pool.connection_class(**self._pool.connection_kwargs)
             self._connection.connect()
             self._on_connect(self._connection)
@@ -122,8 +123,9 @@ class InstanceChannel:
             request.send_count += 1
             self._in_flight.append(request)
             for call in request.calls:
-                # Not EVALSHA: resending after NOSCRIPT would put the call behind later ones.
-                # No health check: its PING would consume the reply to an earlier request.
+                # Use EVAL rather than EVALSHA, because resending after NOSCRIPT would put the call
+                # behind later ones. Skip the health check, whose PING would consume the reply to an
+                # earlier request.
                 self._connection.send_command(*call.eval_command(), check_health=False)
 
     def _receive(self) -> None:
@@ -140,7 +142,8 @@ class InstanceChannel:
             raise
         errors = [result for result in results if isinstance(result, Exception)]
         if any(map(suggests_failover, errors)):
-            # Handled as a broken connection, since the address may lead to another server by now.
+            # Raise the error so that the channel reconnects, since the address may lead to another
+            # server by now.
             raise errors[0]
         self._in_flight.popleft().on_reply(errors[0] if errors else results)
 

@@ -17,7 +17,8 @@ from distcron_app.locks.redlock.voters import Voter
 from distcron_app.locks.scripts import ScriptCall
 
 _MIN_GRACE_SECONDS = 0.001
-# Enough for a healthy instance to receive the last release before the process exits.
+# How long close() waits for each channel: enough for a healthy instance to receive the last release
+# before the process exits.
 _CLOSE_SECONDS = 0.1
 
 _clock = Clock()
@@ -27,14 +28,14 @@ class Wait(enum.Enum):
     """The wait policy for instances that have not replied yet."""
 
     TIMEOUT = enum.auto()
-    # As long again as the quorum took, and only for instances that are not lagging.
+    # Wait for as long again as the quorum took, and only for instances that are not lagging.
     GRACE = enum.auto()
     NONE = enum.auto()
 
 
 # The calls for each instance. An instance without calls is skipped.
 Requests = Sequence[Sequence[ScriptCall]]
-# Decides from the replies so far; a missing reply is None.
+# Decides how to wait, given the replies so far. A missing reply is None.
 WaitPolicy = Callable[[list[Reply | None]], Wait]
 
 
@@ -100,7 +101,8 @@ class Fanout:
     def _open_channels(self) -> list[InstanceChannel]:
         self._reset_if_forked()
         with self._mutex:
-            # Appended one by one, so that an invalid alias does not leak the others' threads.
+            # Store each channel as soon as it exists, so that an invalid alias does not leak the
+            # threads of the channels before it.
             for voter in self._voters[len(self._channels) :]:
                 self._channels.append(InstanceChannel(voter.alias, voter.read_uptime))
             return self._channels

@@ -53,7 +53,8 @@ class InstanceGroup:
         ]
         policy = None
         if quorum:
-            # An abstention must not end the wait while the votes that count can form a quorum.
+            # Count only the instances without barred tokens, if they can form a quorum. The votes
+            # of the others may become abstentions, which must not end the wait.
             deciding = [index for index, tokens in enumerate(barred) if not tokens]
             indexes = deciding if len(deciding) >= quorum else range(len(barred))
             policy = functools.partial(self._wait, indexes, quorum, len(calls), is_vote)
@@ -98,7 +99,11 @@ class InstanceGroup:
         is_vote: bool,
         replies: list[Reply | None],
     ) -> Wait:
-        """Wait until a quorum of ``indexes`` agrees. After a clear win, others do not matter."""
+        """Return how to wait, given the replies so far.
+
+        Keep waiting until a quorum of the instances in ``indexes`` agrees. The remaining instances
+        then get a grace period, unless a vote was clearly won.
+        """
         results = [
             reply[-call_count:]
             for index in indexes
@@ -123,6 +128,7 @@ def _to_ballot(voter: Voter, reply: Reply | None, call_count: int, is_vote: bool
     if isinstance(reply, Exception):
         return NotVoting.from_error(reply) or reply
     if is_vote and not voter.may_vote:
-        # The restart was only detected when this request reconnected.
+        # The instance executed the request, but had restarted. That was detected only when this
+        # request reconnected.
         return voter.kept_out(may_hold=True)
     return list(itertools.chain.from_iterable(reply[-call_count:]))

@@ -8,11 +8,13 @@ from django.utils.translation import gettext as _
 
 from distcron_app.locks.scripts import ACQUIRE, Script, ScriptCall
 
-# Prefix for a script. Last of KEYS: the marker. Last of ARGV: the rejoin delay in ms.
-# Fails with KEPTOUT, the marker's age and the remaining ms, both by the instance's clock.
-# The marker records since when the instance has kept its data. It has no TTL, so it is missing
-# only if locks may be missing too: after a flush, an eviction or a restart without persistence.
-# A marker in the future means that the clock was set back, and is reset.
+# A prefix for a script. The last of KEYS is the marker key, and the last of ARGV is the rejoin
+# delay in ms. Until that delay has passed, the script fails with KEPTOUT, the marker's age and the
+# remaining ms, both by the instance's clock.
+#
+# The marker records since when the instance has kept its data. It has no TTL, so it is missing only
+# if locks may be missing too: after a flush, an eviction or a restart without persistence. A marker
+# in the future means that the clock was set back, and is reset.
 _GUARD = """
 local marker, rejoin = table.remove(KEYS), tonumber(table.remove(ARGV))
 do

@@ -17,12 +17,16 @@ from distcron_app.clock import Clock
 from distcron_app.locks.redlock.restart_guard import NotVoting
 from distcron_app.locks.scripts import Owner
 
-_MAX_ABANDONED = 10_000  # the largest allowed BATCH_SIZE
+# The maximum number of tokens that await release. It equals the largest allowed BATCH_SIZE.
+_MAX_ABANDONED = 10_000
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceStatus:
-    """``state`` is "up", "down" or "kept out" (reachable, but not voting); ``cause`` says why."""
+    """The status of one Redis instance.
+
+    ``state`` is "up", "down" or "kept out" (reachable, but not voting), and ``cause`` says why.
+    """
 
     alias: str
     state: str
@@ -34,12 +38,14 @@ class Voter:
 
     def __init__(self, alias: str, rejoin_ms: int, clock: Clock) -> None:
         self.alias = alias
-        # True from a request that the quorum decided without it until its next reply.
+        # Set when the quorum decides a request without this instance, and cleared by its next
+        # reply.
         self.is_lagging = False
         self._rejoin_seconds = rejoin_ms / 1000
         self._clock = clock
         self._started_at = -math.inf
-        # Tokens to release here. True if a release was sent and may still arrive.
+        # The tokens to release on this instance. The value is True if a release has been sent and
+        # may still arrive.
         self._abandoned: dict[Owner, bool] = {}
         self._mutex = threading.Lock()
 
@@ -49,13 +55,17 @@ class Voter:
         return self._clock.monotonic() >= self._started_at + self._rejoin_seconds
 
     def read_uptime(self, connection: Any) -> None:
-        """Detect a restart. Once per connection is enough, since none survives a restart."""
+        """Read the instance's uptime in order to detect a restart.
+
+        Once per connection is enough, because no connection survives a restart.
+        """
         connection.send_command("INFO", "server", check_health=False)
         info = force_str(connection.read_response(), errors="replace")
         match = re.search(r"uptime_in_seconds:(\d+)", info)
         if match is None:
             raise redis.ConnectionError("INFO server does not report uptime_in_seconds")
-        # Redis truncates both ends to whole seconds, so the uptime may be 1 s too long.
+        # Subtract a second. Redis truncates both the start time and the current time to whole
+        # seconds, so the uptime may be 1 s too long.
         self._started_at = self._clock.monotonic() - max(0, int(match[1]) - 1)
 
     def kept_out(self, *, may_hold: bool = False) -> NotVoting:

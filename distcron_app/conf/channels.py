@@ -20,7 +20,8 @@ EVENTS = ("failed", "lost", "late", "paused", "recovered")
 # Special recipient that disables notifications.
 NOBODY = "nobody"
 _CHANNEL_NAME = re.compile(r"[a-z][a-z0-9_-]{0,49}")
-# A subset of what Django accepts. Its own patterns would add 50 ms to the start of every process.
+# A fast check for ordinary addresses, which accepts a subset of what Django does. Compiling
+# Django's own patterns would add 50 ms to the start of every process.
 _PLAIN_ADDRESS = re.compile(
     r"(?=.{,254}$)[\w+-]+(\.[\w+-]+)*@([a-z0-9]([a-z0-9-]{,61}[a-z0-9])?\.)+[a-z]{2,63}", re.ASCII
 )

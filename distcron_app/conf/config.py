@@ -21,7 +21,10 @@ def get_config() -> Config:
 
 
 def get_valid_config() -> Config:
-    """Return the settings with defaults in place of invalid ones, for pages that report those."""
+    """Return the settings, with defaults in place of invalid ones.
+
+    This is for pages that must work in order to report the invalid settings.
+    """
     try:
         return _load()
     except ConfigurationError:

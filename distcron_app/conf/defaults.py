@@ -27,13 +27,14 @@ class Config:
 
     # Prefix of every key in Redis; nodes with different namespaces do not exclude each other.
     namespace: str = "distcron"
-    # auto: redis if there is a URL or the cache alias, else file. none: only the database.
+    # "auto" means "redis" if redis_url is set or the cache alias exists, and "file" otherwise.
+    # "none" takes no locks and relies on the database alone.
     lock_backend: str = "auto"
     # URL of the Redis server for locks. Takes precedence over redis_alias.
     redis_url: str = dataclasses.field(default="", repr=False)
     # Alias of a Redis cache (django-redis or Django's own) whose server holds the locks.
     redis_alias: str = "distcron"
-    # Cache aliases of three or more independent Redis instances: the level "quorum".
+    # Cache aliases of three or more independent Redis instances, for the "quorum" lock level.
     quorum_aliases: tuple[str, ...] = ()
     # Retries after a split quorum vote, and the delay before each (with 50% jitter).
     quorum_retries: int = 3
@@ -81,8 +82,8 @@ class Config:
     worker_max_memory_mb: int = 0
     # How long a worker keeps an unused database connection for later runs; 0 disables reuse.
     connection_idle_seconds: float = 10.0
-    # auto: fork the workers if that is safe, otherwise spawn a new interpreter for each.
-    # fresh: a new interpreter for each attempt, and no idle workers.
+    # "auto" forks the workers if that is safe, and otherwise spawns a new interpreter for each.
+    # "fresh" starts a new interpreter for each attempt, and keeps no idle workers.
     worker_start_method: str = "auto"
     # How long SIGTERM waits for running jobs.
     drain_seconds: float = 25.0
@@ -161,7 +162,9 @@ class Config:
             return self.lock_directory
         try:
             parent = tempfile.gettempdir()
-        except OSError:  # None is writable, which matters only when a lock is taken.
+        except OSError:
+            # No temporary directory is writable. Do not fail here, because that matters only when a
+            # lock is taken.
             parent = os.environ.get("TMPDIR") or "/tmp"  # noqa: S108
         return os.path.join(parent, f"{self.namespace}-locks-{user_id()}")
 
@@ -214,7 +217,7 @@ class Config:
         return {channel.name for channel in self.notify_channels if channel.format == "pagerduty"}
 
     def allowed_delay_seconds(self, grace_seconds: float | None = None) -> float:
-        """Return how long a due run may wait: for the next trigger, and then a grace period.
+        """Return how long a due run may wait: the trigger interval plus a grace period.
 
         ``grace_seconds`` is a schedule's misfire grace period, if it has one.
         """

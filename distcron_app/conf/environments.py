@@ -1,6 +1,6 @@
 """Environment names, and the rule for which schedules run in an environment.
 
-``models.environments`` has the same rule as SQL.
+``models.environments`` expresses the same rule in SQL.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 
 EVERYWHERE = "*"
 STAMP_LENGTH = 100
-# ASCII, so that every database encoding and collation compares names as Python does.
+# Names are ASCII, so that every database encoding and collation compares them as Python does.
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.-]*")
 
 
@@ -39,10 +39,12 @@ class Environment(NamedTuple):
         return self.name[:STAMP_LENGTH]
 
     def binding(self, environments: str, *, is_restricted: bool) -> str | None:
-        """Return ``requested_in`` for a run that originates here, of a schedule with this value.
+        """Return the ``requested_in`` value that keeps a new run in this environment, or None.
 
-        It is None if the schedule alone keeps the run here, or if nothing is to keep it: unless the
-        project ``is_restricted``, ENVIRONMENT is only a label, which may differ between servers.
+        ``environments`` is the schedule's field. The result is None if that field already limits
+        the schedule to this environment. It is also None for a schedule that runs here, unless the
+        project ``is_restricted``: ENVIRONMENT is then only a label, which may differ between
+        servers.
         """
         if not self.runs(environments):
             return self.name
@@ -50,12 +52,12 @@ class Environment(NamedTuple):
         return self.name if self.name and is_restricted and is_shared else None
 
     def limit(self, environments: str) -> tuple[str, ...]:
-        """Return the names to which a schedule with this value is limited; none is everywhere."""
+        """Return the names that a schedule's ``environments`` allows; empty means everywhere."""
         names = tuple(environments.lower().split(" ")) if environments else self.defaults
         return () if names == (EVERYWHERE,) else names
 
     def runs(self, environments: str) -> bool:
-        """Return whether a schedule with this value starts by itself here."""
+        """Return whether a schedule with these ``environments`` starts automatically here."""
         names = self.limit(environments)
         return not names or bool(self.name and self.name in names)
 

@@ -92,7 +92,8 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
             _("Use DISTCRON = {...}."),
         )
         return Config(), [problem]
-    from distcron_app.db import db_alias  # declaring a job must not import the database layer
+    # Imported here because declaring a job must not load the database layer.
+    from distcron_app.db import db_alias
 
     values: dict[str, Any] = {"lock_database": db_alias()}
     errors: list[ConfigurationError] = []

@@ -46,14 +46,15 @@ def reject_url_as_alias(key: str, value: object) -> None:
 def _is_valid(url: str) -> bool:
     try:
         parts = urlsplit(url)
-        # redis-py takes long to import, and is needed only for options and unusual spellings.
+        # Ask redis-py only about a URL with options or an unusual scheme, because it is slow to
+        # import.
         if parts.query or not url.startswith(("redis://", "rediss://", "unix://")):
             redis_connection.parse_url(url)  # type: ignore[no-untyped-call]
         elif parts.scheme != "unix":
-            _port = parts.port  # raises ValueError
+            _port = parts.port  # raises ValueError if the port is invalid
     except ValueError:
         return False
     if parts.scheme == "unix":
         return bool(parts.path)
-    # redis-py silently uses database 0 if the path is not a number.
+    # Require a numeric path, because redis-py silently uses database 0 for any other.
     return not parts.fragment and re.fullmatch(r"(/[0-9]*)?/?", parts.path) is not None

@@ -22,7 +22,7 @@ _current_site: ContextVar[str] = ContextVar("distcron_admin_site", default="")
 
 @contextlib.contextmanager
 def in_site(name: str) -> Iterator[None]:
-    """Keep the block's URLs within this admin site, where it has the page."""
+    """Prefer this admin site for the URLs that are built in the block, if it has the page."""
     token = _current_site.set(name)
     try:
         yield
@@ -57,7 +57,7 @@ def page_url(name: str, *args: Any) -> str:
 
 
 def period_query(start: datetime, end: datetime) -> str:
-    """Return what follows the forecast page's path to list the runs of a period."""
+    """Return the query string and fragment that make the forecast page list a period's runs."""
     since, until = (f"{at.astimezone(UTC):%Y-%m-%dT%H:%M:%S}Z" for at in (start, end))
     return f"?since={since}&until={until}#upcoming"
 

@@ -38,7 +38,8 @@ _SCHEDULE_OPTIONS = {
     "TIMEZONE": "timezone",
     "TIME_ZONE": "timezone",
 }
-# One letter away from a setting, but just as likely to mean another one.
+# These get no suggestion. Each is one letter away from a setting, but is just as likely to mean a
+# different one.
 _AMBIGUOUS = frozenset({"PING_SCHEDULE", "PING_URLS", "REDIS_URLS"})
 
 

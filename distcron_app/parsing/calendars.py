@@ -16,7 +16,8 @@ from distcron_app.timetable.events import Listing
 from distcron_app.timetable.ical_source import MAX_FILE, check_size
 
 _ICAL = re.compile(r"BEGIN:V(?:CALENDAR|EVENT)", re.IGNORECASE)
-# Some programs fold a long line in the middle of a UTF-8 character.
+# Some programs fold a long iCalendar line in the middle of a UTF-8 character. This finds such a
+# fold, so that it can be moved behind the character.
 _SPLIT_CHARACTER = re.compile(rb"(?<=[\x80-\xf4])(\r?\n[ \t])([\x80-\xbf]{1,3})")
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 
@@ -39,7 +40,8 @@ def read_text(text: str, *, timezone: str, order: DateOrder | None = None) -> Li
     """Return the days in iCalendar text or in a list of dates. Raise ValueError."""
     if not _ICAL.search(text):
         return read_date_list(text, order=order)
-    # Every process loads the admin; only this request needs the iCalendar libraries.
+    # Imported here because every process loads this module through the admin, and few need the
+    # iCalendar libraries.
     from distcron_app.timetable.ical import read_ical
 
     return read_ical(text, timezone=timezone)

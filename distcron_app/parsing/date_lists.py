@@ -29,7 +29,7 @@ from distcron_app.timetable.typography import plain_text
 MAX_LINE = 2000  # characters
 MAX_CELLS = 200_000
 MAX_SIZE = 2_000_000  # characters
-MAX_SKIPPED = 200  # lines without a date; with more, the text is something else
+MAX_SKIPPED = 200  # With more lines than this that have no date, the text is not a list of dates.
 _MAX_NOTES = 10
 
 _MONTH = rf"\b(?=[a-z]{{3}})(?:{'|'.join(MONTH_NAMES)})\b"
@@ -75,7 +75,7 @@ class _Row(NamedTuple):
         return ", ".join(filter(None, self.cells))
 
     def without(self, column: int) -> _Row:
-        """Return the row with that cell emptied, unless it is the only one, as in a title."""
+        """Return the row with one cell emptied. A single-cell row, such as a title, is kept."""
         if len(self.cells) == 1:
             return self
         return _Row(
@@ -177,7 +177,11 @@ def _find_header(rows: list[_Row]) -> _Header | None:
 
 
 def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], int]:
-    """Drop the days that a yes/no column marks as no holiday, and that column. Count those days."""
+    """Apply a yes/no column that says which days are holidays.
+
+    Return the rows without the other days and without that column, and the number of days that were
+    dropped.
+    """
     start = header.row.number if header else 0
     dated = [
         row
@@ -195,7 +199,8 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
                 kept = [row.without(index) for row in rows if flags.get(row.number, True)]
                 return kept, len(rows) - len(kept)
         names = columns.get(header.name, {}) if header and header.name is not None else {}
-        # A table that names every day lists only holidays, whatever else it says about them.
+        # Reject an unknown yes/no column only if some days have no name. A table that names every
+        # day lists only holidays, whatever its other columns say.
         if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
             for index, cells in columns.items():
                 refuse_unknown_flags(cells, is_first=index == 0)
@@ -205,7 +210,7 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
 
 
 def _is_comment(row: _Row) -> bool:
-    """Tell a comment from a spreadsheet's error value, such as ``#REF!``."""
+    """Return whether a row is a comment, as opposed to an error value such as ``#REF!``."""
     return bool(re.match(r"#(?!#+(?:,|$)|[A-Z/]+[!?]?,)", row.text))
 
 
@@ -298,14 +303,15 @@ def _starts_with_another_day(text: str, day: date) -> bool:
     match = _SHORT_DATE.match(text)
     if match is None or not match["dash"]:
         return match is not None
-    # A dash also separates names such as "1 Syawal" and "17 Agustus".
+    # A dash can also introduce a name that starts with a number, such as "1 Syawal" or "17
+    # Agustus". Count it as a range only if the number could be another day.
     if re.search(_MONTH, match[0], re.I):
         return int(match["day"]) != day.day
     return day.day < int(match["day"]) <= 31
 
 
 def _name(cells: list[str]) -> str:
-    """Join the cells that are not empty, a row number or a weekday."""
+    """Join the cells into a name, leaving out empty cells, row numbers and weekdays."""
     kept = (
         cell
         for cell in cells
@@ -336,7 +342,7 @@ def _ignored_columns(header: _Header | None) -> list[str]:
 
 
 def _range_notes(rows: list[_Row], skipped: list[_Row], order: DateOrder | None) -> list[str]:
-    """Name two columns that were read as a range, although their headings are unknown."""
+    """Return a note if two columns with unknown headings were read as a date range."""
     numbers, heading = {row.number for row in skipped}, None
     for row in rows:
         if row.number in numbers:

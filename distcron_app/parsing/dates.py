@@ -57,7 +57,7 @@ _UNAMBIGUOUS = tuple(
 )
 _ISO_WEEK = re.compile(r"(\d{4})-?W(\d\d)(?:-?(\d))?(?!\d)", _FLAGS)
 _YEAR_LAST = re.compile(r"(\d\d?)([-/.])(\d\d?)\2(\d{4}|\d\d)(?!\d)", _FLAGS)
-# Spreadsheets and databases append it to a date.
+# A time of midnight, which spreadsheets and databases append to a date.
 MIDNIGHT = re.compile(r"[ T](?:0?0[:.]00(?:[:.]00(?:\.0+)?)?Z?|12:00(?::00)? AM)", _FLAGS)
 
 
@@ -137,7 +137,8 @@ def _year_last(match: re.Match[str], order: DateOrder | None) -> date:
 
 
 def _build(text: str, year: str, month: int, day: int) -> date:
-    century = 0 if len(year) == 4 else 1900 if int(year) >= 69 else 2000  # as in POSIX
+    # expand a two-digit year as POSIX does
+    century = 0 if len(year) == 4 else 1900 if int(year) >= 69 else 2000
     try:
         return date(century + int(year), month, day)
     except ValueError:

@@ -31,7 +31,8 @@ _PERIODS = {
     "sore": range(14, 20),
     "malam": range(18, 24),
 }
-# Without the seconds, "-05:00" after a date could be an offset.
+# What may separate a date from its time. A bare hyphen counts only if the time has seconds, because
+# "-05:00" after a date could be an offset.
 _BEFORE_TIME = re.compile(r", ?| - |[ _t@]|[/:](?=\d\d:)|-(?=\d\d:\d\d:)", _FLAGS)
 # ISO 8601 times without colons, except those that could be an amount, a year or a month.
 _BASIC_TIME = re.compile(
@@ -133,7 +134,8 @@ def _zone(text: str) -> tzinfo:
     offset = parse_offset(text.strip("()"))
     if offset is None:
         return zone(parse_zone(text.strip("()")))
-    # No zone has such an offset, but the time range "09:00-17:00" has the same shape.
+    # Reject an offset that no zone has. It is probably the end of a time range such as
+    # "09:00-17:00", which has the same shape.
     if offset < _WESTERNMOST_OFFSET:
         raise ValueError(_("%r is not a UTC offset. Write one time, not a range.") % text)
     return timezone(offset)

@@ -104,7 +104,8 @@ def _sum_parts(text: str, *, point_is_decimal: bool) -> Decimal:
         if name in _VARIABLE_UNITS:
             message = _("%r has no fixed length. Write it in days, such as 30d.")
             raise ValueError(message % text)
-        if name == "hr" and (get_language() or "").startswith("id"):  # also short for "hari"
+        # In Indonesian, "hr" is also short for "hari" (day).
+        if name == "hr" and (get_language() or "").startswith("id"):
             raise _ambiguous(text, f"{amount} hari", f"{amount} jam")
         # Units must descend: in "5m 30d" the writer cannot have meant minutes and days.
         if name not in _UNITS or _UNITS[name] >= previous:

@@ -53,7 +53,8 @@ class TimeField(forms.TimeField):
 class DateTimeField(forms.DateTimeField):
     """A date and time; without an offset it is in the current time zone."""
 
-    # An input has no microseconds or offset, so its text for this time stands for all of it.
+    # The field's stored value. An input shows no microseconds or offset, so if its text is
+    # unchanged, this exact value is returned.
     stored: datetime | None = None
 
     def to_python(self, value: Any) -> datetime | None:

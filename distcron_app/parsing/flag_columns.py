@@ -34,20 +34,21 @@ class BadFlag(ValueError):
 def holiday_flags(
     heading: str, cells: Mapping[int, str], lines: Sequence[int]
 ) -> dict[int, bool] | None:
-    """Return whether each line is a holiday, or None if the column does not tell. Raise BadFlag.
+    """Return whether each line is a holiday, or None if this is not a yes/no column.
 
-    ``cells`` has the column's text by line number, unless that one of ``lines`` is too short.
+    ``cells`` maps line numbers to the column's text, and omits those of ``lines`` that are too
+    short to have the column. Raise BadFlag for a value that is neither yes nor no.
     """
     match = _HEADING.fullmatch(re.sub(r"[\W_]", "", heading.lower()))
     if match is None:
         return None
     cells = {number: cells.get(number, "") for number in lines}
     flags = {number: _flag(text) for number, text in cells.items()}
-    # "Holiday" can also be the heading of the names.
+    # A plain heading such as "Holiday" without any yes/no value is a column of names.
     if not (match["before"] or match["after"]) and set(flags.values()) <= {None}:
         return None
     is_holiday = bool(match["holiday"])
-    # Beside marks for holidays, an empty cell means no.
+    # If the column only marks the holidays, an empty cell means no.
     may_be_empty = is_holiday and set(flags.values()) == {True, None}
     for number, text in cells.items():
         if flags[number] is None and (text or not may_be_empty):
@@ -57,9 +58,12 @@ def holiday_flags(
 
 
 def refuse_unknown_flags(cells: Mapping[int, str], *, is_first: bool) -> None:
-    """Raise BadFlag if the column says no for some lines, because they may not be holidays."""
+    """Raise BadFlag for a yes/no column of unknown meaning that says no for some lines.
+
+    Those lines may not be holidays, and must not be imported unnoticed.
+    """
     if is_first and list(cells.values()) == [str(index) for index in range(len(cells))]:
-        return  # row numbers
+        return  # the column only numbers the rows: 0, 1, ...
     flags = {number: _flag(text) for number, text in cells.items() if text}
     if None not in flags.values() and False in flags.values():
         raise BadFlag(

@@ -1,4 +1,4 @@
-"""The times that filters and actions ask for: absolute, relative, or the end of a range."""
+"""Parse the times given to filters and actions: absolute, relative, or the end of a range."""
 
 from __future__ import annotations
 
@@ -40,9 +40,10 @@ def read_end(text: str, default_zone: tzinfo) -> datetime:
 
 
 def end_before_day(value: object, zone: tzinfo) -> datetime | None:
-    """Return the last instant before a date alone, or None for any other valid time or duration.
+    """Return the microsecond before a day starts, if ``value`` is a date without a time.
 
-    A pause includes its end, so one that ended at midnight would skip that day's first run.
+    Return None for any other valid time or duration. This is for the end of a pause, which is
+    inclusive: a pause that ended at midnight would skip that day's first run.
     """
     text = clean_value(value)
     found = None if _is_dotted_time(text) else split_date(text)
@@ -76,5 +77,6 @@ def read_relative(
 
 
 def _is_dotted_time(text: str) -> bool:
-    # "18.30.00" is a time, although it has the shape of a date; "01.03.27" could be either.
+    # "18.30.00" has the shape of a date, but is a time. Require ".00" at the end, because text such
+    # as "01.03.27" could be either.
     return text.count(".") == 2 and text.endswith(".00") and len(text) <= 8

@@ -33,7 +33,7 @@ def parse_number(value: object, *, point_is_decimal: bool = False) -> Decimal:
     ambiguous = _AMBIGUOUS.fullmatch(text) if isinstance(value, str) else None
     if ambiguous and not (point_is_decimal and ambiguous[2] == "."):
         whole, _separator, digits = ambiguous.groups()
-        # Any number of decimal places other than three is unambiguous.
+        # Suggest the decimal with fewer or more than three places, which makes it unambiguous.
         places = digits.rstrip("0") if digits.endswith("0") else f"{digits}0"
         raise AmbiguousNumber(
             _(

@@ -22,7 +22,10 @@ _BYTE_ORDER_MARKS = (
 
 
 def clean_value(value: object) -> str:
-    """Return a scalar as trimmed text. Raise ValueError if it is empty, too long or no scalar."""
+    """Return a scalar as trimmed text.
+
+    Raise ValueError if the value is empty, too long or not a scalar.
+    """
     if not isinstance(value, str | int | float | Decimal | date | time | None):
         raise ValueError(_("Enter a single value, not a %s.") % type(value).__name__)
     text = "" if value is None else str(value).strip()
@@ -45,7 +48,7 @@ def decode_text(data: bytes) -> str:
     except UnicodeDecodeError:
         if encoding:
             raise ValueError(problem) from None
-        # Line by line, so that one legacy byte does not garble the rest of a UTF-8 file.
+        # Decode line by line, so that one legacy byte does not garble the rest of a UTF-8 file.
         lines = data.removeprefix(codecs.BOM_UTF8).splitlines(keepends=True)
         text = "".join(map(_decode_line, lines))
     if "\0" in text:

@@ -1,11 +1,12 @@
-"""The differences between POSIX systems and Windows.
+"""Operating system support: the differences between POSIX systems and Windows.
 
-``native`` starts, stops and watches processes, reads their pipes and wakes the loop. ``files`` has
-the calls of file locks. Each is one of two modules with the same names, and the POSIX one documents
-them. A node's workers and its parent have their own Windows modules, which build on these.
+``native`` starts, stops and watches processes, reads their pipes and wakes the loop. ``files``
+provides the calls for lock files. Each refers to either a POSIX or a Windows module. Both define
+the same names, which the POSIX module documents. The code for a node's workers and for its parent
+process each has a ``windows`` module that builds on these.
 
-Every module of the app must be importable on every system. This package imports no Django on
-POSIX, because the fork server and the parent of ``--with`` use it.
+Every module of the app must be importable on every system. This package does not import Django on
+POSIX, because the fork server and the parent process of ``--with`` use it.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ else:
 
     native, files = windows, windows_files
 
-# Windows has no such signal. There, the number stands for terminating a process.
+# Windows has no SIGKILL. There, this number stands for terminating a process.
 SIGKILL = 9
 
 

@@ -24,7 +24,10 @@ class Invocation(NamedTuple):
 
 
 def original_invocation() -> Invocation:
-    """Return this process's own command, because projects put set-up code in ``manage.py``."""
+    """Return the command that started this process, with its environment and directory.
+
+    New processes reuse this command, because projects put set-up code in ``manage.py``.
+    """
     arguments = [sys.executable, *sys.orig_argv[1:]]
     return Invocation(arguments, dict(original_environment()), _original_directory())
 
@@ -40,7 +43,7 @@ def python_command(module: str, function: str, prelude: str = "") -> list[str]:
 def original_environment() -> dict[str, str]:
     """Return the variables that this process started with, or else the current ones."""
     if sys.platform == "win32":
-        # On Windows, os.environ is a copy of this dict.
+        # nt.environ keeps the original values, because on Windows os.environ is a copy of it.
         variables: dict[str, str] = importlib.import_module("nt").environ
         return {name.upper(): value for name, value in variables.items()}
     if sys.platform == "linux":
@@ -73,11 +76,13 @@ def _parse_environment(block: bytes) -> dict[str, str]:
 def _original_directory() -> str | None:
     """Return the directory that this process started in, if it is known and has been left.
 
-    No system records it, but Python has used it to make the command line's paths absolute.
+    No system records that directory, but it can be derived from the paths that Python made absolute
+    at start-up.
     """
     main = sys.modules["__main__"]
     directory = ""
-    if main.__spec__ and main.__spec__.name != "__main__":  # python -m puts it on the import path
+    # With "python -m", the starting directory is first on the import path.
+    if main.__spec__ and main.__spec__.name != "__main__":
         if not (sys.flags.safe_path or any(map(_is_current, sys.path))):
             directory = str(sys.path[0])
     else:

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-# How the error of a run describes a kill.
+# The words with which a run's error describes a killed process.
 KILLED = "killed by signal 9 (SIGKILL)"
 SHELL_EXAMPLE = "sh -c '...'"
 
@@ -30,13 +30,15 @@ class Program:
         self, argv: Sequence[str], env: Mapping[str, str], cwd: str | None, output: int
     ) -> None:
         self._status: int | None = None
-        if cwd:  # posix_spawn() cannot change it. The directory and command are passed as data.
+        # posix_spawn() cannot change the directory, so a shell does that. The directory and the
+        # command are passed as arguments, which the shell does not interpret.
+        if cwd:
             argv = ["/bin/sh", "-c", 'cd -- "$1" && shift && exec "$@"', "distcron", cwd, *argv]
         self.pid = _spawn(list(argv), env, output)
 
     def has_exited(self) -> bool:
         """Check for an exit without reaping the child, so that its group id is not reused."""
-        # macOS before Python 3.13 can only tell by reaping it.
+        # Before Python 3.13, macOS has no os.waitid(), so the check has to reap the child.
         if self._status is not None or not hasattr(os, "waitid"):
             return self._reap(os.WNOHANG) is not None
         return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
@@ -63,7 +65,8 @@ class Program:
     def _signal_group(self, number: int) -> bool:
         try:
             os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):  # EPERM on macOS if all have exited
+        except (ProcessLookupError, PermissionError):
+            # macOS gives EPERM if all members of the group have exited.
             return False
         return True
 
@@ -87,7 +90,8 @@ class Wakeup:
 
     def close(self) -> None:
         os.close(self._reader)
-        # set() may still be called, so the descriptor must not be reused for a new connection.
+        # Point the write end at /dev/null instead of closing it. set() may still be called, and
+        # must not write to a new connection that has reused the descriptor.
         devnull = os.open(os.devnull, os.O_WRONLY)
         os.dup2(devnull, self._writer, inheritable=False)
         os.close(devnull)
@@ -105,22 +109,25 @@ def open_pipe(size: int = 0) -> tuple[int, int]:
     if size and sys.platform == "linux":
         import fcntl
 
-        with contextlib.suppress(OSError):  # beyond the user's quota
+        with contextlib.suppress(OSError):  # the size may exceed the user's quota
             fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, size)
     return pipe, write_end
 
 
 def read_pipe(pipe: int, size: int) -> bytes:
-    """Raise BlockingIOError if the pipe is empty, unless all writers have closed it."""
+    """Read up to ``size`` bytes without blocking.
+
+    Raise BlockingIOError if the pipe is empty, or return b"" if all writers have closed it.
+    """
     return os.read(pipe, size)
 
 
 def wait_for_pipe(pipe: int, seconds: float | None = None) -> None:
     """Wait until the pipe can be read. It may return sooner."""
-    if not hasattr(select, "poll"):  # eventlet removes it
+    if not hasattr(select, "poll"):  # eventlet removes poll()
         select.select([pipe], [], [], seconds)
         return
-    poll = select.poll()  # select() refuses descriptors from 1024 on
+    poll = select.poll()  # select() fails for descriptors of 1024 and above
     poll.register(pipe, select.POLLIN)
     poll.poll(seconds and seconds * 1000)
 
@@ -149,7 +156,7 @@ def keeps_arguments(argv: Sequence[str]) -> bool:
 
 @contextlib.contextmanager
 def signals_blocked(signals: Iterable[int]) -> Iterator[None]:
-    """Start threads in this block to keep the kernel from delivering the signals to them."""
+    """Block the signals in this thread, so that threads started in the block never get them."""
     previous = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     try:
         yield
@@ -185,7 +192,9 @@ def _spawn(argv: list[str], env: Mapping[str, str], output: int) -> int:
         setsigdef=sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}),
     )
     if os.getsid(0) != os.getpid():
-        # Pythons that were built for an old C library, such as conda-forge's, lack setsid.
+        # Outside a worker, which leads its own session, give the program a new session. Python
+        # builds for an old C library, such as conda-forge's, lack that option and get a process
+        # group.
         with contextlib.suppress(NotImplementedError):
             return spawn(setsid=True)
     return spawn(setpgroup=0)

@@ -1,6 +1,6 @@
 """The symbolic links that select a project's release, such as ``current -> releases/42``.
 
-The parent uses this module, so it imports no Django.
+A node's parent process uses this module, so it must not import Django.
 """
 
 from __future__ import annotations
@@ -33,10 +33,11 @@ class ReleaseLink(NamedTuple):
 
 
 class ReleaseLinks(NamedTuple):
-    """A command's paths pass through the ``followed`` links.
+    """The symbolic links that lead to a command's code.
 
-    The ``bypassed`` ones lead to its code too, but the command would not notice if they moved. The
-    usual cause is a relative path, because the system resolves the working directory only once.
+    The command's paths pass through the ``followed`` links. The ``bypassed`` links lead to its code
+    too, but the command would not notice if they moved. The usual cause is a relative path, because
+    the system resolves the working directory only once.
     """
 
     followed: tuple[ReleaseLink, ...] = ()
@@ -101,7 +102,8 @@ def _code_paths(command: Invocation) -> Iterator[Path]:
     """Yield the directories that the command takes code from, without resolving links."""
     directory = Path(command.directory or os.getcwd())
     with contextlib.suppress(KeyError, OSError):
-        # A shell records the path that was given to "cd".
+        # Prefer PWD, in which a shell records the path that was given to "cd", with its links
+        # unresolved.
         if directory.samefile(command.environment["PWD"]):
             directory = directory / command.environment["PWD"]
     python, *arguments = command.arguments

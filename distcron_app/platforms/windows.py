@@ -1,6 +1,6 @@
-"""Processes, pipes and wake-ups on Windows, with the names of ``posix``.
+"""Processes, pipes and wake-ups on Windows. Defines the same names as ``posix``.
 
-A job object takes the place of a process group, and an event that of a stop signal.
+A job object takes the place of a process group, and an event takes the place of a stop signal.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ from distcron_app.lazy import Deferred
 
 KILLED = "killed"
 SHELL_EXAMPLE = "cmd /c '...'"
-# Python would write to a pipe in the ANSI code page, and fail on any other character.
+# Set for child processes. Python would otherwise write to a pipe in the ANSI code page, and fail on
+# any character outside it.
 UTF8_OUTPUT = {"PYTHONIOENCODING": "utf-8"}
 
 _POLL_SECONDS = 0.02
 _KILL_WAIT_SECONDS = 2.0
 _ERROR_MORE_DATA = 234
-# Windows ignores dots and spaces at the end of a file name.
+# Allow trailing dots and spaces, because Windows ignores them at the end of a file name.
 _BATCH_FILE = re.compile(r"\.(bat|cmd)[. ]*$", re.IGNORECASE)
 _PLAIN_ARGUMENT = re.compile(r"[\w.:/\\-]+", re.ASCII)
 
@@ -74,7 +75,8 @@ class ProcessTree:
         limits["BasicLimitInformation"]["LimitFlags"] = win32job.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
         win32job.SetInformationJobObject(self._job, kind, limits)
         startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": list(handles)})
-        # Suspended, so that it starts no process before it is in the job object.
+        # Start the child suspended, so that it cannot start a process before it is in the job
+        # object.
         flags = win32con.CREATE_SUSPENDED
         if not self.shares_console:
             flags |= win32con.CREATE_NO_WINDOW
@@ -90,7 +92,8 @@ class ProcessTree:
             access = win32con.PROCESS_SET_QUOTA | win32con.PROCESS_TERMINATE
             process = win32api.OpenProcess(access, False, self.pid)
             win32job.AssignProcessToJobObject(self._job, process)
-            psutil.Process(self.pid).resume()  # Popen has closed the handle of its thread
+            # Resume it through psutil, because Popen has closed the handle of its main thread.
+            psutil.Process(self.pid).resume()
         except BaseException:
             self.process.kill()
             raise
@@ -110,7 +113,8 @@ class ProcessTree:
             with contextlib.suppress(win32api.error):
                 process = win32api.OpenProcess(access, False, pid)
                 names.add(ntpath.basename(win32process.GetModuleFileNameEx(process, 0)))
-        return names - {"conhost.exe"}  # Windows starts one for each new console
+        # Leave out conhost.exe, which Windows starts for each new console.
+        return names - {"conhost.exe"}
 
     def terminate_group(self) -> None:
         """Begin to kill the processes. Windows has no general way to ask a program to exit."""
@@ -128,14 +132,16 @@ class ProcessTree:
 
 
 class Program(ProcessTree):
-    shares_console = True  # that of its worker
+    shares_console = True  # the program uses its worker's console
 
     def __init__(
         self, argv: Sequence[str], env: Mapping[str, str], cwd: str | None, output: int
     ) -> None:
-        # Names are case-insensitive, so a schedule's Path must replace the node's PATH.
+        # Variable names are case-insensitive. Convert them to upper case, so that a schedule's Path
+        # replaces the node's PATH.
         env = UTF8_OUTPUT | {name.upper(): value for name, value in env.items()}
-        argv = [ntpath.normpath(argv[0]), *argv[1:]]  # cmd.exe takes a slash for an option
+        # Use backslashes in the program's path, because cmd.exe takes a slash for an option.
+        argv = [ntpath.normpath(argv[0]), *argv[1:]]
         try:
             super().__init__(
                 argv, env=env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=output, stderr=output
@@ -148,7 +154,8 @@ class Program(ProcessTree):
 class Interrupt:
     """Raises SIGINT in a child that has inherited ``handle`` and passed it to ``listen``.
 
-    A console event would reach a whole group of processes, and only if they have a console.
+    This uses an event object, because a console event would reach a whole group of processes, and
+    only if they have a console.
     """
 
     def __init__(self) -> None:
@@ -166,7 +173,8 @@ class Interrupt:
                 signal.raise_signal(signal.SIGINT)  # the only signal that ends time.sleep()
                 then()
 
-        # The parent forwards Ctrl-Break up to a poll later, when it would seem a second request.
+        # Ignore the console's Ctrl-Break. The parent forwards it up to one polling interval later,
+        # and receiving both would count as two stop requests.
         win32api.SetConsoleCtrlHandler(lambda event: event == win32con.CTRL_BREAK_EVENT, True)
         os.set_handle_inheritable(handle, False)
         threading.Thread(target=watch, name="signals", daemon=True).start()
@@ -205,7 +213,7 @@ class SocketOffer:
 
 
 class Wakeup:
-    """``select()`` takes only sockets."""
+    """Ends a wait on a selector. Uses sockets, because ``select()`` accepts nothing else."""
 
     def __init__(self) -> None:
         self._reader, self._writer = socket_pair()
@@ -216,7 +224,7 @@ class Wakeup:
         return self._reader.fileno()
 
     def set(self) -> None:
-        with self._lock, contextlib.suppress(OSError):  # full or closed
+        with self._lock, contextlib.suppress(OSError):  # the socket is full or closed
             self._writer.send(b"w")
 
     def clear(self) -> None:
@@ -248,7 +256,7 @@ take_socket = SocketOffer.take
 
 
 def open_pipe(size: int = 0) -> tuple[int, int]:
-    # The default size is 4 KB, which would be all that a program can write between two polls.
+    # Ask for a large buffer. A program could write only the default 4 KB between two polls.
     reader, writer = win32pipe.CreatePipe(None, size or 1024 * 1024)
     return (
         msvcrt.open_osfhandle(reader.Detach(), os.O_RDONLY | os.O_NOINHERIT),
@@ -263,7 +271,7 @@ def read_pipe(pipe: int, size: int) -> bytes:
 
 
 def wait_for_pipe(pipe: int, seconds: float | None = None) -> None:
-    if not _is_readable(pipe):  # an anonymous pipe cannot be waited for
+    if not _is_readable(pipe):  # Poll, because Windows cannot wait for an anonymous pipe.
         Clock().wait(threading.Event(), _POLL_SECONDS)
 
 
@@ -285,7 +293,10 @@ def split_command(line: str) -> list[str]:
 
 
 def keeps_arguments(argv: Sequence[str]) -> bool:
-    """``cmd.exe`` parses the arguments of a batch file, and again wherever the file uses them."""
+    """Return False for a batch file whose arguments have special characters.
+
+    ``cmd.exe`` parses the arguments of a batch file, and does so again wherever the file uses them.
+    """
     is_batch = _BATCH_FILE.search(ntpath.normpath(argv[0]))
     return not is_batch or all(map(_PLAIN_ARGUMENT.fullmatch, argv[1:]))
 
@@ -303,8 +314,9 @@ def resident_bytes(pid: int) -> int | None:
 def _members(job: int, room: int = 64) -> set[int]:
     """Return the pids in a job object.
 
-    pywin32's call trusts the count of assigned processes. It returns a corrupt tuple if fewer are
-    listed, and never returns if Windows reports none for a buffer that is too small.
+    This calls kernel32 directly, because pywin32's wrapper trusts the count of assigned processes.
+    The wrapper returns a corrupt tuple if fewer are listed, and never returns if Windows reports
+    none for a buffer that is too small.
     """
     layout = struct.Struct(f"II{room}P")  # JOBOBJECT_BASIC_PROCESS_ID_LIST
     buffer, kind = ctypes.create_string_buffer(layout.size), win32job.JobObjectBasicProcessIdList
@@ -319,7 +331,7 @@ def _members(job: int, room: int = 64) -> set[int]:
 def _is_readable(pipe: int) -> bool:
     try:
         return bool(win32pipe.PeekNamedPipe(msvcrt.get_osfhandle(pipe), 0)[1])
-    except win32api.error:  # all writers have closed it
+    except win32api.error:  # all writers have closed it, so a read returns at once
         return True
 
 

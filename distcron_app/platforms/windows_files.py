@@ -1,4 +1,4 @@
-"""Lock files on Windows, with the names of ``posix_files``."""
+"""Lock files on Windows. Defines the same names as ``posix_files``."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import os
 
 from distcron_app.platforms.windows import library, msvcrt, win32api, win32con
 
-# File names ignore case, some are reserved, and a whole path may have only 260 characters.
+# Always hash lock names. On Windows, file names ignore case, some are reserved, and a whole path
+# may have only 260 characters.
 MAX_STEM_LENGTH = 0
-# No other process can read a locked byte, so it lies beyond the contents.
+# Lock a byte far beyond the file's contents, because other processes cannot read a locked byte.
 _LOCKED_OFFSET = 2**30
 _ERROR_LOCK_VIOLATION = 33
 
@@ -16,7 +17,7 @@ win32file = library("win32file")
 
 
 def open_file(path: str, flags: int, mode: int = 0o600) -> int:
-    """``os.open()`` would keep everyone from renaming or deleting the file."""
+    """Open a file that others can still rename or delete, which ``os.open()`` would prevent."""
     access = win32con.GENERIC_READ | (win32con.GENERIC_WRITE if flags & os.O_RDWR else 0)
     sharing = win32con.FILE_SHARE_READ | win32con.FILE_SHARE_WRITE | win32con.FILE_SHARE_DELETE
     creation = win32con.OPEN_ALWAYS if flags & os.O_CREAT else win32con.OPEN_EXISTING
@@ -45,7 +46,11 @@ def write_at_start(fd: int, content: bytes) -> None:
 
 
 def remove(path: str) -> None:
-    """A deleted file may keep its name until every process has closed it."""
+    """Delete a file, and free its name at once.
+
+    The file is renamed first, because a deleted file may keep its name until every process has
+    closed it.
+    """
     deleted = os.path.join(os.path.dirname(path), f"{os.urandom(8).hex()}.deleted")
     os.rename(path, deleted)
     os.unlink(deleted)

@@ -34,6 +34,7 @@ __all__ = [
 
 __version__ = "0.8.0"
 
-# First, because a leftover directory of a moved package would import as a namespace package.
+# Put this finder first. Otherwise a leftover directory of a moved package would be imported as a
+# namespace package.
 sys.meta_path.insert(0, MovedModuleFinder())
 lazy.exports(__name__, {})

@@ -44,12 +44,14 @@ class DistcronConfig(AppConfig):
     def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
         super().__init__(app_name, app_module)
         if sys.argv[1:2] == ["runscheduler"]:
-            # Django has yet to load the models and the other apps, which can take seconds.
+            # Handle stop signals from now on. Django has yet to load the models and the other apps,
+            # which can take seconds.
             from distcron_app.stop_signals import exit_on_stop_signals
 
             exit_on_stop_signals(only_if_discarded=True)
         exclude_from_query_caches(self.label)
-        # Here, to come before the receivers of every app's ready().
+        # Connect this here rather than in ready(), so that it runs before the receivers that any
+        # app connects in its ready().
         post_migrate.connect(_create_default_groups, sender=self, dispatch_uid="distcron_roles")
 
     def ready(self) -> None:
@@ -63,8 +65,10 @@ class DistcronConfig(AppConfig):
         from distcron_app.models.replanning import occurrences_dropped
         from distcron_app.models.users import detach_from_users, other_user_alias
 
-        db_alias()  # Now, because a router may answer differently during a request.
-        forget_config()  # A default depends on the alias.
+        # Resolve and cache the alias now, because a router may answer differently during a request.
+        db_alias()
+        # Read the settings again, because the default of LOCK_DATABASE depends on the alias.
+        forget_config()
         if other_user_alias():
             detach_from_users()
         allow_long_lists(self.get_models())
@@ -81,7 +85,8 @@ class DistcronConfig(AppConfig):
         post_migrate.connect(_note_migrated, sender=self, dispatch_uid="distcron_migrated")
 
 
-# Django inspects the signature of a check or a receiver, which would import a deferred function.
+# These wrappers keep the real functions from being imported at start-up. Django inspects the
+# signature of a check or a receiver, which would import a deferred function.
 
 
 def _check_definitions(**options: Any) -> list[CheckMessage]:
@@ -110,6 +115,9 @@ def _sync_after_migrate(**options: Any) -> None:
 
 
 def _note_migrated(using: str = "", **_options: Any) -> None:
-    """Check now, or the first admin page of a project's test run would make two more queries."""
+    """Record after ``migrate`` that no migration is pending.
+
+    Otherwise the first admin page in a project's test run would make two extra queries to find out.
+    """
     if using == db_alias():
         pending_migration.is_pending()

@@ -1,7 +1,8 @@
 """The alias, connection and transactions of the database that has distcron's tables.
 
-Use these instead of Django's, which mean ``default``. A transaction on the wrong database raises
-no error and protects nothing, so ruff bans those names.
+Use these instead of Django's ``connection``, ``atomic()`` and ``on_commit()``, which use the
+``default`` database. A transaction on the wrong database raises no error and protects nothing, so
+ruff bans Django's names.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class _Connection:
-    """Like ``django.db.connection``, whose alias would have to be known at import."""
+    """A proxy like ``django.db.connection``, which looks up distcron's alias on each use."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(connections[db_alias()], name)
@@ -50,7 +51,10 @@ def is_separate() -> bool:
 
 
 def other_alias(label: str) -> str | None:
-    """Return a model's database if a router has moved distcron's tables away from it."""
+    """Return a model's database alias if a router has moved distcron's tables elsewhere.
+
+    Return None if the model shares their database, or if they are in ``default``.
+    """
     if is_separate() and (alias := _ask_routers(label)) != db_alias():
         return alias
     return None
@@ -64,9 +68,10 @@ def database_option() -> str:
 def atomic(
     using: str | None = None, *, savepoint: bool = True, durable: bool = False, writes: bool = True
 ) -> Any:
-    """Return an atomic block. As a decorator, it would choose its database at import.
+    """Return an atomic block on distcron's database.
 
-    On SQLite, the block first waits for the write lock, unless ``writes`` is False.
+    Avoid using it as a decorator, which would choose the database at import time. On SQLite, the
+    block first waits for the write lock, unless ``writes`` is False.
     """
     alias = using or db_alias()
     block = transaction.atomic(alias, savepoint, durable)
@@ -90,17 +95,19 @@ def reserve_write(using: str | None = None) -> None:
     if wrapper.vendor != "sqlite" or driver is None or not driver.in_transaction:
         return
     try:
-        # The driver's connection, so that the project's query counts and logs stay as they are.
+        # A DELETE that matches nothing takes the lock. Send it through the driver's connection, so
+        # that it does not appear in the project's query counts and logs.
         with wrapper.wrap_database_errors:
             driver.execute("DELETE FROM sqlite_sequence WHERE 0")
     except OperationalError as error:
-        # A read-only database has no write lock, and an empty one lacks this table.
+        # Ignore any error but a lock timeout: a read-only database has no write lock, and an empty
+        # one lacks this table.
         if "locked" in str(error):
             raise
 
 
 def database_name() -> str:
-    """Return what tells distcron's database from those of other projects on this host."""
+    """Return a name that distinguishes distcron's database from others on this host."""
     name = str(connection.settings_dict["NAME"])
     return os.path.realpath(name) if connection.vendor == "sqlite" else name
 
@@ -114,8 +121,12 @@ def on_commit(
 
 @functools.cache
 def _ask_routers(label: str) -> str:
-    """Return a model's write database. If there is no usable answer, the system checks say so."""
-    # New routers in an empty context, because some send all reads to the primary after a write.
+    """Return a model's write database, or ``default`` if the routers give no usable answer.
+
+    The system checks report such routers.
+    """
+    # Ask new router instances, in an empty context. Some routers remember a write, and then send
+    # all reads to the primary.
     try:
         alias = contextvars.Context().run(ConnectionRouter().db_for_write, apps.get_model(label))
     except Exception:  # noqa: BLE001 - a router may work only during a request

@@ -328,7 +328,7 @@ class ScheduleBusy(DistcronError):
     """A run is active, and the overlap policy does not allow another."""
 
     def __init__(self, label: str, blocked_by: int, other: str = "") -> None:
-        """``other`` names the blocking schedule, if it only shares the concurrency key."""
+        """``other`` names the blocking schedule, if it is another with the same concurrency key."""
         text = _("Schedule %(label)r: busy, blocked by run %(run)s.")
         if other:
             text = _("Schedule %(label)r: busy, blocked by run %(run)s of %(other)r.")

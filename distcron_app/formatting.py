@@ -182,7 +182,7 @@ def labelled_error(label: object, message: object, *, synonym: object = "") -> s
 
 
 def field_error(model: Any, name: str, message: object) -> str:
-    """Put the name that a model's field has in code and files before its error."""
+    """Prefix a model field's error with the field's name, as code and files spell it."""
     titles = (field.verbose_name for field in model._meta.fields if field.name == name)
     return labelled_error(name, message, synonym=next(titles, ""))
 

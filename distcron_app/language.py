@@ -1,7 +1,10 @@
-"""The language of distcron's own text, which is English unless a catalogue translates it.
+"""Choose the language of distcron's own text: English, unless a catalogue translates it.
 
-In any other language, Django would translate a few of its words, such as weekdays. URLs, typed
-numbers and a project's receivers depend on the site's language, so writes never run in this one.
+If a site's language has no such catalogue, Django would still translate a few of the words, such as
+weekdays, and mix two languages.
+
+URLs, typed numbers and a project's signal receivers depend on the site's language, so writes never
+run in distcron's own language.
 """
 
 from __future__ import annotations
@@ -25,7 +28,8 @@ if TYPE_CHECKING:
     from django.utils.functional import _StrPromise
 
 _CATALOGUE = Path(__file__).parent / "locale/id/LC_MESSAGES/django.mo"
-# Four words, or a phrase about runs or schedules. A project can have any other string by chance.
+# Matches the strings that identify a translation of distcron: four words or more, or a phrase about
+# runs or schedules. A project's catalogue could contain any other string by chance.
 _DISTINCTIVE = re.compile(r"(\w+\W+){3}\w|^(?=.*\w \w).*\b(runs?|schedules?|cron)\b", re.IGNORECASE)
 
 _site: ContextVar[str | None] = ContextVar("distcron_site_language", default=None)
@@ -87,11 +91,15 @@ MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
 
 
 def _overrides_need_site_language() -> bool:
-    """Return whether a project's dashboard template would get links with the wrong prefix."""
+    """Return whether a project's own dashboard template needs the site's language.
+
+    That is so if URLs have language prefixes, because its links would get the wrong prefix.
+    """
     folders = (folder for engine in settings.TEMPLATES for folder in engine.get("DIRS", ()))
     if not _has_overrides(*folders):
         return False
-    from django.conf.urls.i18n import is_language_prefix_patterns_used  # loads Django's views
+    # Imported here because it loads Django's views.
+    from django.conf.urls.i18n import is_language_prefix_patterns_used
 
     return is_language_prefix_patterns_used(settings.ROOT_URLCONF)[0]
 
@@ -105,7 +113,10 @@ def _has_overrides(*folders: str) -> bool:
 
 @functools.cache
 def _has_catalogue(language: str, *locale_paths: str) -> bool:
-    """Return whether a catalogue has a distinctive string of distcron's, or only its strings."""
+    """Return whether the language has a catalogue that translates distcron.
+
+    A catalogue counts if it has one of distcron's distinctive strings, or only distcron's strings.
+    """
     ours, locale = _msgids(_CATALOGUE), translation.to_locale(language)
     folders = (*locale_paths, *(f"{app.path}/locale" for app in apps.get_app_configs()))
     files = (file for each in folders for file in find("django", each, [locale], all=True))

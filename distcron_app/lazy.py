@@ -16,15 +16,18 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-# Only a thread that holds one of Python's import locks can wait this long. It then goes ahead,
-# because Python resolves a deadlock among its own locks, but not one that includes ``_first_use``.
+# How long a thread waits for ``_first_use`` before it imports without that lock. Only a thread that
+# holds one of Python's import locks can wait this long. Python resolves a deadlock among its own
+# locks, but not one that includes ``_first_use``.
 _WAIT_SECONDS = 5.0
-# Nodes and their workers use these only through imports at the top of a module.
+# preload() skips these. Nodes and their workers use them only through ordinary imports at the top
+# of a module, never through a deferred one.
 _NOT_FOR_NODES = (
     *(f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")),
     "wcwidth.",
 )
-# These import redis-py, which takes a tenth of a node's start.
+# preload() skips these unless Redis is used. They import redis-py, which takes a tenth of a node's
+# start-up time.
 _FOR_REDIS = (
     *(
         f"distcron_app.locks.{name}."
@@ -32,10 +35,12 @@ _FOR_REDIS = (
     ),
     *("django_redis.", "redis."),
 )
-# Jobs reach this one through ``schedules``. It imports the rest of what that needs.
+# preload() imports this module although it skips the package, because jobs reach it through
+# ``schedules``. It imports everything else that ``schedules`` needs.
 _FOR_JOBS = "distcron_app.transfer.upserts"
 
-# Threads that enter a package through different modules could otherwise see it half initialized.
+# Serializes deferred imports. Threads that enter a package through different modules could
+# otherwise see it half initialized.
 _first_use = threading.RLock()
 _declared: set[str] = set()
 
@@ -67,7 +72,7 @@ class Deferred:
         return self._deferred_load()(*args, **kwargs)
 
     def __deepcopy__(self, memo: object = None) -> Deferred:
-        # Like the functions and classes that it stands for.
+        # A copy is the same object, as for the functions and classes that this stands in for.
         return self
 
     __copy__ = __deepcopy__
@@ -84,7 +89,8 @@ def deferred(path: str) -> Any:
     """
     module, _, name = path.partition(":")
     _declared.add(module)
-    # The name is not cached, or a first use during mock.patch() would keep the mock.
+    # Look the name up on each use. If it were cached, a first use during mock.patch() would keep
+    # the mock.
     return Deferred(lambda: getattr(_import(module), name) if name else _import(module))
 
 
@@ -96,7 +102,8 @@ def resolve(value: Any) -> Any:
 def exports(package_name: str, names: Mapping[str, Iterable[str]]) -> None:
     """Import a package's submodules, and the ``names`` of each, when they are first accessed.
 
-    Call it last, because other names go to the package's existing ``__getattr__``.
+    Call this at the end of the package's ``__init__.py``, because it passes other names on to the
+    ``__getattr__`` that the package has defined by then.
     """
     namespace = vars(sys.modules[package_name])
     sources = {name: f"{package_name}.{module}" for module in names for name in names[module]}
@@ -116,10 +123,10 @@ def exports(package_name: str, names: Mapping[str, Iterable[str]]) -> None:
 
 
 def preload(*, uses_redis: bool = True, **_signal_arguments: object) -> None:
-    """Import everything deferred that a node or a job can use.
+    """Import every deferred module that a node or a job can use.
 
-    Workers then share it, and a deploy that replaces the package cannot mix two releases in one
-    process.
+    Workers then share those modules, and a deploy that replaces the package cannot mix two releases
+    in one process.
     """
     skipped = _NOT_FOR_NODES if uses_redis else _NOT_FOR_NODES + _FOR_REDIS
     seen: set[str] = set()

@@ -63,8 +63,8 @@ if TYPE_CHECKING:
     from distcron_app.transfer.upserts import Mode, SaveResult
     from distcron_app.transfer.values import as_text
 else:
+    # These are deferred because projects import this module in models.py, and so in every process.
     schedule_lookup = deferred("distcron_app.queries.scheduling.schedule_lookup")
-    # Projects import this module in models.py, and so in every process.
     Actor = deferred("distcron_app.operations.actor:Actor")
     actions = deferred("distcron_app.operations.actions")
     related_rows = deferred("distcron_app.queries.scheduling.related_rows")
@@ -103,7 +103,8 @@ __all__ = [
 ]
 
 Missed = Literal["from_now", "misfire", "latest", "all"]
-# By the id of a reference, which may be unhashable. Holding it keeps that id from being reused.
+# Caches job names by the id() of a job reference, which may be unhashable. Each entry also holds
+# the reference, so that its id cannot be reused.
 _JobNames = dict[int, tuple[JobReference, str]]
 
 
@@ -138,7 +139,8 @@ def get(key: str) -> Schedule:
     key = _clean("key", key, as_text)
     with _startup_advice():
         schedule = schedule_lookup.find_schedule(key)
-    if schedule is None or schedule.key != key:  # MySQL ignores case.
+    # Compare the key again, because MySQL ignores case.
+    if schedule is None or schedule.key != key:
         raise Schedule.DoesNotExist(_("Schedule %r does not exist.") % key)
     return schedule
 
@@ -277,7 +279,8 @@ def run_now(
     ``arguments`` replace the schedule's for this run. Raise ScheduleBusy if a run is already queued
     or active, unless ``queue_if_busy`` is set.
     """
-    # The action has its own transaction, and a second one would cost each request two statements.
+    # Do not use _operation() here. The action opens its own transaction, and nesting it in another
+    # would cost each request two more statements.
     with _errors_by_field():
         reserve_write()
         return actions.RUN_NOW.perform(
@@ -352,7 +355,10 @@ def _operation() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _startup_advice() -> Iterator[None]:
-    """Add a note to a database error during ``django.setup()``. Callers may catch its type."""
+    """Add advice to a database error that is raised during ``django.setup()``.
+
+    The advice is a note rather than a new exception, because callers may catch the error's type.
+    """
     try:
         yield
     except DatabaseError as error:
@@ -399,7 +405,11 @@ def _save(
 
 
 def _warn_if_state_is_kept(paused: Mapping[str, object]) -> None:
-    """Warn the caller's caller if a ``paused`` option, by key, differs from the stored state."""
+    """Warn if a ``paused`` option had no effect, because the schedule already existed.
+
+    ``paused`` maps schedule keys to the option's value. The warning points at the application's
+    call.
+    """
     wanted = {
         key: bool(_clean("paused", each, pause_reason))
         for key, each in paused.items()
@@ -479,7 +489,7 @@ def _author(reason: str, actor: str, user: AbstractBaseUser | None) -> _Author:
 
 
 def _without_options(name: str) -> str:
-    # They may be secret, and a schedule's key and name are not masked.
+    # Drop a command's options. They may be secret, and a schedule's key and name are not masked.
     return command_label(parse_command(name)[0]) if is_command(name) else name
 
 

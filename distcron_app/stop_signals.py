@@ -1,10 +1,11 @@
-"""Stop signals: exit on one during start-up, and tell a second request from a repeated one.
+"""Handle stop signals during start-up, and distinguish a second request from a duplicate.
 
-A node that is starting has nothing to drain. It still needs a handler, because the kernel discards
-a signal for process 1 unless it has one, and platforms send only one signal.
+A node that is starting has nothing to drain, so it exits at once. It still needs a handler, because
+the kernel discards a signal for process 1 unless it has one, and platforms send only one signal.
 
-A wrapper such as ``uv run`` forwards a signal that its child also gets directly, if the signal
-was sent to the whole process group. Some wrappers forward SIGINT as SIGTERM.
+Duplicates come from wrappers such as ``uv run``. If a signal is sent to the whole process group,
+the node gets it both directly and forwarded by the wrapper. Some wrappers forward SIGINT as
+SIGTERM.
 """
 
 from __future__ import annotations
@@ -23,12 +24,13 @@ STOP_SIGNALS = tuple(
 )
 EXIT_DRAIN_TIMEOUT = 3
 EXIT_INTERRUPTED = 130
-# Longer than the 0.2 s by which uv delays a SIGINT, and too short to read a message and react.
+# A signal within this time of the previous request is a duplicate. This is longer than the 0.2 s by
+# which uv delays a SIGINT, and too short for a user to read a message and react.
 REPEAT_SECONDS = 0.5
 
 
 class StopCounter:
-    """Counts stop requests. A signal that closely follows a counted one only repeats it."""
+    """Counts stop requests. A signal that closely follows a counted one is a duplicate."""
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or Clock()
@@ -51,14 +53,18 @@ class StopCounter:
 
 
 def exit_now(*_signal: object) -> NoReturn:
-    """Exit as a drained node does. An exception could be caught by the code that is loading."""
+    """Exit immediately with status 0, as a drained node does.
+
+    This does not raise SystemExit, because the code that is being loaded could catch it.
+    """
     os._exit(0)
 
 
 def exit_on_stop_signals(*, only_if_discarded: bool = False) -> None:
     """Exit on a stop signal, until the node installs its own handlers.
 
-    Pass ``only_if_discarded`` if the process may have other work than running the node.
+    With ``only_if_discarded``, handle only the signals that the kernel would otherwise discard.
+    Pass it if the process may have other work than running the node.
     """
     if threading.current_thread() is not threading.main_thread():
         return

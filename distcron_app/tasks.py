@@ -27,13 +27,14 @@ __all__: list[str] = []
 logger = logging.getLogger("distcron.consumer")
 
 _DATABASE_RETRY_SECONDS = 5.0
-# Another deployment's message returns to its queue quickly this many times, and then slowly.
+# A message for another deployment is put back on its queue with the short delay this many times,
+# and with the long delay after that.
 _QUICK_RETURNS, _QUICK_SECONDS, _SLOW_SECONDS = 20, 0.1, 2.0
 _SHARED_QUEUE_FIX = "Give each deployment its own broker or queue."
 _WINDOWS_FIX = "Celery does not support Windows. Empty CELERY_QUEUES to let the node run the jobs."
 
 _lock = threading.Lock()
-# By process id, because each fork registers as a separate node.
+# The consumer of each process, by process id, because each fork registers as a separate node.
 _consumers: dict[int, Consumer] = {}
 
 
@@ -67,24 +68,30 @@ def _return(task: Any, run_id: int, *, is_certain: bool) -> str:
 
 
 def _retry(task: Any, error: Exception, seconds: float) -> str:
-    # By then a node sends a new message. Retrying this one too would let copies pile up.
+    # Stop retrying after CELERY_RESEND_SECONDS, when a node sends a new message. Retrying this one
+    # too would let copies pile up.
     if task.request.retries * seconds >= get_config().celery_resend_seconds:
         return ""
-    # A fixed delay can fall in step with the workers' polling and reach the same one every time.
+    # Randomize the delay. A fixed one can fall in step with the workers' polling, so that the
+    # message reaches the same worker every time.
     countdown = seconds * random.uniform(0.5, 1.5)  # noqa: S311
     if queue := _bound_queue(task):
-        # Celery's delayed delivery for quorum queues counts whole seconds, and would use the
-        # routing key of the default queue.
+        # Celery's delayed delivery for quorum queues counts whole seconds, so wait at least one. It
+        # would also use the routing key of the default queue, so the queue is passed explicitly.
         countdown = max(countdown, 1)
     raise task.retry(exc=error, countdown=countdown, queue=queue) from error
 
 
 def _bound_queue(task: Any) -> str | None:
-    """Return the message's queue if an exchange routed it. Otherwise, Celery knows the queue."""
+    """Return the message's queue if an exchange routed it.
+
+    Otherwise return None, because Celery can work out the queue itself.
+    """
     delivery = task.request.delivery_info or {}
     if not (exchange := delivery.get("exchange")):
         return None
-    # Delayed delivery puts the delay in front of the key, and uses an exchange of its own.
+    # Match only the end of the routing key, and accept any exchange. Delayed delivery puts the
+    # delay in front of the key, and uses an exchange of its own.
     key = f".{delivery.get('routing_key')}"
     matches = [
         (queue.exchange.name == exchange, len(queue.routing_key), str(name))
@@ -122,7 +129,7 @@ def _stop_consumer(**_kwargs: object) -> None:
 try:
     from celery import shared_task, signals
 except ImportError:
-    pass  # The system check reports it if CELERY_QUEUES needs Celery.
+    pass  # Celery is optional. A system check reports its absence if CELERY_QUEUES needs it.
 else:
     execute = shared_task(name=TASK_NAME, bind=True, ignore_result=True, max_retries=None)(_execute)
     signals.worker_init.connect(preload)

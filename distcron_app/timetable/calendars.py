@@ -221,9 +221,9 @@ class Excluding(Timetable):
             if target is not None and (target - day).days * sign > 0:
                 yield target
                 day = target
-            # The occurrence is dropped or moves to a day already visited. The same applies to the
-            # rest of these consecutive excluded days, so jump over them.
             else:
+                # The occurrence is dropped or moves to a day already visited. The same applies to
+                # the rest of these consecutive excluded days, so jump over them.
                 allowed_day = self._nearest_allowed(found, sign)
                 excluded_days = (
                     MAX_SHIFT_DAYS if allowed_day is None else abs((allowed_day - found).days) - 1

@@ -2,8 +2,8 @@
 
 ``native`` starts, stops and watches processes, reads their pipes and wakes the loop. ``files``
 provides the calls for lock files. Each refers to either a POSIX or a Windows module. Both define
-the same names, which the POSIX module documents. The code for a node's workers and for its parent
-process each has a ``windows`` module that builds on these.
+the same names, which the POSIX module documents. A node's workers and its parent process have
+their own Windows modules, which build on these.
 
 Every module of the app must be importable on every system. This package does not import Django on
 POSIX, because the fork server and the parent process of ``--with`` use it.

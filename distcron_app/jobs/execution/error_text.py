@@ -29,7 +29,13 @@ _RUNNER_MODULES = re.compile(
 )
 # Strips the subpackage from the names of our own modules, so that fingerprints still match the
 # stored ones, which do not include it.
-_GROUP = re.compile(r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\.")
+_GROUP = re.compile(
+    r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\."
+    r"|(?<=^distcron_app\.queries\.)(chains|cluster|history|monitoring|scheduling)\."
+    r"|(?<=^distcron_app\.transfer\.)(crontab|from_code|other_schedulers)\."
+    r"|(?<=^distcron_app\.scheduler\.workers\.)(fork_safety|worker_side)\."
+    r"|(?<=^distcron_app\.management\.cli\.)output\."
+)
 _LIBRARY = re.compile(r"(site-packages|dist-packages|[/\\]lib[/\\]python3|^<frozen )")
 _STANDARD_LIBRARY = os.path.dirname(traceback.__file__) + os.sep
 # What asyncio raises if a connection or lock is used after the loop that created it has ended.

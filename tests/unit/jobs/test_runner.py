@@ -605,6 +605,23 @@ def test_a_fingerprint_names_our_modules_as_earlier_releases_did():
     assert fingerprint(error) == "KeyError in distcron_app.jobs.command_line.load_command"
 
 
+@pytest.mark.parametrize(
+    ("module", "stored"),
+    [
+        ("queries.history.runs", "queries.runs"),
+        ("queries.locks.foreign", "queries.locks.foreign"),
+        ("transfer.from_code.code_schedules", "transfer.code_schedules"),
+        ("scheduler.workers.worker_side.dedicated", "scheduler.workers.dedicated"),
+        ("management.cli.output.console", "management.cli.console"),
+    ],
+)
+def test_a_fingerprint_leaves_out_a_package_that_only_groups_modules(module, stored):
+    with pytest.raises(KeyError) as caught:
+        exec("{}[0]", {"__name__": f"distcron_app.{module}"})  # noqa: S102
+    error = caught.value.with_traceback(caught.tb.tb_next)
+    assert fingerprint(error) == f"KeyError in distcron_app.{stored}.<module>"
+
+
 def test_failure_outside_the_job_is_fingerprinted_by_its_reason():
     given = assignment(job="test.unknown")
     outcome = execute(given, context=given.context(), output_limit_bytes=100)

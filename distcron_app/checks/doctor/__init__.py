@@ -9,7 +9,7 @@ Finding codes are a stable, documented interface.
 from typing import TYPE_CHECKING
 
 from distcron_app import lazy
-from distcron_app.checks.doctor.finding import (
+from distcron_app.queries.findings import (
     AREAS,
     OK,
     PROBLEM,

@@ -8,8 +8,8 @@ from django.apps import apps
 from django.conf import settings
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.conf.routes import admin_url
+from distcron_app.queries.findings import WARNING, Finding
 
 
 def check_admin() -> Iterator[Finding]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.database.instants import database_now
 from distcron_app.models import Calendar, Schedule
+from distcron_app.queries.findings import WARNING, Finding
 
 
 def check_calendars() -> list[Finding]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from django.db.models import Q
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.checks.doctor.trigger import more_frequent_than_trigger
 from distcron_app.conf import Config
 from distcron_app.lifecycle.policies.catching_up import task_jobs
 from distcron_app.lifecycle.policies.overlap import OVERLAP_FIELDS
 from distcron_app.models import Backfill, ChainLink, Schedule, ScheduleQuerySet
+from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.scheduling.dropped_work import (
     followers_that_may_skip,
     list_keys,

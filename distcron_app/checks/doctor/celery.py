@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.jobs.tasks import celery_app
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def check_celery(config: Config) -> list[Finding]:

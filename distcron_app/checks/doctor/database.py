@@ -17,7 +17,6 @@ from distcron_app.checks.doctor.database_rules import (
     evaluate_migrations,
     evaluate_response_time,
 )
-from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
 from distcron_app.database.error_kinds import (
     describe_failure,
@@ -26,6 +25,7 @@ from distcron_app.database.error_kinds import (
 from distcron_app.db import atomic, db_alias
 from distcron_app.models import ApiToken, Run, Schedule
 from distcron_app.models.users import other_user_alias
+from distcron_app.queries.findings import PROBLEM, Finding
 
 _LATENCY_SAMPLES = 5
 

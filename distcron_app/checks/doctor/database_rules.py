@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from django.utils import formats
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.db import database_option
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 SLOW_MS = 10.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 from distcron_app.transfer.from_code.deploy_problems import find_problems
 
 _CODES = {"job": "schedules.job", "definition": "schedules.definition", "sync": "schedules.sync"}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, Finding
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_fix, unnamed_problem
 from distcron_app.models import Schedule
+from distcron_app.queries.findings import OK, PROBLEM, Finding
 
 
 def check_environment() -> list[Finding]:

@@ -9,9 +9,9 @@ from django.apps import apps
 from django.db import router
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.operations.roles import PERMISSIONS, has_groups
+from distcron_app.queries.findings import OK, WARNING, Finding
 
 
 def check_groups(config: Config) -> Iterator[Finding]:

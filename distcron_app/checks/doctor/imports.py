@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
+from distcron_app.queries.findings import WARNING, Finding
 from distcron_app.transfer import SchedulerSource, celery_beat, django_q
 from distcron_app.transfer.other_schedulers.source_changes import SourceChanges, find_changes
 

@@ -10,8 +10,8 @@ from django.conf import settings
 from django.utils.log import AdminEmailHandler
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.jobs.execution.failure_log import FailureRecord, failure_logger
+from distcron_app.queries.findings import WARNING, Finding
 
 
 def check_log_emails() -> list[Finding]:

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.formatting import format_duration
 from distcron_app.jobs import registry
 from distcron_app.models import Node, Schedule
 from distcron_app.queries.cluster.versions import shorten_names
+from distcron_app.queries.findings import WARNING, Finding
 from distcron_app.queries.history.durations import with_longest_recent
 
 

@@ -9,7 +9,6 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config, current_environment
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.db import database_name
@@ -21,6 +20,7 @@ from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.cluster.old_code import OldCode, find_old_code
 from distcron_app.queries.cluster.versions import group_by_version, version_warning
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.queries.run_explanations import zone_data_warning
 
 CLOCK_WARNING_MS = 1000

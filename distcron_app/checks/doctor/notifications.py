@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.checks.doctor.finding import PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.conf.recipients import recipients_problem
 from distcron_app.models import Notification, Schedule
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 
 _MAX_LISTED = 5
 

@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from redis.cluster import RedisCluster
 from redis.connection import SSLConnection
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.checks.doctor.redis_rules import (
     SERVER_RULES,
     RedisServer,
@@ -29,6 +28,7 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks import new_owner_token
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client, is_url, setting_name, take_connection
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 # Called during a long latency sample with the subject and the completed fraction.
 Progress = Callable[[str, float], None]

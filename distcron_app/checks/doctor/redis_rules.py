@@ -11,7 +11,7 @@ from typing import Any
 from django.utils import formats
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 LATENCY_LIMIT_MS = 2.0

@@ -12,7 +12,6 @@ from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.database import check_database
 from distcron_app.checks.doctor.database_rules import DatabaseInfo, evaluate_connections
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.checks.doctor.groups import check_groups
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
@@ -33,6 +32,7 @@ from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.database.instants import database_now
 from distcron_app.notifications.events import has_recipients
+from distcron_app.queries.findings import WARNING, Finding
 
 
 def diagnose(

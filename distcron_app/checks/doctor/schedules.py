@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.calendars import check_calendars
 from distcron_app.checks.doctor.deployment import check_deployed_code
 from distcron_app.checks.doctor.environments import check_environment
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
@@ -24,6 +23,7 @@ from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
 from distcron_app.models import Incident, Maintenance, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership, unserved_queues
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.run_explanations import describe_unserved_queue

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from django.core import checks
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def run_system_checks() -> list[Finding]:

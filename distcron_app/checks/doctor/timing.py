@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
+from distcron_app.queries.findings import OK, WARNING, Finding
 
 # The longest interval between a node's sweeps for dead nodes.
 _SWEEP_SECONDS = 3.0

@@ -11,12 +11,12 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app import timetable
-from distcron_app.checks.doctor.finding import OK, WARNING, Finding
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.timetables import timetable_of
+from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.scheduling.dropped_work import list_keys
 
 # Enough scheduled times to pass from one hour's minutes to the next, or from a day's hours.

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import PROBLEM, Finding
 from distcron_app.clock import Clock
 from distcron_app.conf import setting_errors
 from distcron_app.queries.cluster.nodes import Membership, read_membership, unserved_queues
 from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.findings import PROBLEM, Finding
 from distcron_app.queries.monitoring.stalls import Lateness, classify_schedules
 
 _POLL_SECONDS = 0.5

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.finding import WARNING, Finding
 from distcron_app.models import Node
+from distcron_app.queries.findings import WARNING, Finding
 from distcron_app.scheduler.workers.events import GROWTH_MARK
 
 

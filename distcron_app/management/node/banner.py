@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.environments import check_environment
-from distcron_app.checks.doctor.finding import OK
 from distcron_app.checks.doctor.notifications import check_alerting
 from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
@@ -29,6 +28,7 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_cod
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.width import printable
 from distcron_app.models import Schedule
+from distcron_app.queries.findings import OK
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
 from distcron_app.transfer.from_code.deploy_problems import DeployProblem, find_problems
 

@@ -617,7 +617,7 @@ def test_a_fingerprint_names_our_modules_as_earlier_releases_did():
 )
 def test_a_fingerprint_leaves_out_a_package_that_only_groups_modules(module, stored):
     with pytest.raises(KeyError) as caught:
-        exec("{}[0]", {"__name__": f"distcron_app.{module}"})  # noqa: S102
+        exec("{}[0]", {"__name__": f"distcron_app.{module}"})
     error = caught.value.with_traceback(caught.tb.tb_next)
     assert fingerprint(error) == f"KeyError in distcron_app.{stored}.<module>"
 

@@ -7,7 +7,6 @@ import socket
 import pytest
 from django.core.management import call_command
 
-from distcron_app.checks.doctor.finding import OK, PROBLEM, WARNING
 from distcron_app.checks.doctor.shutdown import (
     evaluate_service,
     supervisor_services,
@@ -15,6 +14,7 @@ from distcron_app.checks.doctor.shutdown import (
 )
 from distcron_app.management.commands import runscheduler
 from distcron_app.management.parent.service import ServiceRelay
+from distcron_app.queries.findings import OK, PROBLEM, WARNING
 from distcron_app.scheduler.liveness.systemd import NOTIFY_VARIABLE, notify
 from tests.clock import ManualClock
 

@@ -24,9 +24,11 @@ if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
     from distcron_app.lifecycle import nodes as node_states
+    from distcron_app.queries.cluster import nodes as cluster
 
     _NodeAdmin = admin.ModelAdmin[Node]
 else:
+    cluster = deferred("distcron_app.queries.cluster.nodes")
     node_states = deferred("distcron_app.lifecycle.nodes")
     _NodeAdmin = base.ModelAdmin
 
@@ -82,12 +84,8 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
 
     @admin.display(description=gettext_lazy("state"), ordering="state")
     def state_shown(self, node: Any) -> SafeString:
-        state = node_states.computed_state(node, node.read_at)
-        if state == "alive" and getattr(node, "has_pause", False):
-            return display.named_state("paused", _("paused"))
-        if state == "draining" and node.retired_at:
-            return display.named_state(state, _("retired"))
-        return display.named_state(state, str(node_states.STATE_LABELS[state]))
+        is_paused = getattr(node, "has_pause", False)
+        return display.named_state(*cluster.node_status(node, node.read_at, is_paused=is_paused))
 
     @admin.display(description=gettext_lazy("heartbeat"), ordering="heartbeat_at")
     def heartbeat_shown(self, node: Node) -> str:

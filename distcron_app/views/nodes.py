@@ -7,11 +7,16 @@ import functools
 from typing import Any
 
 import distcron_app
-from distcron_app.lifecycle.nodes import ALIVE, computed_state
+from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.models import Node
-from distcron_app.queries import run_explanations
-from distcron_app.queries.cluster.node_pauses import ignored_pauses
-from distcron_app.queries.cluster.nodes import Membership, cleanly_replaced, read_membership
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.node_warnings import warning_texts
+from distcron_app.queries.cluster.nodes import (
+    Membership,
+    cleanly_replaced,
+    node_status,
+    read_membership,
+)
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.queries.cluster.retired_nodes import SHOWN_RUNS, FinishingRun, finishing_runs
 from distcron_app.views.page import Page
@@ -23,6 +28,7 @@ class _NodeRow:
 
     node: Node
     state: str
+    label: str
     is_alive: bool
     is_lapsed: bool
     has_other_version: bool
@@ -43,8 +49,10 @@ class NodesPage(Page):
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         cluster = self.membership
-        members = (*cluster.alive, *cluster.sleeping, *cluster.silent, *cluster.celery)
+        members = (*cluster.live, *cluster.silent, *cluster.celery)
         replaced = cleanly_replaced(cluster)
+        # If all nodes are asleep, every page already has a banner about waking them.
+        codes = [node_warnings.VERSIONS, *([node_warnings.WAKEUP] if cluster.alive else [])]
         return {
             "nodes": [
                 _node_row(node, cluster)
@@ -54,10 +62,11 @@ class NodesPage(Page):
                 )
             ],
             "replaced": replaced,
-            "ignored_pauses": ignored_pauses(cluster),
+            "ignored_pauses": warning_texts(cluster, node_warnings.IGNORED_PAUSE),
             "version": distcron_app.__version__,
-            "old_code": find_old_code([*cluster.alive, *cluster.sleeping]),
-            "zone_data_warning": run_explanations.zone_data_warning(cluster.alive),
+            "old_code": find_old_code(cluster),
+            "zone_data_warning": "".join(warning_texts(cluster, node_warnings.ZONE_DATA)),
+            "node_warnings": warning_texts(cluster, *codes),
         }
 
     @functools.cached_property
@@ -67,11 +76,13 @@ class NodesPage(Page):
 
 
 def _node_row(node: Node, cluster: Membership) -> _NodeRow:
-    state = computed_state(node, cluster.now)
+    # The page shows a pause beside the state, so that a paused node can also be seen to sleep.
+    state, label = node_status(node, cluster.now, is_paused=False)
     is_alive = state in ALIVE
     return _NodeRow(
         node=node,
         state=state,
+        label=label,
         is_alive=is_alive,
         is_paused=node.pk in cluster.paused and state != "draining",
         can_pause=node.environment is not None and node in cluster.claiming,

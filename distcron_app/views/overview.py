@@ -38,7 +38,7 @@ class OverviewPage(Page):
             "read_at": self.read_at(cached),
             "alive": members.alive_count,
             "known": members.alive_count + len(members.silent),
-            "old_code": find_old_code([*members.alive, *members.sleeping]),
+            "old_code": find_old_code(members),
             "chart": last_hour.runs_chart(members, zone_or_default(self.display.zone)),
         }
 

@@ -2,74 +2,46 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
-from datetime import datetime
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.conf import Config, current_environment
+from distcron_app.conf import Config
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.db import database_name
-from distcron_app.lifecycle.nodes import ALIVE, computed_state
+from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.locks.lock_directory import is_on_local_disk
-from distcron_app.locks.wakeup_pipes import can_wake_host, count_listeners
+from distcron_app.locks.wakeup_pipes import count_listeners
 from distcron_app.models import Node
-from distcron_app.models.node_pauses import NodePause
-from distcron_app.queries.cluster.nodes import Membership, read_membership
-from distcron_app.queries.cluster.old_code import OldCode, find_old_code
-from distcron_app.queries.cluster.versions import group_by_version, version_warning
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
-from distcron_app.queries.run_explanations import zone_data_warning
 
 CLOCK_WARNING_MS = 1000
 
 
-def alive_nodes(now: datetime) -> list[Node]:
-    """Return the nodes whose lease is valid by the database clock."""
-    members = Node.objects.scheduling().registered().order_by("name", "started_at")
-    return [node for node in members if computed_state(node, now) in ALIVE]
-
-
-def check_nodes(
-    config: Config, alive: Sequence[Node], now: datetime, *, vendor: str
-) -> list[Finding]:
+def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Finding]:
     """Check the live nodes. ``vendor`` is the database vendor."""
-    states = {node: computed_state(node, now) for node in alive}
-    suspect = sorted({node.name for node in alive if states[node] == "suspect"})
-    celery_workers = list(Node.objects.alive().filter(is_celery=True))
+    alive = sorted(members.live, key=lambda node: (node.name, node.started_at))
     if config.trigger_interval_seconds and not alive:
-        members = read_membership()
         return [evaluate_trigger(members, config), *map(_alert, members.unable_to_alert)]
+    suspect = {node.name for node in alive if computed_state(node, members.now) == "suspect"}
+    codes = (
+        node_warnings.VERSIONS,
+        node_warnings.ZONE_DATA,
+        node_warnings.OLD_CODE,
+        node_warnings.WAKEUP,
+    )
     return [
-        *evaluate_nodes(alive, suspect=suspect, celery_workers=celery_workers),
-        *map(_old_code, find_old_code(alive)),
-        *([] if "sleeping" not in states.values() or can_wake_host() else [_out_of_reach(config)]),
+        *evaluate_nodes(alive, suspect=sorted(suspect)),
+        *node_warnings.node_findings(members, *codes),
         *evaluate_one_machine(
-            _separate_hosts(alive, celery_workers),
+            _separate_hosts(alive, members.live_celery),
             vendor=vendor,
             lock_backend=_host_local_backend(config),
             is_file_local=vendor == "sqlite" and is_on_local_disk(database_name()),
         ),
-    ]
-
-
-def check_pauses() -> list[Finding]:
-    """Name this environment's paused nodes, which the other checks count as alive."""
-    pauses = NodePause.objects.on().filter(environment=current_environment().stamp)
-    return [
-        Finding(
-            code="nodes.paused",
-            level=WARNING,
-            subject=pause.name,
-            text=_("the node is paused") + f": “{pause.reason}”",
-            consequence=_("Runs that no other node can take do not start."),
-            fix=_("To resume it, run: python manage.py schedulerctl resume-node %s")
-            % shlex.quote(pause.name),
-            is_advice=True,
-        )
-        for pause in pauses.order_by("name")
     ]
 
 
@@ -102,10 +74,8 @@ def _host_local_backend(config: Config) -> str:
     return next(local, "")
 
 
-def evaluate_nodes(
-    alive: Sequence[Node], *, suspect: Sequence[str] = (), celery_workers: Sequence[Node] = ()
-) -> list[Finding]:
-    """Evaluate whether nodes are running, healthy and on the same version."""
+def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> list[Finding]:
+    """Evaluate whether nodes are running and healthy."""
     current = [node for node in alive if not node.retired_at]
     if not current:
         return [
@@ -123,8 +93,6 @@ def evaluate_nodes(
     text = _("%d alive") % len(current)
     findings = [Finding(code="nodes.alive", level=OK, text=text)]
     findings += [_late_heartbeat(name) for name in suspect]
-    findings += _mixed_versions(current, celery_workers)
-    findings += _mixed_tzdata(zone_data_warning(alive))
     findings += [_alert(node) for node in alive if node.alert]
     return findings
 
@@ -192,31 +160,6 @@ def evaluate_one_machine(
     return findings
 
 
-def _out_of_reach(config: Config) -> Finding:
-    return Finding(
-        code="nodes.wakeup",
-        level=WARNING,
-        text=_("the sleeping node cannot be woken through %s") % config.lock_path,
-        consequence=_("Changes and manual runs from here wait for up to an hour."),
-        fix=_(
-            "Check that its command is still running. Use the node's host and user, or set "
-            "DISTCRON['LOCK_DIRECTORY'] to a directory that both share. On several hosts, do not "
-            "use --sleep."
-        ),
-    )
-
-
-def _old_code(old: OldCode) -> Finding:
-    return Finding(
-        code="nodes.old_code",
-        level=WARNING,
-        text=old.text,
-        consequence=_("Jobs may run without the changes of the last deploy."),
-        fix=old.fix,
-        is_advice=True,
-    )
-
-
 def _late_heartbeat(name: str) -> Finding:
     return Finding(
         code="nodes.suspect",
@@ -226,41 +169,6 @@ def _late_heartbeat(name: str) -> Finding:
         consequence=_("If its lease expires, other nodes will recover its runs."),
         fix=_("Check the node's load, log and database connection."),
     )
-
-
-def _mixed_versions(alive: Sequence[Node], celery_workers: Sequence[Node]) -> list[Finding]:
-    text = version_warning(group_by_version([*alive, *celery_workers]))
-    if not text:
-        return []
-    # Earlier releases pass a fleet in which only Celery workers or the two 0.1.0 releases differ.
-    # A warning would change the exit code of --strict.
-    if len({node.version for node in alive}) == 1:
-        return [Finding(code="nodes.versions", level=OK, text=text)]
-    return [
-        Finding(
-            code="nodes.versions",
-            level=WARNING,
-            text=text,
-            consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
-            fix=_("Upgrade the remaining nodes."),
-        )
-    ]
-
-
-def _mixed_tzdata(text: str) -> list[Finding]:
-    if not text:
-        return []
-    return [
-        Finding(
-            code="nodes.zone_data",
-            level=WARNING,
-            text=text,
-            consequence=_(
-                "Nodes compute different run times for time zones whose rules have changed."
-            ),
-            fix=_("Install the same tzdata version on all nodes and restart them."),
-        )
-    ]
 
 
 def _alert(node: Node) -> Finding:

@@ -17,7 +17,7 @@ from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
 from distcron_app.checks.doctor.log_emails import check_log_emails
 from distcron_app.checks.doctor.long_jobs import check_killed_drains, check_long_jobs
-from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes, check_pauses, evaluate_clocks
+from distcron_app.checks.doctor.nodes import check_nodes, evaluate_clocks
 from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
 from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
@@ -32,6 +32,8 @@ from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.database.instants import database_now
 from distcron_app.notifications.events import has_recipients
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import WARNING, Finding
 
 
@@ -112,8 +114,8 @@ def _check_schedules_and_alerts(config: Config) -> list[Finding]:
 
 
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:
-    now = database_now()
-    alive = alive_nodes(now)
+    members = read_membership()
+    alive = members.live
     growth = take_growth_warnings(alive)
     # While a separate process has a slot, a shared worker may still hold that slot's connection.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
@@ -123,9 +125,9 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     return [
         *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
         *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
-        *check_nodes(config, alive, now, vendor=info.vendor),
+        *check_nodes(config, members, vendor=info.vendor),
         *growth,
-        *check_pauses(),
+        *node_warnings.node_findings(members, node_warnings.PAUSED, node_warnings.IGNORED_PAUSE),
         *check_long_jobs(config, alive),
         *check_killed_drains(),
     ]

@@ -22,11 +22,11 @@ from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
 from distcron_app.models import Incident, Maintenance, Run, Schedule
-from distcron_app.queries.cluster.nodes import read_membership, unserved_queues
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
-from distcron_app.queries.run_explanations import describe_unserved_queue
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
@@ -61,7 +61,7 @@ def check_schedules(config: Config) -> list[Finding]:
         *evaluate_overdue(overdue_keys, config.allowed_delay_seconds()),
         *_blocked(verdicts),
         *_failing(),
-        *evaluate_queues(unserved_queues(members.assigned)),
+        *node_warnings.node_findings(members, node_warnings.UNSERVED_QUEUE),
         *evaluate_levels([(by_level[level], text) for level, text in problems.items() if text]),
         *_transactional(live),
         *evaluate_lost(_lost_names()),
@@ -247,21 +247,6 @@ def evaluate_overdue(keys: Sequence[str], grace_seconds: float) -> list[Finding]
         for key in keys[:_MAX_LISTED]
     ]
     return findings + _overflow("schedules.overdue", PROBLEM, len(keys))
-
-
-def evaluate_queues(unserved: Sequence[tuple[str, int]]) -> list[Finding]:
-    """Report queues without a node, given as (queue, active schedule count)."""
-    return [
-        Finding(
-            code="schedules.queue",
-            level=WARNING,
-            subject=queue,
-            text=describe_unserved_queue(queue, count),
-            consequence=_("Runs in this queue will start late or be skipped as misfires."),
-            fix=_("Start a node for this queue, or move the schedules to another queue."),
-        )
-        for queue, count in unserved
-    ]
 
 
 def evaluate_levels(unusable: Sequence[tuple[Sequence[str], str]]) -> list[Finding]:

@@ -59,7 +59,7 @@ def _has_settled(members: Membership) -> bool:
     # A paused node has started, so waiting would not help its queues.
     if not _has_node(members) or unserved_queues(members.assigned):
         return False
-    if find_old_code([*members.alive, *members.sleeping]):
+    if find_old_code(members):
         return False
     verdicts = classify_schedules(members)
     stalls = [verdicts.stalls[pk] for pk in verdicts.late_ids(Lateness.STALLED)]

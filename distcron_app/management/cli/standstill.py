@@ -16,9 +16,9 @@ from distcron_app.management.cli.output.console import Console
 from distcron_app.models import wakeups
 
 if TYPE_CHECKING:
-    from distcron_app.queries.cluster import node_pauses, nodes
+    from distcron_app.queries.cluster import node_warnings, nodes
 else:
-    node_pauses = deferred("distcron_app.queries.cluster.node_pauses")
+    node_warnings = deferred("distcron_app.queries.cluster.node_warnings")
     nodes = deferred("distcron_app.queries.cluster.nodes")
 
 
@@ -68,8 +68,23 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
     console.has_warned_of_nodes = True
 
 
-def warn_of_pauses(console: Console, members: nodes.Membership) -> None:
-    """Write a line to stderr for each paused name, and for each node that ignores its pause."""
+def warn_of_nodes(console: Console, members: nodes.Membership) -> None:
+    """Write the warnings that ``status`` and ``nodes`` share to stderr."""
+    # Both warnings are normal during a deploy, so a script that reads JSON is spared them.
+    codes = () if console.options.as_json else (node_warnings.VERSIONS, node_warnings.OLD_CODE)
+    for finding in node_warnings.node_findings(members, *codes):
+        fix = f". {finding.fix}" if finding.code == node_warnings.OLD_CODE else ""
+        console.info(_("warning: %s") % f"{finding.text}{fix}", "yellow")
+    _warn_of_pauses(console, members)
+    if members.alive:
+        for text in node_warnings.warning_texts(members, node_warnings.WAKEUP):
+            console.info(_("warning: %s") % text, "yellow")
+    else:
+        warn_of_sleep(console, members)
+
+
+def _warn_of_pauses(console: Console, members: nodes.Membership) -> None:
+    """Write a line for each paused name, and for each node that ignores its pause."""
     for pause in members.pauses:
         name = f"{pause.name} ({pause.environment})" if pause.environment else pause.name
         line = _("Node %(name)s is paused.") % {"name": name} + f" “{pause.reason}” · {pause.by}"
@@ -77,7 +92,7 @@ def warn_of_pauses(console: Console, members: nodes.Membership) -> None:
             at = times.format_datetime(pause.until, console.options.zone or settings.TIME_ZONE)
             line += " · " + _("until") + f" {at}"
         console.info(line, "yellow")
-    for line in node_pauses.ignored_pauses(members):
+    for line in node_warnings.warning_texts(members, node_warnings.IGNORED_PAUSE):
         console.info(line, "yellow")
 
 

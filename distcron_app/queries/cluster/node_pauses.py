@@ -48,14 +48,7 @@ def describe_unknown(text: str) -> str:
 def pause_refusal(node: Node) -> str:
     """Return why the node's name cannot be paused, or ""."""
     older = Node.objects.alive().accepting().filter(name=node.name, environment=None)
-    return _describe_older(node) if node.environment is None or older.exists() else ""
-
-
-def ignored_pauses(members: Membership) -> list[str]:
-    """Describe the nodes of older releases that have started under a paused name."""
-    names = {pause.name for pause in members.pauses}
-    older = (node for node in members.claiming if node.environment is None and node.name in names)
-    return list(dict.fromkeys(map(_describe_older, older)))
+    return describe_older(node.name) if node.environment is None or older.exists() else ""
 
 
 def queues_left_unserved(node: Node, members: Membership) -> list[str]:
@@ -93,9 +86,10 @@ def serialize_pause(pause: NodePause) -> dict[str, Any]:
     }
 
 
-def _describe_older(node: Node) -> str:
+def describe_older(name: str) -> str:
+    """Explain that the node of this name is too old to obey a pause."""
     message = _(
         "Node %s runs an older version of distcron, which ignores pauses. Upgrade it, or stop it "
         "through its process manager."
     )
-    return message % node.name
+    return message % name

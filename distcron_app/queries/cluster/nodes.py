@@ -11,11 +11,12 @@ from uuid import UUID
 
 from django.db.models import Count, Exists, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Coalesce
+from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
-from distcron_app.lifecycle.nodes import seen_since_last_trigger
+from distcron_app.lifecycle.nodes import STATE_LABELS, computed_state, seen_since_last_trigger
 from distcron_app.models import (
     AuditEntry,
     Deployment,
@@ -68,6 +69,15 @@ class Membership:
     paused: Mapping[UUID, NodePause] = dataclasses.field(default_factory=dict)
 
     @property
+    def live(self) -> tuple[Node, ...]:
+        """Return the nodes that are awake or asleep."""
+        return (*self.alive, *self.sleeping)
+
+    @property
+    def live_celery(self) -> list[Node]:
+        return [worker for worker in self.celery if worker.expires_at > self.now]
+
+    @property
     def claiming(self) -> list[Node]:
         """Return the nodes that take new runs: now, at their next trigger, or when they wake."""
         active = (node for node in self.alive if node.state == Node.State.ACTIVE)
@@ -100,7 +110,7 @@ class Membership:
     @property
     def alive_count(self) -> int:
         """Count the nodes that are awake or asleep. A retired one only finishes its runs."""
-        return sum(not node.retired_at for node in (*self.alive, *self.sleeping))
+        return sum(not node.retired_at for node in self.live)
 
     @property
     def has_scheduler(self) -> bool:
@@ -115,7 +125,7 @@ class Membership:
     @property
     def is_out_of_reach(self) -> bool:
         """Return whether all nodes are asleep, and this process cannot wake one."""
-        return delayed_until([*self.alive, *self.sleeping]) is not None
+        return delayed_until(self.live) is not None
 
     def delayed_start(self, run: Run) -> datetime | None:
         """Return when a run will start that has failed to wake its node, or else None."""
@@ -161,7 +171,7 @@ class Membership:
             node.busy_slots
             if node.state == Node.State.DRAINING or node.pk in self.paused
             else node.slots
-            for node in (*self.alive, *self.sleeping)
+            for node in self.live
         )
 
 
@@ -241,13 +251,23 @@ def _with_cluster_state(rows: Any, columns: Iterable[str]) -> QuerySet[Any, Any]
     return selected
 
 
+def node_status(node: Node, now: datetime, *, is_paused: bool) -> tuple[str, str]:
+    """Return the state to show for a node, and its label. ``now`` is the database's time."""
+    state = computed_state(node, now)
+    if is_paused and state in ("alive", "sleeping"):
+        return "paused", _("paused")
+    if state == "draining" and node.retired_at:
+        return state, _("retired")
+    return state, str(STATE_LABELS[state])
+
+
 def cleanly_replaced(members: Membership) -> list[Node]:
     """Return the stopped nodes that have a successor and have lost no run.
 
     A successor has started later. It has the same name or, since a new container has a new name,
     began to serve the same queues at about the time when the node stopped.
     """
-    nodes = (*members.alive, *members.sleeping, *members.gone)
+    nodes = (*members.live, *members.gone)
     # Otherwise, the restart of one host would hide another that has not come back.
     newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
     first_of_name = {node.name: node for node in newest_first}

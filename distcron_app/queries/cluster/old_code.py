@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf.config import get_valid_config
 from distcron_app.jobs import registry
 from distcron_app.models import Node
+from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.cluster.versions import shorten_names
 
 _RESTART = "python manage.py schedulerctl restart"
@@ -61,16 +62,13 @@ class OldCode:
     def as_json(self) -> dict[str, object]:
         return {"nodes": list(self.names), "text": self.text, "fix": self.fix}
 
-    def __str__(self) -> str:
-        return f"{self.text}. {self.fix}"
 
-
-def find_old_code(alive: Iterable[Node]) -> list[OldCode]:
+def find_old_code(members: Membership) -> list[OldCode]:
     """Return the outdated ones among live nodes, without a query.
 
     The expected release is this process's, or else that of the node that started last.
     """
-    nodes = [node for node in alive if node.is_here and node.takes_runs]
+    nodes = [node for node in members.live if node.is_here and node.takes_runs]
     labelled = [node for node in nodes if node.release and not is_foreign(node)]
     expected = get_valid_config().release
     if labelled and not expected:

@@ -23,7 +23,6 @@ from distcron_app.queries.run_explanations.upcoming import (
     describe_pause_policy,
     describe_unserved_queue,
     upcoming_runs,
-    zone_data_warning,
 )
 
 __all__ = [
@@ -46,5 +45,4 @@ __all__ = [
     "node_name",
     "node_name_among",
     "upcoming_runs",
-    "zone_data_warning",
 ]

@@ -9,7 +9,7 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.models import Node, Schedule
+from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 
@@ -43,16 +43,6 @@ def describe_pause(schedule: Schedule) -> str:
     if resumes_at(schedule):
         return _("The schedule is paused. The times shown are those after it resumes.")
     return _("The schedule is paused: nothing runs until it is resumed.")
-
-
-def zone_data_warning(alive: Iterable[Node]) -> str:
-    """Return a warning if the live nodes have different tzdata versions, otherwise ""."""
-    planning = (node for node in alive if not node.retired_at)
-    versions = sorted({node.zone_data for node in planning if node.zone_data}, reverse=True)
-    if len(versions) < 2:
-        return ""
-    message = _("nodes use different time zone data: %s; update the tzdata package")
-    return message % ", ".join(versions)
 
 
 def describe_pause_policy(schedule: Schedule) -> str:

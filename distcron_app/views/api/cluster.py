@@ -10,11 +10,9 @@ from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
-from distcron_app.queries import locks, run_explanations
-from distcron_app.queries.cluster import node_pauses
+from distcron_app.queries import locks
+from distcron_app.queries.cluster.node_warnings import serialize_warnings
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.cluster.old_code import find_old_code
-from distcron_app.queries.cluster.versions import group_by_version, serialize_versions
 from distcron_app.queries.monitoring.health import (
     count_recent_failures,
     ping_locks,
@@ -50,10 +48,7 @@ class NodeList(Endpoint):
 
     def get(self, request: HttpRequest) -> HttpResponse:
         members = read_membership()
-        live = [*members.alive, *members.sleeping]
-        nodes = sorted((*live, *members.silent), key=lambda node: node.name)
-        warning = run_explanations.zone_data_warning(live)
-        celery_workers = [node for node in members.celery if node.expires_at > members.now]
+        nodes = sorted((*members.live, *members.silent), key=lambda node: node.name)
         hidden: dict[str, list[object]] = (
             {} if self.has_perm("distcron.view_run") else {"finishing": []}
         )
@@ -63,10 +58,7 @@ class NodeList(Endpoint):
                 serialize_node(node, members.now, is_paused=node.pk in members.paused) | hidden
                 for node in nodes
             ],
-            pauses=[node_pauses.serialize_pause(pause) for pause in members.pauses],
-            warnings=[*filter(None, [warning]), *node_pauses.ignored_pauses(members)],
-            old_code=[each.as_json() for each in find_old_code(live)],
-            **serialize_versions(group_by_version([*live, *celery_workers])),
+            **serialize_warnings(members),
         )
 
 

@@ -21,6 +21,7 @@ from distcron_app.conf import get_config
 from distcron_app.conf.routes import page_url
 from distcron_app.db import db_alias
 from distcron_app.models import Schedule
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 from distcron_app.transfer.sync import sync_after_migrate
@@ -133,7 +134,8 @@ def test_the_wait_lasts_until_the_old_release_has_gone(settings: Any) -> None:
 def test_which_nodes_have_old_code(settings: Any, node: dict[str, Any], is_old: bool) -> None:
     settings.DISTCRON = settings.DISTCRON | {"RELEASE": "v2"}
 
-    assert bool(find_old_code([make_node(**node)])) is is_old
+    make_node(**node)
+    assert bool(find_old_code(read_membership())) is is_old
 
 
 def test_without_a_release_of_its_own_the_caller_expects_the_newest_nodes() -> None:
@@ -164,7 +166,8 @@ def test_old_code_is_shown_with_its_remedy(admin_client: Any, parent_id: Any, re
 def test_another_release_under_hot_restart_needs_no_full_restart(settings: Any) -> None:
     settings.DISTCRON = settings.DISTCRON | {"RELEASE": "v2"}
 
-    (old,) = find_old_code([make_node(release="v1", parent_id=UUID(int=1))])
+    make_node(release="v1", parent_id=UUID(int=1))
+    (old,) = find_old_code(read_membership())
 
     assert "RELEASE from a file" in old.fix and old.fix.endswith("schedulerctl restart")
 

@@ -11,10 +11,11 @@ from django.urls import reverse
 from django.utils import translation
 
 from distcron_app.checks.doctor import OK, WARNING
-from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes
+from distcron_app.checks.doctor.nodes import check_nodes
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.operations.tokens import create_token
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.json_schema import NODE_LIST
 from tests.factories import make_node, make_user
 
@@ -33,8 +34,7 @@ def nodes(*flags):
 
 
 def doctor_findings():
-    now = database_now()
-    findings = check_nodes(get_config(), alive_nodes(now), now, vendor="postgresql")
+    findings = check_nodes(get_config(), read_membership(), vendor="postgresql")
     return [finding for finding in findings if finding.code == "nodes.versions"]
 
 

@@ -23,11 +23,12 @@ from django.utils.log import AdminEmailHandler
 from django_redis import get_redis_connection
 
 from distcron_app.checks.doctor import database_rules, diagnose, schedules
-from distcron_app.checks.doctor.nodes import alive_nodes, check_nodes
+from distcron_app.checks.doctor.nodes import check_nodes
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Schedule
+from distcron_app.queries.cluster.nodes import read_membership
 from project.service_urls import cache_settings
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import Answer, ctl
@@ -606,10 +607,9 @@ def test_containers_that_share_the_lock_directory_are_one_machine(settings, tmp_
     settings.DISTCRON = {"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}
 
     def is_reported():
-        findings = check_nodes(get_config(), alive_nodes(now), now, vendor="sqlite")
+        findings = check_nodes(get_config(), read_membership(), vendor="sqlite")
         return "nodes.one_machine" in {finding.code for finding in findings}
 
-    now = database_now()
     reported = []
     make_node("a", host="container-a")
     make_node("b", host="container-b")

@@ -469,8 +469,6 @@ def test_no_node() -> None:
 @pytest.mark.parametrize(
     ("other", "suspect", "code"),
     [
-        ({"version": f"{__version__}.post1"}, [], "nodes.versions"),
-        ({"zone_data": "2026b"}, [], "nodes.zone_data"),
         ({"alert": "locks unavailable"}, [], "nodes.alert"),
         ({}, ["web-2"], "nodes.suspect"),
     ],
@@ -744,7 +742,8 @@ def test_a_silenced_system_check_is_not_shown(settings: Any) -> None:
 def _codes() -> set[str]:
     """Return every code that the package gives a finding."""
     found = set()
-    for path in (ROOT / "distcron_app" / "checks" / "doctor").glob("*.py"):
+    doctor = (ROOT / "distcron_app/checks/doctor").glob("*.py")
+    for path in (*doctor, ROOT / "distcron_app/queries/cluster/node_warnings.py"):
         for word in ast.walk(ast.parse(path.read_text())):
             if isinstance(word, ast.Constant) and isinstance(word.value, str):
                 found.update(re.findall(r"^(?:[a-z]+)\.[a-z_]+$", word.value))

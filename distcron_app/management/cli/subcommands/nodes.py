@@ -12,25 +12,17 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
-from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import FAILED, Exit
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.watch import watch
-from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
+from distcron_app.management.cli.standstill import warn_of_nodes
 from distcron_app.models import Node
-from distcron_app.queries.cluster.node_pauses import ignored_pauses, serialize_pause
-from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import node_status, read_membership
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
-from distcron_app.queries.cluster.versions import (
-    group_by_version,
-    serialize_versions,
-    version_warning,
-)
 from distcron_app.queries.json_schema import NODE_LIST, Schemas
-from distcron_app.queries.run_explanations import zone_data_warning
 from distcron_app.queries.serializers import serialize_node
 
 HELP = gettext_lazy("List nodes; exit 1 if none is alive.")
@@ -73,41 +65,26 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     members = read_membership()
     now = database_now()
     listed = list(nodes)
-    alive = [node for node in listed if computed_state(node, now) in ALIVE]
-    warning = zone_data_warning(alive)
-    versions = group_by_version(alive)
-    old_code = find_old_code(alive)
     if console.options.as_json:
         data = [serialize_node(node, now, is_paused=node.pk in members.paused) for node in listed]
-        warnings = [warning] if warning else []
-        warnings += ignored_pauses(members)
-        pauses = [serialize_pause(pause) for pause in members.pauses]
-        console.json(
-            "nodes",
-            nodes=data,
-            pauses=pauses,
-            warnings=warnings,
-            old_code=[each.as_json() for each in old_code],
-            **serialize_versions(versions),
-        )
+        console.json("nodes", nodes=data, **node_warnings.serialize_warnings(members))
     elif listed:
+        zone_data = node_warnings.warning_texts(members, node_warnings.ZONE_DATA)
         console.table(
-            _columns(differ=bool(warning)),
+            _columns(differ=bool(zone_data)),
             [
                 _row(node, now, console.options.zone, is_paused=node.pk in members.paused)
                 for node in listed
             ],
         )
-        for node in alive:
+        for node in members.live:
             if runs := finishing_runs(node):
                 message = _("Retired node %(node)s is finishing: %(runs)s")
                 console.line(message % {"node": node, "runs": name_runs(runs)})
-        for text in filter(None, (version_warning(versions), warning, *map(str, old_code))):
+        for text in zone_data:
             console.info(_("warning: %s") % text, "yellow")
-    warn_of_pauses(console, members)
-    if any(node.wakes_at for node in alive):
-        warn_of_sleep(console, members)
-    if all(node.is_celery or node.retired_at for node in alive):
+    warn_of_nodes(console, members)
+    if not members.alive_count:
         if not members.waiting:
             raise Exit(FAILED, _("no node is alive. Start one: python manage.py runscheduler"))
         console.info(_("waiting for the next trigger"))
@@ -124,12 +101,7 @@ def _columns(*, differ: bool) -> list[Column]:
 
 
 def _row(node: Node, now: datetime, zone: str, *, is_paused: bool) -> list[Cell | str]:
-    state = computed_state(node, now)
-    label = states.node_label(state)
-    if state == "draining" and node.retired_at:
-        label = _("retired")
-    if is_paused and state in ("alive", "sleeping"):
-        state, label = "paused", _("paused")
+    state, label = node_status(node, now, is_paused=is_paused)
     if state == "sleeping":
         label = _("sleeping until %s") % times.format_short_datetime(
             node.wakes_at, zone or "UTC", now

@@ -26,9 +26,10 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
 from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.watch import watch
-from distcron_app.management.cli.standstill import warn_of_pauses, warn_of_sleep
+from distcron_app.management.cli.standstill import warn_of_nodes
 from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
-from distcron_app.queries.cluster.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.cluster.versions import shorten_names
 from distcron_app.queries.json_schema import (
     BOOLEAN,
@@ -50,7 +51,6 @@ from distcron_app.queries.monitoring.health import (
     read_scheduler_health,
 )
 from distcron_app.queries.monitoring.stalls import Lateness
-from distcron_app.queries.run_explanations import describe_unserved_queue, zone_data_warning
 from distcron_app.queries.serializers import iso
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
@@ -116,7 +116,7 @@ class _Status:
     locks_problem: str
     retired: int
     nodes: dict[str, int]
-    warning: str
+    zone_data: list[str]
     unserved: list[str]
     members: Membership
     is_waiting: bool
@@ -143,9 +143,7 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
     else:
         columns = [Column(title=""), Column(title=""), Column(title="", flexible=True)]
         console.table(columns, _rows(status), has_header=False)
-    warn_of_pauses(console, status.members)
-    if status.nodes.get("sleeping"):
-        warn_of_sleep(console, read_membership())
+    warn_of_nodes(console, status.members)
     health = status.scheduler_health if scheduler_only else status.health
     if not health.is_healthy:
         code = DEPENDENCY_DOWN if health.checks["locks_unavailable"] else FAILED
@@ -172,8 +170,8 @@ def _read() -> _Status:
         locks_problem=locks_problem or next((node.alert for node in members.without_locks), ""),
         retired=sum(bool(node.retired_at) for node in alive),
         nodes=Counter(state for node, state in nodes if not node.retired_at),
-        warning=zone_data_warning(alive),
-        unserved=[describe_unserved_queue(*item) for item in unserved_queues(members.assigned)],
+        zone_data=node_warnings.warning_texts(members, node_warnings.ZONE_DATA),
+        unserved=node_warnings.warning_texts(members, node_warnings.UNSERVED_QUEUE),
         members=members,
         is_waiting=bool(members.waiting),
         schedules=_schedule_states(),
@@ -223,8 +221,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
     if status.maintenance is not None:
         reason = _("no runs will start: %s") % status.maintenance.reason
         warnings.append([mark, _("maintenance"), reason])
-    if status.warning:
-        warnings.append([mark, _("time zone data"), status.warning])
+    warnings += [[mark, _("time zone data"), text] for text in status.zone_data]
     warnings += [[mark, _("queues"), text] for text in status.unserved]
     if status.over_limit:
         warnings.append([mark, _("timeout exceeded"), _timeout_summary(status.over_limit)])
@@ -331,7 +328,7 @@ def _serialize(status: _Status) -> dict[str, Any]:
         "scheduler_healthy": status.scheduler_health.is_healthy,
         "scheduler_problems": status.scheduler_health.problems,
         "warnings": [
-            *([status.warning] if status.warning else []),
+            *status.zone_data,
             *status.unserved,
             *(f"{_('not synced')}: {text}" for text in _unsynced_lines(status.health)),
         ],

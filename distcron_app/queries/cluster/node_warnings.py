@@ -1,0 +1,175 @@
+"""The warnings about nodes, for ``status``, ``nodes``, the API, the dashboard and ``doctor``.
+
+Each check decides here which nodes it looks at. An interface only selects findings by their codes
+and renders them, so that no two interfaces can disagree.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from django.utils.translation import gettext as _
+
+from distcron_app.conf import current_environment
+from distcron_app.conf.config import get_valid_config
+from distcron_app.locks.wakeup_pipes import can_wake_host
+from distcron_app.queries.cluster.node_pauses import describe_older, serialize_pause
+from distcron_app.queries.cluster.nodes import Membership, unserved_queues
+from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster.versions import (
+    VersionGroup,
+    group_by_version,
+    serialize_versions,
+    version_warning,
+)
+from distcron_app.queries.findings import OK, WARNING, Finding
+from distcron_app.queries.run_explanations import describe_unserved_queue
+
+VERSIONS = "nodes.versions"
+ZONE_DATA = "nodes.zone_data"
+OLD_CODE = "nodes.old_code"
+WAKEUP = "nodes.wakeup"
+PAUSED = "nodes.paused"
+IGNORED_PAUSE = "nodes.ignored_pause"
+UNSERVED_QUEUE = "schedules.queue"
+
+
+def node_findings(members: Membership, *codes: str) -> list[Finding]:
+    """Return the findings with these codes, in that order. Only UNSERVED_QUEUE takes a query."""
+    return [finding for code in codes for finding in _CHECKS[code](members)]
+
+
+def warning_texts(members: Membership, *codes: str) -> list[str]:
+    return [finding.text for finding in node_findings(members, *codes)]
+
+
+def serialize_warnings(members: Membership) -> dict[str, Any]:
+    """Return every key of the ``nodes`` document except the list of nodes."""
+    return {
+        "pauses": [serialize_pause(pause) for pause in members.pauses],
+        "warnings": warning_texts(members, ZONE_DATA, IGNORED_PAUSE),
+        "old_code": [each.as_json() for each in find_old_code(members)],
+        **serialize_versions(_version_groups(members)),
+    }
+
+
+def _version_groups(members: Membership) -> list[VersionGroup]:
+    return group_by_version([*members.live, *members.live_celery])
+
+
+def _mixed_versions(members: Membership) -> Iterator[Finding]:
+    text = version_warning(_version_groups(members))
+    if not text:
+        return
+    if len({node.version for node in members.live if not node.retired_at}) <= 1:
+        # Only Celery workers, or the two 0.1.0 releases, differ. Report OK, as earlier releases
+        # did, because a warning would change the exit code of doctor --strict.
+        yield Finding(code=VERSIONS, level=OK, text=text)
+    else:
+        yield Finding(
+            code=VERSIONS,
+            level=WARNING,
+            text=text,
+            consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
+            fix=_("Upgrade the remaining nodes."),
+        )
+
+
+def _mixed_zone_data(members: Membership) -> Iterator[Finding]:
+    """Compare the nodes that compute run times, which Celery workers and retired nodes do not."""
+    versions = {node.zone_data for node in members.live if node.zone_data and not node.retired_at}
+    if len(versions) > 1:
+        message = _("nodes use different time zone data: %s; update the tzdata package")
+        yield Finding(
+            code=ZONE_DATA,
+            level=WARNING,
+            text=message % ", ".join(sorted(versions, reverse=True)),
+            consequence=_(
+                "Nodes compute different run times for time zones whose rules have changed."
+            ),
+            fix=_("Install the same tzdata version on all nodes and restart them."),
+        )
+
+
+def _old_code(members: Membership) -> Iterator[Finding]:
+    for old in find_old_code(members):
+        yield Finding(
+            code=OLD_CODE,
+            level=WARNING,
+            text=old.text,
+            consequence=_("Jobs may run without the changes of the last deploy."),
+            fix=old.fix,
+            is_advice=True,
+        )
+
+
+def _unreachable_sleeper(members: Membership) -> Iterator[Finding]:
+    if members.sleeping and not can_wake_host():
+        yield Finding(
+            code=WAKEUP,
+            level=WARNING,
+            text=_("the sleeping node cannot be woken through %s") % get_valid_config().lock_path,
+            consequence=_("Changes and manual runs from here wait for up to an hour."),
+            fix=_(
+                "Check that its command is still running. Use the node's host and user, or set "
+                "DISTCRON['LOCK_DIRECTORY'] to a directory that both share. On several hosts, do "
+                "not use --sleep."
+            ),
+        )
+
+
+def _paused(members: Membership) -> Iterator[Finding]:
+    """Name this environment's paused nodes, which the other checks count as alive."""
+    for pause in members.pauses:
+        if pause.environment == current_environment().stamp:
+            yield Finding(
+                code=PAUSED,
+                level=WARNING,
+                subject=pause.name,
+                text=_("the node is paused") + f": “{pause.reason}”",
+                consequence=_("Runs that no other node can take do not start."),
+                fix=_("To resume it, run: python manage.py schedulerctl resume-node %s")
+                % shlex.quote(pause.name),
+                is_advice=True,
+            )
+
+
+def _ignored_pauses(members: Membership) -> Iterator[Finding]:
+    """Name the nodes of older releases that have started under a paused name."""
+    paused = {pause.name for pause in members.pauses}
+    older = {node.name for node in members.claiming if node.environment is None}
+    for name in sorted(older & paused):
+        yield Finding(
+            code=IGNORED_PAUSE,
+            level=WARNING,
+            subject=name,
+            text=describe_older(name),
+            consequence=_("The node keeps starting runs."),
+            fix=_("Upgrade the remaining nodes."),
+            is_advice=True,
+        )
+
+
+def _unserved_queues(members: Membership) -> Iterator[Finding]:
+    for queue, count in unserved_queues(members.assigned):
+        yield Finding(
+            code=UNSERVED_QUEUE,
+            level=WARNING,
+            subject=queue,
+            text=describe_unserved_queue(queue, count),
+            consequence=_("Runs in this queue will start late or be skipped as misfires."),
+            fix=_("Start a node for this queue, or move the schedules to another queue."),
+        )
+
+
+_CHECKS: dict[str, Callable[[Membership], Iterator[Finding]]] = {
+    VERSIONS: _mixed_versions,
+    ZONE_DATA: _mixed_zone_data,
+    OLD_CODE: _old_code,
+    WAKEUP: _unreachable_sleeper,
+    PAUSED: _paused,
+    IGNORED_PAUSE: _ignored_pauses,
+    UNSERVED_QUEUE: _unserved_queues,
+}

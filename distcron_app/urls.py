@@ -120,6 +120,7 @@ urlpatterns = [
     route("notifications/test/", "actions.alerts.SendTestAlert", name="test_alert"),
     route("audit/", "audit.AuditPage", name="audit"),
     route("display/", "display.set_display", name="display"),
+    # The OpenAPI document lists the endpoints in this order.
     route("api/schedules", "api.schedules.ScheduleList", name="api_schedules"),
     route("api/schedules/<distcron_key:key>", "api.schedules.ScheduleDetail", name="api_schedule"),
     route("api/schedules/<distcron_key:key>/run", "api.runs.RunSchedule", name="api_run_schedule"),
@@ -132,17 +133,17 @@ urlpatterns = [
         "api.backfills.BackfillSchedule",
         name="api_backfill_schedule",
     ),
-    route("api/runs", "api.runs.RunList", name="api_runs"),
-    route("api/runs/<distcron_id:run_id>", "api.runs.RunDetail", name="api_run"),
-    route("api/runs/<distcron_id:run_id>/output", "api.runs.Output", name="api_output"),
+    route("api/runs/<distcron_id:run_id>/retry", "api.runs.RetryRun", name="api_retry"),
     route("api/runs/<distcron_id:run_id>/cancel", "api.runs.CancelRun", name="api_cancel"),
     route("api/runs/<distcron_id:run_id>/force-stop", "api.runs.ForceStop", name="api_force_stop"),
-    route("api/runs/<distcron_id:run_id>/retry", "api.runs.RetryRun", name="api_retry"),
     route(
-        "api/backfills/<distcron_id:backfill_id>",
-        "api.backfills.BackfillDetail",
-        name="api_backfill",
+        "api/nodes/<distcron_key:name>/pause", "api.node_pauses.PauseNode", name="api_pause_node"
     ),
+    route(
+        "api/nodes/<distcron_key:name>/resume", "api.node_pauses.ResumeNode", name="api_resume_node"
+    ),
+    route("api/failures/silence", "api.failures.SilenceFailures", name="api_silence"),
+    route("api/failures/end-silence", "api.failures.EndFailureSilence", name="api_end_silence"),
     route(
         "api/backfills/<distcron_id:backfill_id>/cancel",
         "api.backfills.CancelBackfill",
@@ -152,17 +153,17 @@ urlpatterns = [
     route("api/bulk/cancel", "api.bulk.CancelRuns", name="api_bulk_cancel"),
     route("api/bulk/pause", "api.bulk.PauseSchedules", name="api_bulk_pause"),
     route("api/bulk/resume", "api.bulk.ResumeSchedules", name="api_bulk_resume"),
+    route("api/runs", "api.runs.RunList", name="api_runs"),
+    route("api/runs/<distcron_id:run_id>", "api.runs.RunDetail", name="api_run"),
+    route("api/runs/<distcron_id:run_id>/output", "api.runs.Output", name="api_output"),
+    route(
+        "api/backfills/<distcron_id:backfill_id>",
+        "api.backfills.BackfillDetail",
+        name="api_backfill",
+    ),
     route("api/failures", "api.failures.FailureList", name="api_failures"),
-    route("api/failures/silence", "api.failures.SilenceFailures", name="api_silence"),
-    route("api/failures/end-silence", "api.failures.EndFailureSilence", name="api_end_silence"),
     route("api/jobs", "api.cluster.JobList", name="api_jobs"),
     route("api/nodes", "api.cluster.NodeList", name="api_nodes"),
-    route(
-        "api/nodes/<distcron_key:name>/pause", "api.node_pauses.PauseNode", name="api_pause_node"
-    ),
-    route(
-        "api/nodes/<distcron_key:name>/resume", "api.node_pauses.ResumeNode", name="api_resume_node"
-    ),
     route("api/locks", "api.cluster.LockList", name="api_locks"),
     route("api/health", "api.cluster.Health", name="api_health"),
     route("api/openapi.json", "api.openapi.OpenApiDocument", name="api_openapi"),

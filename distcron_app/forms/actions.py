@@ -413,9 +413,13 @@ _FORMS: dict[actions.Action[..., Any], type[ActionForm]] = {
 }
 
 
+def action_form_class(action: actions.Action[..., Any]) -> type[ActionForm]:
+    return _FORMS.get(action, ActionForm)
+
+
 def action_form(action: actions.Action[..., Any], data: Any = None, **kwargs: Any) -> ActionForm:
     """Return the form for an action's options. ``kwargs`` are passed to the form."""
-    form = _FORMS.get(action, ActionForm)(data, **kwargs)
+    form = action_form_class(action)(data, **kwargs)
     form.fields["reason"].required = action.requires_reason
     return form
 

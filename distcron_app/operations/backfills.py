@@ -19,8 +19,6 @@ from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.predictions import pending_after
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
-from distcron_app.queries.scheduling.dropped_work import followers_that_may_skip
-from distcron_app.queries.serializers import iso
 from distcron_app.timetable import limits
 from distcron_app.timetable.text.phrases import group_digits
 
@@ -356,20 +354,3 @@ def _cancellation_from_audit(after: dict[str, Any]) -> BackfillCancellation:
         cancelled=after["cancelled"],
         asked=after["asked"],
     )
-
-
-def serialize_plan(schedule: Schedule, plan: BackfillPlan) -> dict[str, Any]:
-    return {
-        "key": schedule.key,
-        "timezone": schedule.timezone,
-        "runs": plan.count,
-        "first_at": iso(plan.first),
-        "last_at": iso(plan.last),
-        "repeated": plan.repeated,
-        "existing": plan.existing,
-        "excluded": plan.excluded,
-        "upcoming": plan.upcoming,
-        "outside": plan.outside,
-        "paced_seconds": plan.paced_seconds,
-        "may_skip": followers_that_may_skip([schedule.pk], plan.count),
-    }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from distcron_app.language import gettext_lazy
 
@@ -64,19 +63,6 @@ class Finding:
     def area_name(self) -> str:
         """Return the translated name of the area."""
         return str(AREAS[self.area])
-
-
-def serialize_finding(finding: Finding) -> dict[str, Any]:
-    return {
-        "code": finding.code,
-        "area": finding.area,
-        "subject": finding.subject or None,
-        "level": finding.level,
-        "text": finding.text,
-        "consequence": finding.consequence,
-        "fix": finding.fix,
-        "outage": finding.is_outage,
-    }
 
 
 def merge_passed(findings: Sequence[Finding]) -> Iterator[Finding]:

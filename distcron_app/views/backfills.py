@@ -8,8 +8,8 @@ from typing import Any
 
 from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.queries import run_explanations
+from distcron_app.queries.documents.backfills import masked_backfill_arguments
 from distcron_app.queries.history.run_search import run_page
-from distcron_app.queries.serializers import masked_backfill_arguments
 from distcron_app.views.lookups import backfill_or_404, schedule_or_404, zone_name
 from distcron_app.views.page import FAST_POLL_SECONDS, Page
 

@@ -18,7 +18,7 @@ from distcron_app import cron, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli.registry import NAMES
 from distcron_app.models import Run
-from distcron_app.queries.serializers import serialize_run
+from distcron_app.queries.documents.runs import RUN
 from distcron_app.transfer.importer import FieldError
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
@@ -123,7 +123,7 @@ def test_cli_tells_nodes_of_one_name_apart(twins: list[Run]) -> None:
 
 
 def test_data_has_the_name_of_the_node_and_its_id_separately(twins: list[Run]) -> None:
-    data = serialize_run(twins[0])
+    data = RUN.serialize(twins[0])
     assert (data["node"], data["node_id"]) == ("web-1", str(twins[0].node_id))
 
 

@@ -9,15 +9,8 @@ Finding codes are a stable, documented interface.
 from typing import TYPE_CHECKING
 
 from distcron_app import lazy
-from distcron_app.queries.findings import (
-    AREAS,
-    OK,
-    PROBLEM,
-    WARNING,
-    Finding,
-    merge_passed,
-    serialize_finding,
-)
+from distcron_app.queries.documents.findings import serialize_finding
+from distcron_app.queries.findings import AREAS, OK, PROBLEM, WARNING, Finding, merge_passed
 
 if TYPE_CHECKING:
     from distcron_app.checks.doctor.runner import diagnose

@@ -23,8 +23,8 @@ from distcron_app.management.cli.output.times import parse_since
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.operations.actions import Action, MissingPermission
 from distcron_app.platforms import user_id
+from distcron_app.queries.json_schema import iso
 from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
-from distcron_app.queries.serializers import iso
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

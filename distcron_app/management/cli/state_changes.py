@@ -25,15 +25,10 @@ from distcron_app.management.cli.output.progress import current_command_line, wo
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    CHANGED_STATE,
-    array,
-    record,
-)
+from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
+from distcron_app.queries.json_schema import BOOLEAN, array, record
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.selections import count_jobs
-from distcron_app.queries.serializers import serialize_state
 from distcron_app.timetable.text.phrases import group_digits
 
 STATE_CHANGE = record(

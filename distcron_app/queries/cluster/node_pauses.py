@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
@@ -12,7 +10,6 @@ from distcron_app.models import Node, Run, Schedule
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.cluster.nodes import Membership
-from distcron_app.queries.serializers import iso
 
 # As in a node's label. A shorter prefix could be a mistyped name, such as "db".
 _MIN_ID_LENGTH = 8
@@ -73,17 +70,6 @@ def active_runs(node: Node) -> QuerySet[Run]:
     """Return the active runs of the node and of its namesakes, such as a retired predecessor."""
     nodes = Node.objects.scheduling().filter(name=node.name, environment=node.environment)
     return Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes)
-
-
-def serialize_pause(pause: NodePause) -> dict[str, Any]:
-    return {
-        "node": pause.name,
-        "environment": pause.environment,
-        "until": iso(pause.until),
-        "reason": pause.reason,
-        "by": pause.by,
-        "at": iso(pause.at),
-    }
 
 
 def describe_older(name: str) -> str:

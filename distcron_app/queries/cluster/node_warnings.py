@@ -8,20 +8,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.config import get_valid_config
 from distcron_app.locks.wakeup_pipes import can_wake_host
-from distcron_app.queries.cluster.node_pauses import describe_older, serialize_pause
+from distcron_app.queries.cluster.node_pauses import describe_older
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.queries.cluster.versions import (
     VersionGroup,
     group_by_version,
-    serialize_versions,
     version_warning,
 )
 from distcron_app.queries.findings import OK, WARNING, Finding
@@ -45,22 +43,12 @@ def warning_texts(members: Membership, *codes: str) -> list[str]:
     return [finding.text for finding in node_findings(members, *codes)]
 
 
-def serialize_warnings(members: Membership) -> dict[str, Any]:
-    """Return every key of the ``nodes`` document except the list of nodes."""
-    return {
-        "pauses": [serialize_pause(pause) for pause in members.pauses],
-        "warnings": warning_texts(members, ZONE_DATA, IGNORED_PAUSE),
-        "old_code": [each.as_json() for each in find_old_code(members)],
-        **serialize_versions(_version_groups(members)),
-    }
-
-
-def _version_groups(members: Membership) -> list[VersionGroup]:
+def version_groups(members: Membership) -> list[VersionGroup]:
     return group_by_version([*members.live, *members.live_celery])
 
 
 def _mixed_versions(members: Membership) -> Iterator[Finding]:
-    text = version_warning(_version_groups(members))
+    text = version_warning(version_groups(members))
     if not text:
         return
     if len({node.version for node in members.live if not node.retired_at}) <= 1:

@@ -59,9 +59,6 @@ class OldCode:
     def fix(self) -> str:
         return f"{self.advice} {self.command}".rstrip()
 
-    def as_json(self) -> dict[str, object]:
-        return {"nodes": list(self.names), "text": self.text, "fix": self.fix}
-
 
 def find_old_code(members: Membership) -> list[OldCode]:
     """Return the outdated ones among live nodes, without a query.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 from django.utils.translation import gettext as _
 
@@ -95,18 +94,3 @@ def _listed(groups: Sequence[VersionGroup]) -> str:
 def shorten_names(names: Sequence[str]) -> str:
     rest = [f"+{len(names) - _MAX_NAMES}"] if len(names) > _MAX_NAMES else []
     return ", ".join([*names[:_MAX_NAMES], *rest])
-
-
-def serialize_versions(groups: Sequence[VersionGroup]) -> dict[str, Any]:
-    """Return the version keys of the ``nodes`` document."""
-    return {
-        "mixed_versions": is_mixed(groups),
-        "versions": [
-            {
-                "version": group.version,
-                "first_release": group.is_first_release,
-                "nodes": list(group.names),
-            }
-            for group in groups
-        ],
-    }

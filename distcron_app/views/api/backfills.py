@@ -10,17 +10,27 @@ from distcron_app import operations
 from distcron_app.errors import InvalidBackfill
 from distcron_app.models import Backfill
 from distcron_app.operations import actions
-from distcron_app.operations.backfills import serialize_plan
-from distcron_app.queries.serializers import serialize_backfill
+from distcron_app.operations.backfill_document import BACKFILL_PLAN, serialize_plan
+from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
+from distcron_app.queries.json_schema import BOOLEAN, COUNT, nullable, record
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
 from distcron_app.views.api.forms import BackfillBody
 from distcron_app.views.api.responses import Problem, invalid_input, json_response
 from distcron_app.views.api.schedules import find_schedule
+from distcron_app.views.api.schemas import REASON_EXAMPLE
 from distcron_app.views.lookups import backfill_or_404
 
 
 class BackfillSchedule(ActionEndpoint):
     action = actions.BACKFILL
+    operation_id = "backfill_schedule"
+    response_schema = record(dry_run=BOOLEAN, plan=BACKFILL_PLAN, backfill=nullable(BACKFILL))
+    form = BackfillBody
+    example = {
+        **REASON_EXAMPLE,
+        "first_at": "2025-06-01T00:00:00Z",
+        "last_at": "2025-06-04T00:00:00Z",
+    }
 
     def post(self, request: HttpRequest, key: str) -> HttpResponse:
         schedule = find_schedule(key)
@@ -41,6 +51,8 @@ class BackfillSchedule(ActionEndpoint):
 
 class BackfillDetail(Endpoint):
     permission = "view_run"
+    operation_id = "get_backfill"
+    response_schema = record(backfill=BACKFILL)
 
     def get(self, request: HttpRequest, backfill_id: int) -> HttpResponse:
         return json_response("backfills show", backfill=_serialize(backfill_or_404(backfill_id)))
@@ -48,6 +60,8 @@ class BackfillDetail(Endpoint):
 
 class CancelBackfill(ActionEndpoint):
     action = actions.CANCEL_BACKFILL
+    operation_id = "cancel_backfill"
+    response_schema = record(backfill=BACKFILL, cancelled=COUNT, asked=COUNT)
 
     def post(self, request: HttpRequest, backfill_id: int) -> HttpResponse:
         result = self.perform(self.action, backfill_or_404(backfill_id))

@@ -19,10 +19,17 @@ from distcron_app.forms.filters import RunFilters, ScheduleFilters
 from distcron_app.models import Run
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
-from distcron_app.queries.selections import Counts, count_jobs, count_pause_reasons
-from distcron_app.queries.serializers import iso
+from distcron_app.queries.json_schema import COUNT, DATETIME, STRING, array, iso, nullable, record
+from distcron_app.queries.selections import (
+    BATCH,
+    REASON_COUNTS,
+    Counts,
+    count_jobs,
+    count_pause_reasons,
+)
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import Problem, invalid_input, json_response
+from distcron_app.views.api.schemas import MISSED, REASON_EXAMPLE, Operation, form_schema, optional
 
 
 class _BulkEndpoint(ActionEndpoint):
@@ -30,6 +37,21 @@ class _BulkEndpoint(ActionEndpoint):
     action: ClassVar[actions.BulkAction[..., Any]]
     verb: ClassVar[str]
     filters: ClassVar[type[RunFilters | ScheduleFilters]]
+    response_schema = optional(
+        record(BATCH["properties"], cursor=nullable(STRING)),
+        pause_reasons=REASON_COUNTS,
+        jobs=array(record(job=STRING, count=COUNT)),
+        period=record(since=nullable(DATETIME), until=nullable(DATETIME)),
+    )
+
+    @classmethod
+    def describe(cls) -> list[Operation]:
+        filters = form_schema(cls.filters)
+        for name in cls.filters.VIEW_FIELDS:
+            filters["properties"].pop(name, None)
+        body = optional(cls.body_schema(), filter=filters, cursor=STRING)
+        example = {"filter": {"key_prefix": "digest-"}, **REASON_EXAMPLE}
+        return [Operation("POST", f"bulk_{cls.verb}", cls.response_schema, body, example)]
 
     def post(self, request: HttpRequest) -> HttpResponse:
         self.require(self.action.view_permission)
@@ -107,10 +129,12 @@ class CancelRuns(_RunsEndpoint):
 
 class PauseSchedules(_SchedulesEndpoint):
     action, verb = actions.PAUSE, "pause"
+    request_keys = {"until": DATETIME}
 
 
 class ResumeSchedules(_SchedulesEndpoint):
     action, verb = actions.RESUME, "resume"
+    request_keys = {"missed": MISSED}
 
     def select(self, form: ScheduleFilters) -> tuple[Batch, dict[str, Any]]:
         batch, extra = super().select(form)

@@ -11,15 +11,18 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
 from distcron_app.queries import locks
-from distcron_app.queries.cluster.node_warnings import serialize_warnings
 from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.documents.findings import DIAGNOSIS
+from distcron_app.queries.documents.jobs import JOB
+from distcron_app.queries.documents.locks import LOCK_REPORT
+from distcron_app.queries.documents.nodes import NODE_LIST, NODE_WARNINGS, serialize_node
+from distcron_app.queries.json_schema import BOOLEAN, COUNT, OBJECT, STRING, array, iso, record
 from distcron_app.queries.monitoring.health import (
     count_recent_failures,
     ping_locks,
     read_health,
     read_scheduler_health,
 )
-from distcron_app.queries.serializers import iso, serialize_job, serialize_locks, serialize_node
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import JobQuery
 from distcron_app.views.api.responses import json_response
@@ -30,11 +33,14 @@ class JobList(Endpoint):
     """The registered jobs, except those that require a permission that the user lacks."""
 
     permission = "view_schedule"
+    operation_id = "list_jobs"
+    response_schema = record(jobs=array(JOB), commands=array(STRING))
+    form = JobQuery
 
     def get(self, request: HttpRequest) -> HttpResponse:
         text = self.valid_filters(JobQuery).cleaned_data["q"].lower()
         jobs = [
-            serialize_job(job)
+            JOB.serialize(job)
             for job in registry.all_jobs()
             if text in job.name.lower() and (not job.permission or self.has_perm(job.permission))
         ]
@@ -45,6 +51,8 @@ class NodeList(Endpoint):
     """The registered nodes."""
 
     permission = "view_node"
+    operation_id = "list_nodes"
+    response_schema = NODE_LIST
 
     def get(self, request: HttpRequest) -> HttpResponse:
         members = read_membership()
@@ -58,7 +66,7 @@ class NodeList(Endpoint):
                 serialize_node(node, members.now, is_paused=node.pk in members.paused) | hidden
                 for node in nodes
             ],
-            **serialize_warnings(members),
+            **NODE_WARNINGS.serialize(members),
         )
 
 
@@ -66,10 +74,12 @@ class LockList(Endpoint):
     """The held locks, with truncated owner tokens."""
 
     permission = "view_lock"
+    operation_id = "list_locks"
+    response_schema = LOCK_REPORT
 
     def get(self, request: HttpRequest) -> HttpResponse:
         report = locks.held_locks(read_membership().now)
-        payload = serialize_locks(report)
+        payload = LOCK_REPORT.serialize(report)
         for item, lock in zip(payload["locks"], report.locks, strict=True):
             # The full token would allow renewing and releasing the lock.
             item["owner_token"] = f"{lock.owner_prefix}…" if lock.owner_prefix else None
@@ -80,6 +90,12 @@ class Health(Endpoint):
     """The health checks of ``schedulerctl status`` and the findings of ``doctor``."""
 
     permission = "view_dashboard"
+    operation_id = "get_health"
+    response_schema = record(
+        DIAGNOSIS["properties"],
+        checks=OBJECT | {"additionalProperties": COUNT},
+        scheduler_healthy=BOOLEAN,
+    )
 
     def get(self, request: HttpRequest) -> HttpResponse:
         members, lost = read_membership(), count_recent_failures()[Run.State.LOST]

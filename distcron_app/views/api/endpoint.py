@@ -16,13 +16,15 @@ from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 
 from distcron_app import operations
-from distcron_app.forms.actions import ActionForm, action_form
+from distcron_app.forms.actions import ActionForm, action_form, action_form_class
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
+from distcron_app.queries.json_schema import Schema
 from distcron_app.views.access import sessionless
 from distcron_app.views.api import idempotency
 from distcron_app.views.api.responses import ApiError, error_response, invalid_input
+from distcron_app.views.api.schemas import REASON_EXAMPLE, Operation, form_schema, optional
 from distcron_app.views.api.validation import (
     form_data,
     read_body,
@@ -81,6 +83,14 @@ class Endpoint(PublicEndpoint):
     # False for a view that commits in steps and has its own protection against repeated requests.
     is_atomic: ClassVar[bool] = True
 
+    # For the OpenAPI document. A view with several methods overrides ``describe()`` instead.
+    operation_id: ClassVar[str]
+    response_schema: ClassVar[Schema]
+    # The form that validates the query or the body.
+    form: ClassVar[type[forms.Form] | None] = None
+    # Keys of the request that the form lacks, or describes less exactly.
+    request_keys: ClassVar[Mapping[str, Schema]] = {}
+
     body: dict[str, Any]
     # Whether a request with this idempotency key has already succeeded.
     is_replay = False
@@ -88,6 +98,12 @@ class Endpoint(PublicEndpoint):
     @classmethod
     def permission_for(cls, method: str) -> str:
         return f"distcron.{cls.method_permissions.get(method, cls.permission)}"
+
+    @classmethod
+    def describe(cls) -> list[Operation]:
+        """Return the view's operations. Their help texts are in the active language."""
+        query = optional(form_schema(cls.form or forms.Form), **cls.request_keys)
+        return [Operation("GET", cls.operation_id, cls.response_schema, query)]
 
     def handle(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         self._authenticate()
@@ -180,8 +196,20 @@ class ActionEndpoint(Endpoint):
     """An endpoint that requires the permission of its action."""
 
     action: ClassVar[actions.Action[..., Any]]
+    example: ClassVar[Mapping[str, Any]] = REASON_EXAMPLE
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         if hasattr(cls, "action"):
             cls.permission = cls.action.permission.removeprefix("distcron.")
+
+    @classmethod
+    def describe(cls) -> list[Operation]:
+        body = cls.body_schema()
+        return [Operation("POST", cls.operation_id, cls.response_schema, body, cls.example)]
+
+    @classmethod
+    def body_schema(cls) -> Schema:
+        required = ["reason"] if cls.action.requires_reason else []
+        form = cls.form or action_form_class(cls.action)
+        return optional(form_schema(form, *required), **cls.request_keys)

@@ -11,17 +11,43 @@ from distcron_app.database.instants import database_now
 from distcron_app.forms.failures import FailurePageFilters
 from distcron_app.models import FailureKey
 from distcron_app.operations import actions
+from distcron_app.queries.documents.failures import (
+    FAILURE_GROUP,
+    FAILURE_KEY,
+    serialize_failure_group,
+)
 from distcron_app.queries.history import failures
-from distcron_app.queries.serializers import iso, serialize_failure_group, serialize_failure_key
+from distcron_app.queries.json_schema import (
+    BOOLEAN,
+    DATETIME,
+    INTEGER,
+    STRING,
+    Schema,
+    array,
+    iso,
+    nullable,
+    record,
+)
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
 from distcron_app.views.api.forms import EndSilenceBody, SilenceBody
 from distcron_app.views.api.responses import json_response
+from distcron_app.views.api.schemas import REASON_EXAMPLE, form_schema, optional
+
+_EXAMPLE = {
+    **REASON_EXAMPLE,
+    "job": "billing.send_digest",
+    "failure": "ConnectionError in billing.mail.send",
+}
 
 
 class FailureList(Endpoint):
     """One page of the groups on the dashboard's failures page."""
 
     permission = "view_run"
+    operation_id = "list_failures"
+    response_schema = record(groups=array(FAILURE_GROUP), next=nullable(STRING))
+    form = FailurePageFilters
+    request_keys = {"days": INTEGER | {"enum": [*failures.PERIOD_DAYS]}}
 
     def get(self, request: HttpRequest) -> HttpResponse:
         query = self.valid_filters(FailurePageFilters).cleaned_data
@@ -37,6 +63,13 @@ class FailureList(Endpoint):
 
 class SilenceFailures(ActionEndpoint):
     action = actions.SILENCE_JOB
+    operation_id = "silence_failures"
+    response_schema = record(FAILURE_KEY["properties"], until=nullable(DATETIME))
+    example = {**_EXAMPLE, "until": "2090-01-01T00:00:00Z"}
+
+    @classmethod
+    def body_schema(cls) -> Schema:
+        return optional(form_schema(SilenceBody, "reason", "until"), until=DATETIME)
 
     def post(self, request: HttpRequest) -> HttpResponse:
         if self.is_replay:
@@ -48,17 +81,21 @@ class SilenceFailures(ActionEndpoint):
             self.action.perform(key, **options)
         silence = failures.job_silences().get(key)
         until = iso(silence.until) if silence else None
-        return json_response("silence", **serialize_failure_key(key), until=until)
+        return json_response("silence", **FAILURE_KEY.serialize(key), until=until)
 
 
 class EndFailureSilence(ActionEndpoint):
     action = actions.END_JOB_SILENCE
+    operation_id = "end_silence"
+    response_schema = record(FAILURE_KEY["properties"], changed=BOOLEAN)
+    form = EndSilenceBody
+    example = _EXAMPLE
 
     def post(self, request: HttpRequest) -> HttpResponse:
         options = self.valid_options(EndSilenceBody, ())
         key = _pop_key(options)
         changed = not self.is_replay and self.action.perform(key, **options)
-        return json_response("end-silence", **serialize_failure_key(key), changed=changed)
+        return json_response("end-silence", **FAILURE_KEY.serialize(key), changed=changed)
 
 
 def _pop_key(values: dict[str, Any]) -> FailureKey:

@@ -7,13 +7,17 @@ from django.http import Http404, HttpRequest, HttpResponse
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.serializers import iso
+from distcron_app.queries.documents.nodes import NODE_PAUSED, NODE_RESUMED
+from distcron_app.queries.json_schema import DATETIME, iso
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import json_response
 
 
 class PauseNode(ActionEndpoint):
     action = actions.PAUSE_NODE
+    operation_id = "pause_node"
+    response_schema = NODE_PAUSED
+    request_keys = {"until": DATETIME}
 
     def post(self, request: HttpRequest, name: str) -> HttpResponse:
         node = node_pauses.find_named(name)
@@ -35,6 +39,8 @@ class PauseNode(ActionEndpoint):
 
 class ResumeNode(ActionEndpoint):
     action = actions.RESUME_NODE
+    operation_id = "resume_node"
+    response_schema = NODE_RESUMED
 
     def post(self, request: HttpRequest, name: str) -> HttpResponse:
         pause = node_pauses.find_pause(name)

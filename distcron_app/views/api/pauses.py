@@ -5,16 +5,21 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app.operations import actions
+from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
+from distcron_app.queries.json_schema import DATETIME, INTEGER, array, record
 from distcron_app.queries.monitoring.backlog import count_held
-from distcron_app.queries.serializers import serialize_state
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import json_response
 from distcron_app.views.api.schedules import find_schedule
+from distcron_app.views.api.schemas import MISSED
 
 
 class PauseSchedule(ActionEndpoint):
     action = actions.PAUSE
     ignores_query = True
+    operation_id = "pause_schedule"
+    response_schema = record(schedules=array(CHANGED_STATE))
+    request_keys = {"until": DATETIME}
 
     def post(self, request: HttpRequest, key: str) -> HttpResponse:
         return _change_state(self, "pause", key)
@@ -23,6 +28,9 @@ class PauseSchedule(ActionEndpoint):
 class ResumeSchedule(ActionEndpoint):
     action = actions.RESUME
     ignores_query = True
+    operation_id = "resume_schedule"
+    response_schema = record(schedules=array(CHANGED_STATE), held_runs=INTEGER)
+    request_keys = {"missed": MISSED}
 
     def post(self, request: HttpRequest, key: str) -> HttpResponse:
         held = count_held([find_schedule(key).pk])

@@ -10,34 +10,43 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
+from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle import audit
-from distcron_app.models import EDITABLE_FIELDS, OVERRIDABLE_FIELDS, Schedule
+from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries import run_explanations
-from distcron_app.queries.history.run_search import run_page, runs_matching
-from distcron_app.queries.scheduling.schedules import recent_changes
-from distcron_app.queries.serializers import (
+from distcron_app.queries.documents.audit import AUDIT_ENTRY
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.documents.schedules import (
+    SCHEDULE,
     read_schedule_statuses,
-    serialize_audit_entry,
     serialize_occurrence,
-    serialize_run,
-    serialize_schedule,
 )
+from distcron_app.queries.history.run_search import run_page, runs_matching
+from distcron_app.queries.json_schema import STRING, array, nullable, record
+from distcron_app.queries.scheduling.schedules import recent_changes
 from distcron_app.transfer import COLUMNS
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input, json_response
+from distcron_app.views.api.schedule_schemas import (
+    READ_ONLY_FIELDS,
+    SAVED,
+    SCHEDULE_DETAILS,
+    UPDATED,
+    schedule_body,
+)
+from distcron_app.views.api.schemas import Operation, form_schema, optional
 from distcron_app.views.api.validation import field_problems
 
-# In a schedule's ``settings``, but an update may only repeat them.
-READ_ONLY_FIELDS = tuple(name for name in EDITABLE_FIELDS if name not in COLUMNS)
 _UPCOMING = 10
 _RUNS = 5
 _CHANGES = 5
+_EXAMPLE = {"job": "billing.close_invoices", "cron": "0 2 * * *"}
 
 
 class ScheduleList(Endpoint):
@@ -45,6 +54,15 @@ class ScheduleList(Endpoint):
 
     permission = "view_schedule"
     method_permissions = {"POST": "add_schedule"}
+
+    @classmethod
+    def describe(cls) -> list[Operation]:
+        page = record(schedules=array(SCHEDULE), next=nullable(STRING))
+        body, example = schedule_body("key", "job"), {"key": "nightly", **_EXAMPLE}
+        return [
+            Operation("GET", "list_schedules", page, form_schema(ScheduleQuery)),
+            Operation("POST", "create_schedule", SAVED, body, example, status=201),
+        ]
 
     def get(self, request: HttpRequest) -> HttpResponse:
         form = self.valid_filters(ScheduleQuery)
@@ -59,7 +77,7 @@ class ScheduleList(Endpoint):
         statuses.sort(key=lambda status: page_ids.index(status.schedule.pk))
         return json_response(
             "list",
-            schedules=[serialize_schedule(status) for status in statuses],
+            schedules=SCHEDULE.serialize_all(statuses),
             next=self.url_with(page=number + 1) if len(ids) > len(page_ids) else None,
         )
 
@@ -85,6 +103,16 @@ class ScheduleDetail(Endpoint):
         "DELETE": "delete_schedule",
     }
 
+    @classmethod
+    def describe(cls) -> list[Operation]:
+        deleted = optional(record(deleted=array(STRING)), followers=array(STRING))
+        return [
+            Operation("GET", "get_schedule", SCHEDULE_DETAILS),
+            Operation("PUT", "replace_schedule", UPDATED, schedule_body("job"), _EXAMPLE),
+            Operation("PATCH", "update_schedule", UPDATED, schedule_body(), {"max_attempts": 3}),
+            Operation("DELETE", "delete_schedule", deleted, form_schema(ActionForm, "reason")),
+        ]
+
     def get(self, request: HttpRequest, key: str) -> HttpResponse:
         schedule = find_schedule(key)
         payload: dict[str, Any] = {
@@ -93,10 +121,10 @@ class ScheduleDetail(Endpoint):
         }
         if self.has_perm("distcron.view_run"):
             runs = run_page(runs_matching(schedule_id=schedule.pk)).rows
-            payload["runs"] = [serialize_run(run) for run in runs[:_RUNS]]
+            payload["runs"] = [RUN.serialize(run) for run in runs[:_RUNS]]
         if self.has_perm("distcron.view_auditentry"):
             changes = recent_changes(schedule, _CHANGES)
-            payload["changes"] = [serialize_audit_entry(entry) for entry in changes]
+            payload["changes"] = AUDIT_ENTRY.serialize_all(changes)
         return _schedule_response(self, "show", schedule, **payload)
 
     def put(self, request: HttpRequest, key: str) -> HttpResponse:
@@ -226,7 +254,7 @@ def _schedule_response(
         if not statuses:
             raise _not_found(schedule.key)
         payload = {
-            "schedule": serialize_schedule(statuses[0]),
+            "schedule": SCHEDULE.serialize(statuses[0]),
             "settings": _settings(schedule),
             **payload,
         }

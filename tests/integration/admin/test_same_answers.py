@@ -10,7 +10,7 @@ from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
-from distcron_app.queries.serializers import read_run_details
+from distcron_app.queries.documents.runs import read_run_details
 from tests.factories import make_node, make_run, make_schedule
 
 pytestmark = pytest.mark.django_db

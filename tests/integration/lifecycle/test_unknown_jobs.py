@@ -8,7 +8,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Schedule
-from distcron_app.queries.serializers import read_run_details
+from distcron_app.queries.documents.runs import read_run_details
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 

@@ -16,7 +16,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.json_schema import NODE_LIST
+from distcron_app.queries.documents.nodes import NODE_LIST
 from tests.factories import make_node, make_user
 
 pytestmark = pytest.mark.django_db

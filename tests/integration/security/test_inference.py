@@ -15,7 +15,7 @@ from distcron_app.lifecycle import audit
 from distcron_app.locks.base import scope_lock_name
 from distcron_app.models import Attempt, AuditEntry, Backfill, Run, RunOutput, Schedule
 from distcron_app.operations.roles import OPERATOR, PERMISSIONS, VIEWER
-from distcron_app.queries.serializers import serialize_backfill
+from distcron_app.queries.documents.backfills import serialize_backfill
 from distcron_app.templatetags.distcron import masked
 from distcron_app.transfer import as_crontab
 from distcron_app.views.cache import clear_caches

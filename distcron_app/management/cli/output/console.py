@@ -9,12 +9,11 @@ import os
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
-from distcron_app.lazy import deferred
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.output.width import (
     display_width,
@@ -24,11 +23,7 @@ from distcron_app.management.cli.output.width import (
     truncate,
     wrap,
 )
-
-if TYPE_CHECKING:
-    from distcron_app.queries import serializers
-else:
-    serializers = deferred("distcron_app.queries.serializers")
+from distcron_app.queries.json_schema import json_document
 
 _COLOURS = {"green": "32", "red": "31", "yellow": "33", "cyan": "36", "grey": "90", "bold": "1"}
 _GAP = "  "
@@ -139,7 +134,7 @@ class Console:
 
         If the payload is a single list, ``--jsonl`` writes one line per item.
         """
-        envelope = serializers.json_document(verb)
+        envelope = json_document(verb)
         if not self.options.is_jsonl:
             self._write_json(envelope | data, indent=2)
             return

@@ -13,16 +13,8 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    LINK_CHANGE,
-    OBJECT,
-    STRING,
-    array,
-    enum,
-    nullable,
-    record,
-)
+from distcron_app.queries.documents.schedules import LINK_CHANGE
+from distcron_app.queries.json_schema import BOOLEAN, OBJECT, STRING, array, enum, nullable, record
 from distcron_app.transfer import ImportEntry, ImportResult
 from distcron_app.transfer.allowlists import required_settings, unsafe_entries
 from distcron_app.transfer.calendars import CalendarPlan

@@ -13,7 +13,7 @@ from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Run
 from distcron_app.queries import run_explanations
-from distcron_app.queries.serializers import serialize_run
+from distcron_app.queries.documents.runs import RUN
 
 # Length of the printed suffix to search for after the stored output was truncated.
 _ANCHOR_LENGTH = 400
@@ -54,7 +54,7 @@ def schedule_key(run: Run) -> str:
 
 def show_run(console: Console, verb: str, run: Run, **data: Any) -> None:
     if console.options.as_json:
-        console.json(verb, run=serialize_run(run), **data)
+        console.json(verb, run=RUN.serialize(run), **data)
         return
     state_cell = states.cell(run.state, states.run_label(run.state))
     parts = [_("run %d") % run.pk, state_cell.text]

@@ -52,10 +52,10 @@ from distcron_app.queries.json_schema import (
     DATETIME,
     STRING,
     Schemas,
+    iso,
     nullable,
     record,
 )
-from distcron_app.queries.serializers import iso
 from distcron_app.transfer import ImportEntry, import_schedules
 
 HELP = gettext_lazy("Create a schedule.")

@@ -17,13 +17,8 @@ from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import AuditEntry
-from distcron_app.queries.json_schema import (
-    AUDIT_ENTRY,
-    Schemas,
-    array,
-    record,
-)
-from distcron_app.queries.serializers import serialize_audit_entry
+from distcron_app.queries.documents.audit import AUDIT_ENTRY
+from distcron_app.queries.json_schema import Schemas, array, record
 from distcron_app.timetable import zone
 
 HELP = gettext_lazy("Show the audit log.")
@@ -76,7 +71,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         entries = entries.filter(at__gte=since)
     results = list(entries[: options["count"]])
     if console.options.as_json:
-        console.json("audit", entries=[serialize_audit_entry(entry) for entry in results])
+        console.json("audit", entries=AUDIT_ENTRY.serialize_all(results))
     elif results:
         now = database_now()
         console.table(COLUMNS, [audit_row(entry, zone_name, now) for entry in results])

@@ -36,22 +36,15 @@ from distcron_app.operations import (
     BackfillRequest,
     actions,
 )
-from distcron_app.operations.backfills import serialize_plan
+from distcron_app.operations.backfill_document import BACKFILL_PLAN, serialize_plan
 from distcron_app.parsing.instants import read_end, read_instant
-from distcron_app.queries.json_schema import (
-    BACKFILL,
-    BACKFILL_PLAN,
-    BOOLEAN,
-    Schemas,
-    nullable,
-    record,
-)
+from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, nullable, record
 from distcron_app.queries.run_explanations import (
     describe_backfill_exclusions,
     describe_backfill_pace,
 )
 from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
-from distcron_app.queries.serializers import serialize_backfill
 from distcron_app.timetable import zone
 
 HELP = gettext_lazy("Run a schedule for a past date range.")

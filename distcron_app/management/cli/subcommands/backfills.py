@@ -35,16 +35,9 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import bar
 from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.operations import actions
-from distcron_app.queries.json_schema import (
-    BACKFILL,
-    BOOLEAN,
-    COUNT,
-    Schemas,
-    array,
-    record,
-)
+from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
+from distcron_app.queries.json_schema import BOOLEAN, COUNT, Schemas, array, record
 from distcron_app.queries.run_explanations import describe_backfill_pace
-from distcron_app.queries.serializers import serialize_backfill
 
 HELP = gettext_lazy("List, inspect or cancel backfills.")
 EXAMPLES = ("--all", "--schedule invoice-close --json")

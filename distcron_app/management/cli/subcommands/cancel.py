@@ -21,7 +21,8 @@ from distcron_app.management.cli.run_selection import (
 )
 from distcron_app.models import Run
 from distcron_app.operations import actions
-from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, enum, record
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, enum, record
 
 HELP = gettext_lazy("Cancel queued runs, or ask running ones to stop.")
 EXAMPLES = (

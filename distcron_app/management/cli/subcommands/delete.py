@@ -23,13 +23,7 @@ from distcron_app.management.cli.lookup import (
 from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    STRING,
-    Schemas,
-    array,
-    record,
-)
+from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
 from distcron_app.queries.scheduling.related_rows import deleted_with, describe_rows, protections
 
 HELP = gettext_lazy("Delete schedules. Their run history is kept.")

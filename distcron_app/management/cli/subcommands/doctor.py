@@ -37,11 +37,8 @@ from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.width import display_width, pad, wrap
 from distcron_app.platforms import IS_POSIX
-from distcron_app.queries.json_schema import (
-    DIAGNOSIS,
-    Schemas,
-)
-from distcron_app.queries.serializers import iso
+from distcron_app.queries.documents.findings import DIAGNOSIS
+from distcron_app.queries.json_schema import Schemas, iso
 
 HELP = gettext_lazy("Run health checks; exit 1 if any fail.")
 EXAMPLES = ("", "--deploy --wait", "--redis-latency 1 --json")

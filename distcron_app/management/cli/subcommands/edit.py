@@ -48,10 +48,10 @@ from distcron_app.queries.json_schema import (
     STRING,
     Schemas,
     array,
+    iso,
     nullable,
     record,
 )
-from distcron_app.queries.serializers import iso
 from distcron_app.timetable import zone
 from distcron_app.transfer import (
     ImportEntry,

@@ -13,8 +13,9 @@ from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.silence import add_failure_arguments, find_failure
 from distcron_app.operations import actions
+from distcron_app.queries.documents.failures import FAILURE_KEY
 from distcron_app.queries.history.failures import job_silences
-from distcron_app.queries.json_schema import BOOLEAN, FAILURE_KEY, STRING, Schemas, record
+from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, record
 
 HELP = gettext_lazy("Resume alerts for a silenced error.")
 EXAMPLES = ("88123 --by-job", '88124 --reason "vendor is back" --json')
@@ -22,7 +23,7 @@ EXAMPLES = ("88123 --by-job", '88124 --reason "vendor is back" --json')
 SCHEMAS: Schemas = {
     "end-silence": [
         record(dry_run=BOOLEAN, schedule=STRING, failure=STRING, changed=BOOLEAN),
-        record(FAILURE_KEY, dry_run=BOOLEAN, changed=BOOLEAN),
+        record(FAILURE_KEY["properties"], dry_run=BOOLEAN, changed=BOOLEAN),
     ]
 }
 

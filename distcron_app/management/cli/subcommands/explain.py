@@ -23,10 +23,10 @@ from distcron_app.queries.json_schema import (
     OBJECT,
     STRING,
     Schemas,
+    iso,
     nullable,
     record,
 )
-from distcron_app.queries.serializers import iso
 from distcron_app.queries.time_explanations import Detail, explain_time
 from distcron_app.timetable import latest
 

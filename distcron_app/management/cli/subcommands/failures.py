@@ -17,27 +17,25 @@ from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.run_display import schedule_key
+from distcron_app.queries.documents.failures import (
+    FAILURE_DETAILS,
+    FAILURE_GROUP,
+    serialize_failure_group,
+)
 from distcron_app.queries.history.failures import (
     FailureGroup,
     failure_groups,
     job_groups,
     with_silences,
 )
-from distcron_app.queries.json_schema import (
-    FAILURE_DETAILS,
-    FAILURE_GROUP,
-    STRING,
-    Schemas,
-    array,
-    nullable,
-    record,
-)
-from distcron_app.queries.serializers import serialize_failure_details, serialize_failure_group
+from distcron_app.queries.json_schema import STRING, Schemas, array, nullable, record
 
 HELP = gettext_lazy("List failures grouped by error, for each schedule or job.")
 EXAMPLES = ("--by-job", "invoice-close --since 2h --json")
 
-_OF_SCHEDULE = record({"schedule": nullable(STRING), "schedule_name": STRING} | FAILURE_DETAILS)
+_OF_SCHEDULE = record(
+    {"schedule": nullable(STRING), "schedule_name": STRING} | FAILURE_DETAILS["properties"]
+)
 SCHEMAS: Schemas = {
     "failures": [record(failures=array(_OF_SCHEDULE)), record(groups=array(FAILURE_GROUP))]
 }
@@ -129,5 +127,5 @@ def _serialize(group: FailureGroup) -> dict[str, Any]:
     return {
         "schedule": run.schedule and run.schedule.key,
         "schedule_name": run.schedule_name,
-        **serialize_failure_details(group),
+        **FAILURE_DETAILS.serialize(group),
     }

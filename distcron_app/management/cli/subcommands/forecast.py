@@ -14,9 +14,8 @@ from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
-from distcron_app.queries.json_schema import COUNT, DATETIME, Schemas, array, record
+from distcron_app.queries.json_schema import COUNT, DATETIME, Schemas, array, iso, record
 from distcron_app.queries.scheduling import forecast
-from distcron_app.queries.serializers import iso
 from distcron_app.timetable import zone as find_zone
 from distcron_app.timetable.forecast import MAX_HOURS
 

@@ -12,14 +12,8 @@ from distcron_app.jobs.commands.command_names import allowed_commands, without_p
 from distcron_app.jobs.commands.command_parser import describe_command
 from distcron_app.jobs.registry import Job, all_jobs
 from distcron_app.management.cli.output.console import Column, Console
-from distcron_app.queries.json_schema import (
-    JOB,
-    STRING,
-    Schemas,
-    array,
-    record,
-)
-from distcron_app.queries.serializers import serialize_job
+from distcron_app.queries.documents.jobs import JOB
+from distcron_app.queries.json_schema import STRING, Schemas, array, record
 
 HELP = gettext_lazy("List the registered jobs and their arguments.")
 EXAMPLES = ("", "invoice --json")
@@ -45,7 +39,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     jobs = [job for job in all_jobs() if options["text"].lower() in job.name.lower()]
     commands = allowed_commands(options["text"])
     if console.options.as_json:
-        console.json("jobs", jobs=[serialize_job(job) for job in jobs], commands=commands)
+        console.json("jobs", jobs=JOB.serialize_all(jobs), commands=commands)
     elif jobs or commands:
         console.table(_COLUMNS, [*map(_row, jobs), *map(_command_row, commands)])
     else:

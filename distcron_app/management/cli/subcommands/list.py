@@ -17,13 +17,13 @@ from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
-from distcron_app.queries.json_schema import SCHEDULE, Schemas, array, record
-from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.queries.serializers import (
+from distcron_app.queries.documents.schedules import (
+    SCHEDULE,
     ScheduleStatus,
     read_schedule_statuses,
-    serialize_schedule,
 )
+from distcron_app.queries.json_schema import Schemas, array, record
+from distcron_app.queries.scheduling.reasons import translate_reason
 
 HELP = gettext_lazy("List schedules with their state, last result and next run.")
 EXAMPLES = ("--failing", "--job demo --json")
@@ -72,7 +72,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["failing"]:
         statuses = [status for status in statuses if status.is_failing]
     if console.options.as_json:
-        console.json("list", schedules=[serialize_schedule(status) for status in statuses])
+        console.json("list", schedules=SCHEDULE.serialize_all(statuses))
     else:
         if statuses:
             console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])

@@ -36,11 +36,10 @@ from distcron_app.management.cli.output.watch import watch
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.queries import locks as lock_queries
+from distcron_app.queries.documents.locks import LOCK, LOCK_REPORT
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     INTEGER,
-    LOCK,
-    LOCK_LEVEL,
     STRING,
     Schemas,
     array,
@@ -48,7 +47,6 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.locks import HeldLock, LockReport
-from distcron_app.queries.serializers import serialize_lock, serialize_locks
 
 HELP = gettext_lazy("List, inspect or release locks.")
 EXAMPLES = ("--wide", "--level standard --json")
@@ -65,7 +63,7 @@ _RELEASED = record(
 )
 SCHEMAS: Schemas = {
     "locks": [
-        record(backend=STRING, levels=array(LOCK_LEVEL), locks=array(LOCK)),
+        LOCK_REPORT,
         record(lock=LOCK),
         record(released=_RELEASED),
     ]
@@ -156,7 +154,7 @@ def _at_level(held: LockReport, level: str) -> LockReport:
 def _show(console: Console, held: LockReport) -> None:
     locks = held.locks
     if console.options.as_json:
-        console.json("locks", **serialize_locks(held))
+        console.json("locks", **LOCK_REPORT.serialize(held))
         return
     if not locks:
         console.info(_("No locks are held (backend: %s).") % held.levels[0].backend)
@@ -182,7 +180,7 @@ def _unavailable_text(held: LockReport) -> str:
 def _show_one(console: Console, options: dict[str, Any]) -> None:
     lock = _find_lock(options)
     if console.options.as_json:
-        console.json("locks", lock=serialize_lock(lock))
+        console.json("locks", lock=LOCK.serialize(lock))
         return
     console.details(_details(lock))
 
@@ -195,7 +193,7 @@ def _release(console: Console, options: dict[str, Any]) -> None:
     if dry_run:
         # Releasing a Redis lock cannot be rolled back, so a dry run only describes it.
         if console.options.as_json:
-            console.json("locks", lock=serialize_lock(lock))
+            console.json("locks", lock=LOCK.serialize(lock))
         console.dry_run_notice()
         return
     result = actions.RELEASE_LOCK.perform(

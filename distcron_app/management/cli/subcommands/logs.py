@@ -18,10 +18,10 @@ from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.run_display import appended_text, outcome_message
 from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import Run, RunOutput
+from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.attempts import attempt_output
-from distcron_app.queries.json_schema import RUN, STRING, Schemas, record
+from distcron_app.queries.json_schema import STRING, Schemas, record
 from distcron_app.queries.run_explanations import escape_control_characters
-from distcron_app.queries.serializers import serialize_run
 
 HELP = gettext_lazy("Print the output of a run.")
 EXAMPLES = ("88122", "88122 --follow")
@@ -55,7 +55,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         if follow:
             run = _Follower(console, run, is_silent=True).wait_until_finished()
         console.json(
-            options["verb"], run=serialize_run(run), output=_selected_text(run, options["attempt"])
+            options["verb"], run=RUN.serialize(run), output=_selected_text(run, options["attempt"])
         )
     elif follow:
         run = _Follower(console, run).wait_until_finished()

@@ -32,10 +32,10 @@ from distcron_app.queries.json_schema import (
     STRING,
     Schemas,
     array,
+    iso,
     nullable,
     record,
 )
-from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("Turn maintenance mode on or off.")
 EXAMPLES = (

@@ -29,20 +29,16 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction, times_from
 from distcron_app.queries.chains.parents import load_parents
-from distcron_app.queries.history.run_search import run_page, runs_matching
-from distcron_app.queries.json_schema import (
-    COUNT,
+from distcron_app.queries.documents.schedules import (
     OCCURRENCE,
     SCHEDULE_STATE,
-    STRING,
-    Schemas,
-    array,
-    nullable,
-    record,
+    rule_text,
+    serialize_occurrence,
 )
+from distcron_app.queries.history.run_search import run_page, runs_matching
+from distcron_app.queries.json_schema import COUNT, STRING, Schemas, array, nullable, record
 from distcron_app.queries.run_explanations import UpcomingRun, describe_pause, upcoming_runs
 from distcron_app.queries.scheduling.schedules import schedule_warnings
-from distcron_app.queries.serializers import rule_text, serialize_occurrence
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 from distcron_app.timetable.text.warnings import spelling_warnings
 

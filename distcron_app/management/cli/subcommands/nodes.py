@@ -22,8 +22,8 @@ from distcron_app.models import Node
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import node_status, read_membership
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
-from distcron_app.queries.json_schema import NODE_LIST, Schemas
-from distcron_app.queries.serializers import serialize_node
+from distcron_app.queries.documents.nodes import NODE_LIST, NODE_WARNINGS, serialize_node
+from distcron_app.queries.json_schema import Schemas
 
 HELP = gettext_lazy("List nodes; exit 1 if none is alive.")
 EXAMPLES = ("", "--all --json")
@@ -67,7 +67,7 @@ def _show(console: Console, options: dict[str, Any]) -> None:
     listed = list(nodes)
     if console.options.as_json:
         data = [serialize_node(node, now, is_paused=node.pk in members.paused) for node in listed]
-        console.json("nodes", nodes=data, **node_warnings.serialize_warnings(members))
+        console.json("nodes", nodes=data, **NODE_WARNINGS.serialize(members))
     elif listed:
         zone_data = node_warnings.warning_texts(members, node_warnings.ZONE_DATA)
         console.table(

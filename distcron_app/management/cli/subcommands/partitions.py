@@ -36,10 +36,10 @@ from distcron_app.queries.json_schema import (
     STRING,
     Schemas,
     array,
+    iso,
     nullable,
     record,
 )
-from distcron_app.queries.serializers import iso
 from distcron_app.timetable.text.phrases import data_size, group_digits
 
 HELP = gettext_lazy("Manage partitions of the runs table.")

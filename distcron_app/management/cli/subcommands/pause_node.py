@@ -28,8 +28,8 @@ from distcron_app.models import Node
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.json_schema import BOOLEAN, NODE_PAUSED, Schemas, record
-from distcron_app.queries.serializers import iso
+from distcron_app.queries.documents.nodes import NODE_PAUSED
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, iso, record
 
 HELP = gettext_lazy("Start no new runs on a node, and let its jobs finish.")
 EXAMPLES = ('web-1 --until +1h --reason "new kernel"', 'web-2 --reason "new kernel" --wait --yes')

@@ -34,14 +34,7 @@ from distcron_app.management.cli.output.progress import (
 )
 from distcron_app.models import Run
 from distcron_app.operations import actions
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    COUNT,
-    STRING,
-    Schemas,
-    nullable,
-    record,
-)
+from distcron_app.queries.json_schema import BOOLEAN, COUNT, STRING, Schemas, nullable, record
 from distcron_app.timetable.text.phrases import group_digits
 
 HELP = gettext_lazy("Delete runs beyond the retention limits.")

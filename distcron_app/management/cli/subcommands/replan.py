@@ -18,8 +18,8 @@ from distcron_app.management.cli.lookup import (
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.state_changes import STATE_CHANGE
 from distcron_app.operations import actions
+from distcron_app.queries.documents.schedules import serialize_state
 from distcron_app.queries.json_schema import Schemas
-from distcron_app.queries.serializers import serialize_state
 
 HELP = gettext_lazy("Recalculate next runs after a clock correction.")
 EXAMPLES = ("invoice-close --dry-run", 'invoice-close --reason "clock was ahead"')

@@ -27,16 +27,8 @@ from distcron_app.operations.restarts import restart_starting_nodes
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.restarts import RestartProgress, left_behind, update_progress
 from distcron_app.queries.cluster.retired_nodes import name_runs
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    FINISHING,
-    STRING,
-    Schemas,
-    array,
-    enum,
-    nullable,
-    record,
-)
+from distcron_app.queries.documents.nodes import FINISHING
+from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, enum, nullable, record
 from distcron_app.transfer.from_code.deploy_problems import code_problems
 
 logger = logging.getLogger("distcron.sync")
@@ -50,7 +42,7 @@ _NODE = record(
     outcome=enum("replaced", "failed", "timed_out", "unsupported"),
     error=STRING,
     new_id=nullable(STRING),
-    finishing=FINISHING,
+    finishing=array(FINISHING),
     directory=nullable(STRING),
     release=nullable(STRING),
     left_behind=BOOLEAN,
@@ -221,7 +213,7 @@ def _serialize(restart: RestartProgress, is_behind: bool) -> dict[str, Any]:
         "outcome": restart.outcome,
         "error": restart.error,
         "new_id": str(restart.successor.pk) if restart.successor else None,
-        "finishing": [run._asdict() for run in restart.finishing],
+        "finishing": FINISHING.serialize_all(restart.finishing),
         "directory": restart.successor.directory if restart.successor else None,
         "release": restart.successor.release if restart.successor else None,
         "left_behind": is_behind,

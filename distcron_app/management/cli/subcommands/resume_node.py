@@ -19,7 +19,8 @@ from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
-from distcron_app.queries.json_schema import BOOLEAN, NODE_RESUMED, Schemas, record
+from distcron_app.queries.documents.nodes import NODE_RESUMED
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, record
 
 HELP = gettext_lazy("Let a paused node start runs again.")
 EXAMPLES = ("web-1", "web-2 --json")

@@ -21,7 +21,8 @@ from distcron_app.management.cli.run_selection import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.operations import actions
-from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, record
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, record
 
 HELP = gettext_lazy("Retry failed, cancelled or lost runs.")
 EXAMPLES = (

@@ -37,8 +37,8 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.parsing.instants import read_instant
-from distcron_app.queries.json_schema import BOOLEAN, RUN, Schemas, record
-from distcron_app.queries.serializers import serialize_run
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.json_schema import BOOLEAN, Schemas, record
 from distcron_app.timetable import zone
 
 HELP = gettext_lazy("Run a schedule now.")
@@ -129,7 +129,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _show_dry_run(console: Console, run: Run) -> None:
-    data = serialize_run(run) | {"id": None}
+    data = RUN.serialize(run) | {"id": None}
     if console.options.as_json:
         console.json("run", dry_run=True, run=data)
         return

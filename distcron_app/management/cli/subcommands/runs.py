@@ -19,16 +19,8 @@ from distcron_app.management.cli.output.console import Column, Console
 from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
 from distcron_app.management.cli.run_selection import add_run_filters, run_search
 from distcron_app.models import Run
-from distcron_app.queries.json_schema import (
-    BOOLEAN,
-    INTEGER,
-    RUN,
-    Schemas,
-    array,
-    nullable,
-    record,
-)
-from distcron_app.queries.serializers import serialize_run
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.json_schema import BOOLEAN, INTEGER, Schemas, array, nullable, record
 
 HELP = gettext_lazy("List or search runs, newest first.")
 EXAMPLES = ("invoice-close --state failed --since 24h", '--search "mail server" --json')
@@ -59,7 +51,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if console.options.as_json:
         # Without the paging keys, --jsonl prints one run per line.
         paging = {} if console.options.is_jsonl else {"older": page.older, "truncated": page.is_cut}
-        console.json("runs", runs=[serialize_run(run) for run in page.rows], **paging)
+        console.json("runs", runs=RUN.serialize_all(page.rows), **paging)
     elif page.rows:
         _show_table(console, page.rows, zone_name)
     else:

@@ -12,8 +12,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.registry import NAMES, load_subcommand
-from distcron_app.queries.json_schema import Schema, Schemas, record
-from distcron_app.queries.serializers import JSON_VERSION
+from distcron_app.queries.json_schema import JSON_VERSION, Schema, Schemas, record
 
 HELP = gettext_lazy("Print the JSON Schema of the --json output.")
 EXAMPLES = ("list", "partitions enable")

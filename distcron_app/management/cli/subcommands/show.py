@@ -28,33 +28,26 @@ from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUM
 from distcron_app.management.cli.subcommands.audit import audit_row
 from distcron_app.models import DEFINED_FIELDS, Attempt, Run, RunOutput, Schedule
 from distcron_app.queries import run_explanations
-from distcron_app.queries.history.run_search import run_page, runs_matching
-from distcron_app.queries.history.shutdowns import translate_error
-from distcron_app.queries.json_schema import (
-    AUDIT_ENTRY,
-    OBJECT,
+from distcron_app.queries.documents.audit import AUDIT_ENTRY
+from distcron_app.queries.documents.runs import (
     RUN,
     RUN_DETAILS,
-    SCHEDULE,
-    STRING,
-    Schemas,
-    array,
-    record,
+    RunDetails,
+    read_run_details,
+    serialize_run_details,
 )
+from distcron_app.queries.documents.schedules import (
+    SCHEDULE,
+    ScheduleStatus,
+    read_schedule_statuses,
+)
+from distcron_app.queries.history.run_search import run_page, runs_matching
+from distcron_app.queries.history.shutdowns import translate_error
+from distcron_app.queries.json_schema import OBJECT, STRING, Schemas, array, record
 from distcron_app.queries.run_explanations import upcoming_runs
 from distcron_app.queries.run_explanations.output import logged_error_advice
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.scheduling.schedules import recent_changes
-from distcron_app.queries.serializers import (
-    RunDetails,
-    ScheduleStatus,
-    read_run_details,
-    read_schedule_statuses,
-    serialize_audit_entry,
-    serialize_run,
-    serialize_run_details,
-    serialize_schedule,
-)
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")
@@ -105,10 +98,10 @@ def _show_schedule(console: Console, schedule: Schedule) -> None:
     if console.options.as_json:
         console.json(
             "show",
-            schedule=serialize_schedule(status),
+            schedule=SCHEDULE.serialize(status),
             settings=audit.masked(audit.snapshot(status.schedule)),
-            runs=[serialize_run(run) for run in runs],
-            changes=[serialize_audit_entry(entry) for entry in changes],
+            runs=RUN.serialize_all(runs),
+            changes=AUDIT_ENTRY.serialize_all(changes),
             problems=[str(problem) for problem in problems_of(schedule)],
         )
         return

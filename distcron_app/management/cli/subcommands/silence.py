@@ -24,9 +24,9 @@ from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
+from distcron_app.queries.documents.failures import FAILURE_KEY
 from distcron_app.queries.history.failures import error_of
-from distcron_app.queries.json_schema import BOOLEAN, DATETIME, FAILURE_KEY, STRING, Schemas, record
-from distcron_app.queries.serializers import iso, serialize_failure_key
+from distcron_app.queries.json_schema import BOOLEAN, DATETIME, STRING, Schemas, iso, record
 
 HELP = gettext_lazy("Silence alerts for an error until a given time.")
 EXAMPLES = (
@@ -37,7 +37,7 @@ EXAMPLES = (
 SCHEMAS: Schemas = {
     "silence": [
         record(dry_run=BOOLEAN, schedule=STRING, failure=STRING, until=DATETIME),
-        record(FAILURE_KEY, dry_run=BOOLEAN, until=DATETIME),
+        record(FAILURE_KEY["properties"], dry_run=BOOLEAN, until=DATETIME),
     ]
 }
 
@@ -106,7 +106,7 @@ class Failure:
 
     def as_json(self) -> dict[str, Any]:
         if self.schedule is None:
-            return serialize_failure_key(self.error)
+            return FAILURE_KEY.serialize(self.error)
         return {"schedule": self.schedule.key, "failure": self.error.fingerprint}
 
 

@@ -40,6 +40,7 @@ from distcron_app.queries.json_schema import (
     STRING,
     Schemas,
     array,
+    iso,
     nullable,
     record,
 )
@@ -51,7 +52,6 @@ from distcron_app.queries.monitoring.health import (
     read_scheduler_health,
 )
 from distcron_app.queries.monitoring.stalls import Lateness
-from distcron_app.queries.serializers import iso
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")

@@ -17,7 +17,8 @@ from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.cluster.versions import old_node_warning
-from distcron_app.queries.json_schema import BOOLEAN, LINK_CHANGE, STRING, Schemas, array, record
+from distcron_app.queries.documents.schedules import LINK_CHANGE
+from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
 from distcron_app.transfer.sync import SyncActor, SyncReport, SyncResult, defined_keys, sync
 
 HELP = gettext_lazy("Sync schedules defined in code to the database.")

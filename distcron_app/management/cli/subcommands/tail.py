@@ -30,19 +30,10 @@ from distcron_app.management.cli.output.run_display import (
 )
 from distcron_app.management.cli.output.width import pad
 from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
+from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.run_search import with_schedule_and_node
-from distcron_app.queries.json_schema import (
-    INTEGER,
-    RUN,
-    STRING,
-    Schemas,
-    array,
-    enum,
-    nullable,
-    record,
-)
+from distcron_app.queries.json_schema import INTEGER, STRING, Schemas, array, enum, nullable, record
 from distcron_app.queries.run_explanations import escape_control_characters
-from distcron_app.queries.serializers import serialize_run
 
 HELP = gettext_lazy("Show or follow recent runs with their output.")
 EXAMPLES = ("mail-digest --since 1h --level warning", "88122 --follow")
@@ -226,7 +217,7 @@ class _Tail:
     def _event(self, event: str, run: Run, at: datetime) -> None:
         self.has_printed = True
         if self._console.options.as_json:
-            self._emit_json({"event": event, "run": serialize_run(run)})
+            self._emit_json({"event": event, "run": RUN.serialize(run)})
             return
         state = Run.State.RUNNING if event == "started" else run.state
         state_cell = states.cell(state, states.run_label(state))

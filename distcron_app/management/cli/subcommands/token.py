@@ -38,11 +38,11 @@ from distcron_app.queries.json_schema import (
     STRING,
     Schemas,
     array,
+    iso,
     nullable,
     record,
 )
 from distcron_app.queries.scheduling.related_rows import describe_rows
-from distcron_app.queries.serializers import iso
 
 HELP = gettext_lazy("List, create or revoke API tokens.")
 EXAMPLES = ('create siti --name "deploy script" --until +90d', "--json")

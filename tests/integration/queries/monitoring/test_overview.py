@@ -9,10 +9,10 @@ import pytest
 from distcron_app.database.instants import database_now
 from distcron_app.models import Calendar, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.documents.schedules import SCHEDULE, read_schedule_statuses
 from distcron_app.queries.monitoring.badges import feed
 from distcron_app.queries.monitoring.overview import overview
 from distcron_app.queries.scheduling.schedules import next_effective_run
-from distcron_app.queries.serializers import read_schedule_statuses, serialize_schedule
 from tests.factories import make_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -44,7 +44,7 @@ def test_the_next_effective_run_is_after_the_holidays(values, expected):
 def test_json_has_both_the_next_scheduled_time_and_the_next_run():
     starting_on_a_holiday()
 
-    data = serialize_schedule(read_schedule_statuses(Schedule.objects.all())[0])
+    data = SCHEDULE.serialize(read_schedule_statuses(Schedule.objects.all())[0])
 
     assert data["next_run_at"] == "2047-03-01T09:00:00Z"
     assert data["next_effective_run_at"] == "2047-03-03T09:00:00Z"

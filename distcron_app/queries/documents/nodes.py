@@ -1,0 +1,112 @@
+"""The JSON documents of nodes, their pauses and their warnings."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from distcron_app.lifecycle.nodes import computed_state
+from distcron_app.models import Node
+from distcron_app.models.node_pauses import NodePause
+from distcron_app.queries.cluster.node_warnings import (
+    IGNORED_PAUSE,
+    ZONE_DATA,
+    version_groups,
+    warning_texts,
+)
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.cluster.old_code import OldCode, find_old_code
+from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs
+from distcron_app.queries.cluster.versions import VersionGroup, is_mixed
+from distcron_app.queries.json_schema import (
+    BOOLEAN,
+    COUNT,
+    DATETIME,
+    INTEGER,
+    NUMBER,
+    STRING,
+    Document,
+    array,
+    enum,
+    iso,
+    nullable,
+    record,
+)
+
+
+class _NodeAt(NamedTuple):
+    node: Node
+    now: datetime
+    is_paused: bool
+
+
+FINISHING = Document[FinishingRun](
+    id=(INTEGER, lambda run: run.id), schedule=(STRING, lambda run: run.schedule)
+)
+NODE = Document[_NodeAt](
+    id=(STRING, lambda it: str(it.node.id)),
+    name=(STRING, lambda it: it.node.name),
+    state=(
+        enum("alive", "suspect", "draining", "sleeping", "left", "dead"),
+        lambda it: computed_state(it.node, it.now),
+    ),
+    host=(STRING, lambda it: it.node.host),
+    pid=(INTEGER, lambda it: it.node.pid),
+    version=(STRING, lambda it: it.node.version),
+    release=(STRING, lambda it: it.node.release),
+    zone_data=(STRING, lambda it: it.node.zone_data),
+    started_at=(DATETIME, lambda it: iso(it.node.started_at)),
+    heartbeat_at=(DATETIME, lambda it: iso(it.node.heartbeat_at)),
+    heartbeat_age_seconds=(
+        NUMBER,
+        lambda it: round((it.now - it.node.heartbeat_at).total_seconds(), 3),
+    ),
+    wakes_at=(nullable(DATETIME), lambda it: iso(it.node.wakes_at)),
+    expires_at=(DATETIME, lambda it: iso(it.node.expires_at)),
+    hot_restart=(BOOLEAN, lambda it: it.node.parent_id is not None),
+    retired_at=(nullable(DATETIME), lambda it: iso(it.node.retired_at)),
+    finishing=(array(FINISHING), lambda it: FINISHING.serialize_all(finishing_runs(it.node))),
+    tick_lag_ms=(COUNT, lambda it: it.node.tick_lag_ms),
+    running=(COUNT, lambda it: it.node.busy_slots),
+    slots=(COUNT, lambda it: it.node.slots),
+    queues=(array(STRING), lambda it: it.node.queues),
+    paused=(BOOLEAN, lambda it: it.is_paused),
+    celery=(BOOLEAN, lambda it: it.node.is_celery),
+    clock_offset_ms=(nullable(INTEGER), lambda it: it.node.clock_offset_ms),
+    alert=(STRING, lambda it: it.node.alert),
+)
+_PAUSE = Document[NodePause](
+    node=(STRING, lambda pause: pause.name),
+    environment=(STRING, lambda pause: pause.environment),
+    until=(nullable(DATETIME), lambda pause: iso(pause.until)),
+    reason=(STRING, lambda pause: pause.reason),
+    by=(STRING, lambda pause: pause.by),
+    at=(DATETIME, lambda pause: iso(pause.at)),
+)
+_OLD_CODE = Document[OldCode](
+    nodes=(array(STRING), lambda old: list(old.names)),
+    text=(STRING, lambda old: old.text),
+    fix=(STRING, lambda old: old.fix),
+)
+_VERSION = Document[VersionGroup](
+    version=(STRING, lambda group: group.version),
+    first_release=(BOOLEAN, lambda group: group.is_first_release),
+    nodes=(array(STRING), lambda group: list(group.names)),
+)
+NODE_WARNINGS = Document[Membership](
+    pauses=(array(_PAUSE), lambda members: _PAUSE.serialize_all(members.pauses)),
+    warnings=(array(STRING), lambda members: warning_texts(members, ZONE_DATA, IGNORED_PAUSE)),
+    old_code=(array(_OLD_CODE), lambda members: _OLD_CODE.serialize_all(find_old_code(members))),
+    mixed_versions=(BOOLEAN, lambda members: is_mixed(version_groups(members))),
+    versions=(array(_VERSION), lambda members: _VERSION.serialize_all(version_groups(members))),
+)
+NODE_LIST = record({"nodes": array(NODE)} | NODE_WARNINGS["properties"])
+NODE_PAUSED = record(
+    node=STRING, until=nullable(DATETIME), active_runs=COUNT, unserved_queues=array(STRING)
+)
+NODE_RESUMED = record(node=STRING, changed=BOOLEAN)
+
+
+def serialize_node(node: Node, now: datetime, *, is_paused: bool = False) -> dict[str, Any]:
+    """Serialize a node as of the database time ``now``."""
+    return NODE.serialize(_NodeAt(node, now, is_paused))

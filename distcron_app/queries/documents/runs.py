@@ -1,0 +1,129 @@
+"""The JSON documents of runs and their attempts."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from typing import Any
+
+from distcron_app.jobs.commands.command_names import command_line
+from distcron_app.jobs.registry import masked_arguments
+from distcron_app.models import Attempt, Node, Run, RunOutput
+from distcron_app.queries import run_explanations
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.history.runs import read_run
+from distcron_app.queries.json_schema import (
+    ANY,
+    COUNT,
+    DATETIME,
+    INTEGER,
+    NUMBER,
+    OBJECT,
+    STRING,
+    Document,
+    array,
+    enum,
+    iso,
+    nullable,
+)
+from distcron_app.queries.run_explanations import Explanation
+from distcron_app.queries.run_explanations.loading import read_explanation
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RunDetails:
+    """A run with its ended attempts, its output and an explanation of its state."""
+
+    run: Run
+    attempts: Sequence[Attempt]
+    text: RunOutput | None  # the output column is deferred
+    explanation: Explanation
+
+    @property
+    def first_logged_error(self) -> str:
+        # A run that waits for a retry still has the text of its earlier attempt.
+        if self.text is None or not self.run.logged_error_count:
+            return ""
+        return self.text.first_logged_error or ""
+
+
+RUN = Document[Run](
+    id=(nullable(INTEGER), lambda run: run.pk),
+    schedule=(nullable(STRING), lambda run: run.schedule and run.schedule.key),
+    job=(STRING, lambda run: run.job),
+    command_line=(nullable(STRING), lambda run: command_line(run.job, run.arguments) or None),
+    arguments=(OBJECT, lambda run: masked_arguments(run.arguments, run.job)),
+    state=(enum(*Run.State.values), lambda run: run.state),
+    reason=(STRING, lambda run: run.reason),
+    error=(STRING, lambda run: run.error),
+    logged_error_count=(COUNT, lambda run: run.logged_error_count),
+    cancel_requested_at=(nullable(DATETIME), lambda run: iso(run.cancel_requested_at)),
+    cancel_cause=(STRING, lambda run: run.cancel_cause),
+    attempt=(COUNT, lambda run: run.attempt),
+    node=(nullable(STRING), lambda run: _node_name(run)),
+    node_id=(nullable(STRING), lambda run: run.node_id and str(run.node_id)),
+    trigger=(enum(*Run.Trigger.values), lambda run: run.trigger),
+    scheduled_at=(nullable(DATETIME), lambda run: iso(run.instant)),
+    scheduled_time=(DATETIME, lambda run: iso(run.scheduled_time)),
+    backfill=(nullable(INTEGER), lambda run: run.backfill_id),
+    due_at=(nullable(DATETIME), lambda run: iso(run.due_at)),
+    started_at=(nullable(DATETIME), lambda run: iso(run.started_at)),
+    over_limit_at=(nullable(DATETIME), lambda run: iso(run.over_limit_at)),
+    finished_at=(nullable(DATETIME), lambda run: iso(run.finished_at)),
+    duration_seconds=(nullable(NUMBER), lambda run: run.duration_seconds),
+    result=(ANY, lambda run: run.result),
+)
+ATTEMPT = Document[Attempt](
+    number=(COUNT, lambda attempt: attempt.number),
+    node=(nullable(STRING), lambda attempt: run_explanations.node_name(attempt) or None),
+    node_id=(nullable(STRING), lambda attempt: attempt.node_id and str(attempt.node_id)),
+    started_at=(nullable(DATETIME), lambda attempt: iso(attempt.started_at)),
+    ended_at=(nullable(DATETIME), lambda attempt: iso(attempt.ended_at)),
+    reason=(STRING, lambda attempt: attempt.reason),
+    error=(STRING, lambda attempt: attempt.error),
+    traceback=(STRING, lambda attempt: attempt.traceback or ""),
+    logged_error_count=(COUNT, lambda attempt: attempt.logged_error_count or 0),
+    first_logged_error=(STRING, lambda attempt: attempt.first_logged_error or ""),
+)
+RUN_DETAILS = Document[RunDetails](
+    run=(RUN, lambda details: RUN.serialize(details.run)),
+    why=(STRING, lambda details: details.explanation.why),
+    advice=(STRING, lambda details: details.explanation.advice),
+    warning=(STRING, lambda details: details.explanation.warning),
+    attempts=(array(ATTEMPT), lambda details: ATTEMPT.serialize_all(details.attempts)),
+    traceback=(STRING, lambda details: details.text.traceback if details.text else ""),
+    first_logged_error=(STRING, lambda details: details.first_logged_error),
+)
+# These keys of a run's details and of its attempts are null without the permission to view output.
+OUTPUT_KEYS = ("traceback", "first_logged_error")
+
+
+def read_run_details(run_id: int, *, with_audit: bool = True) -> RunDetails | None:
+    """Return a run's details, or None if it does not exist.
+
+    Without ``with_audit``, they omit the users and reasons that only the audit log holds.
+    """
+    run, attempts, text = read_run(run_id, has_output=False)
+    if run is None:
+        return None
+    members = read_membership()
+    explanation = read_explanation(
+        run, members.now, with_audit=with_audit, members=members, attempts=attempts
+    )
+    return RunDetails(run=run, attempts=attempts, text=text, explanation=explanation)
+
+
+def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -> dict[str, Any]:
+    """Serialize a run's details. Tracebacks and logged text need ``with_traceback``."""
+    data = RUN_DETAILS.serialize(details)
+    if not with_traceback:
+        for part in (data, *data["attempts"]):
+            part.update(dict.fromkeys(OUTPUT_KEYS))
+    return data
+
+
+def _node_name(run: Run) -> str | None:
+    # Without a join, query for the node: following the relation would raise if it was deleted.
+    is_joined = Run._meta.get_field("node").is_cached(run)
+    node = run.node if is_joined else Node.objects.filter(runs=run.pk).first()
+    return node.name if node else None

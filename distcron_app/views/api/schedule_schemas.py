@@ -1,0 +1,65 @@
+"""The JSON Schemas of a schedule in the API: the body that writes it, and the responses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import models
+
+from distcron_app.forms.actions import ActionForm
+from distcron_app.models import EDITABLE_FIELDS, ChainLink, Schedule
+from distcron_app.queries.documents.audit import AUDIT_ENTRY
+from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.documents.schedules import OCCURRENCE, SCHEDULE
+from distcron_app.queries.json_schema import OBJECT, STRING, Schema, array, enum, nullable, record
+from distcron_app.transfer import COLUMNS
+from distcron_app.views.api.schemas import field_schema, optional
+
+# In a schedule's ``settings``, but an update may only repeat them.
+READ_ONLY_FIELDS = tuple(name for name in EDITABLE_FIELDS if name not in COLUMNS)
+# The optional keys depend on the user's permissions.
+_STORED = optional(record(key=STRING, etag=STRING), schedule=SCHEDULE, settings=OBJECT)
+SAVED = optional(_STORED, warnings=array(STRING))
+UPDATED = optional(SAVED, changed=array(STRING))
+SCHEDULE_DETAILS = optional(
+    record(_STORED["properties"], occurrences=array(OCCURRENCE), problems=array(STRING)),
+    runs=array(RUN),
+    changes=array(AUDIT_ENTRY),
+)
+
+
+def schedule_body(*required: str) -> Schema:
+    """Describe the body that creates a schedule, if the key is required, or updates one."""
+    properties = {name: _column_schema(column) for name, column in COLUMNS.items()}
+    properties["job"] = STRING | {"description": "A job's name, or manage.py NAME OPTIONS."}
+    properties["starts"] = array(record(event=enum(*ChainLink.Event.values), key=STRING))
+    properties["reason"] = field_schema(ActionForm.base_fields["reason"])
+    if "key" in required:
+        properties["key"] = _column_schema(Schedule._meta.get_field("key")) | {
+            "pattern": "^[-a-zA-Z0-9_]+$"
+        }
+        properties["paused"] = {
+            "type": ["boolean", "string"],
+            "description": "Create the schedule paused. A string is the reason.",
+        }
+    else:
+        properties |= {name: {"readOnly": True} for name in READ_ONLY_FIELDS}
+    return {
+        "type": "object",
+        "properties": properties,
+        "required": list(required),
+        "additionalProperties": False,
+    }
+
+
+def _column_schema(column: Any) -> Schema:
+    if column.is_relation:
+        schema = STRING | {"description": "The name of a holiday calendar."}
+    elif isinstance(column, models.URLField):
+        # Django 5.2 warns unless the scheme is given.
+        schema = field_schema(column.formfield(assume_scheme="https"))
+    else:
+        schema = field_schema(column.formfield())
+    if column.choices and column.blank:
+        schema["enum"].append("")
+    return nullable(schema) if column.null else schema

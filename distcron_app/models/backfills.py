@@ -76,7 +76,7 @@ class BackfillQuerySet(PrimaryQuerySet["Backfill"]):
         return self.filter(state=Backfill.State.ACTIVE)
 
     def here(self, environment: Environment | None = None) -> BackfillQuerySet:
-        """Return the backfills that are this environment's to execute."""
+        """Return the backfills that this environment must execute."""
         return self.filter(starts_here(Backfill, environment))
 
     def progress(self) -> dict[int, BackfillProgress]:
@@ -150,8 +150,8 @@ class Backfill(PrimaryModel):
     state_by = models.CharField(_("ended by"), max_length=150, blank=True)
     state_reason = models.CharField(_("end reason"), max_length=500, blank=True)
     state_at = InstantField(_("ended"), null=True)
-    # Set if a user requested it in an environment in which its schedule does not run. Only that
-    # environment executes it.
+    # The environment in which a user requested the backfill, if the schedule does not normally run
+    # there. Only that environment executes the backfill.
     requested_in = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     objects = BackfillQuerySet.as_manager()  # type: ignore[misc]

@@ -40,7 +40,10 @@ class Choices(models.TextChoices):
 
     @classmethod
     def pairs(cls) -> list[tuple[str, Any]]:
-        """Return the values and labels. As a callable, they can change without a migration."""
+        """Return the values and labels.
+
+        A field that is given this callable needs no migration when its choices change.
+        """
         return list(cls.choices)
 
 
@@ -57,7 +60,7 @@ class PrimaryQuerySet(models.QuerySet[M]):
     def bulk_create(
         self, objs: Iterable[M], batch_size: int | None = None, *args: Any, **options: Any
     ) -> list[M]:
-        """Insert rows. By default, Django would send PostgreSQL all values in one statement."""
+        """Insert rows in batches. By default, Django sends PostgreSQL a single statement."""
         size = _batch_size(batch_size, len(self.model._meta.concrete_fields))
         return super().bulk_create(objs, size, *args, **options)
 
@@ -81,18 +84,25 @@ class PrimaryModel(models.Model):
 
     class Meta:
         abstract = True
-        # Used for related objects, deferred fields and refresh_from_db().
+        # Django uses the base manager for related objects, deferred fields and refresh_from_db(),
+        # which must read from the write database too.
         base_manager_name = "objects"
 
     @classmethod
     def from_db(
         cls, db: str | None, field_names: Collection[str], *args: Any, **options: Any
     ) -> Self:
-        """Pass the names as a set. After ``only()``, Django searches them once for every field."""
+        """Build an instance faster by passing the field names as a set.
+
+        After ``only()``, Django searches the names once for every field of the model.
+        """
         return super().from_db(db, frozenset(field_names), *args, **options)
 
     def clean_fields(self, exclude: Collection[str] | None = None) -> None:
-        """Accept a related object that has not reached the replica, where Django looks for it."""
+        """Validate the fields, accepting a related object that is not on the replica yet.
+
+        Django looks up foreign keys in the read database, so check the write database first.
+        """
         skipped = set(exclude or ())
         for field in self._meta.concrete_fields if settings.DATABASE_ROUTERS else ():
             if isinstance(field, models.ForeignKey) and field.name not in skipped:

@@ -13,12 +13,15 @@ from distcron_app.database.digests import CombinedDigest, Digest
 from distcron_app.models.calendars import Calendar
 from distcron_app.models.timetables import clear_calendar_caches
 
-# By calendar id, the content as of the last check.
+# Maps a calendar's id to its content at the last check.
 _checked: dict[int, tuple[Any, ...]] = {}
 
 
 def forget_changed_calendars(calendar_ids: Iterable[int | None]) -> None:
-    """Drop this process's copies if any of these calendars has changed. At most one query."""
+    """Clear this process's calendar caches if any of these calendars has changed.
+
+    Makes at most one query.
+    """
     ids = frozenset(pk for pk in calendar_ids if pk is not None)
     if not ids:
         return

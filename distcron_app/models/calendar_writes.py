@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class CalendarQuerySet(PrimaryQuerySet["Calendar"]):
-    """Makes bulk changes to calendars take effect."""
+    """A queryset whose bulk writes change the calendars' revisions and replan their schedules."""
 
     def get_by_natural_key(self, name: str) -> Calendar:
         return self.filter(name=name).first() or self.get(name=from_dump(name))
@@ -39,10 +39,10 @@ class CalendarQuerySet(PrimaryQuerySet["Calendar"]):
 
 
 class CalendarEntryQuerySet(PrimaryQuerySet["CalendarEntry"]):
-    """Makes bulk changes to excluded days take effect."""
+    """A queryset whose bulk writes save the entries' calendars, which replans their schedules."""
 
     def get_by_natural_key(self, name: str, first: str, last: str, summary: str) -> CalendarEntry:
-        # No constraint forbids duplicates.
+        # No constraint forbids duplicate entries, so return the first match instead of using get().
         same = self.filter(calendar__name=name, first=first, last=last, summary=summary)
         return same.earliest("pk")
 

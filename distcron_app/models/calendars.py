@@ -115,7 +115,10 @@ class Calendar(PrimaryModel):
         return at.astimezone(zone_or_default(self.timezone)).date()
 
     def is_expiring(self, last_day: date | None, now: datetime) -> bool:
-        """Return whether the last listed day is near or past. Weekdays alone never run out."""
+        """Return whether the last listed day is near or past.
+
+        A calendar that excludes only weekdays has no last day, and never expires.
+        """
         return last_day is not None and last_day < self.day_of(now) + _EXPIRY_NOTICE
 
     def expiry_warning(self, now: datetime) -> str:
@@ -149,10 +152,10 @@ class Calendar(PrimaryModel):
     def replace_entries(self, events: Iterable[calendar_events.Event]) -> int:
         """Replace the entries with ``events``, and return their number.
 
-        An entry stays if deleting it would delete rows of the project, or if they protect it.
+        An entry is kept if the project's own rows protect it, or would be deleted with it.
         """
         with atomic():
-            # A plain queryset, so that schedules are not replanned while the calendar is empty.
+            # Use a plain queryset, so that schedules are not replanned while the calendar is empty.
             entries: models.QuerySet[CalendarEntry] = models.QuerySet(CalendarEntry)
             stored = entries.filter(calendar=self)
             related = related_rows(CalendarEntry, list(stored.values_list("pk", flat=True)))

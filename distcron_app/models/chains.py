@@ -57,13 +57,14 @@ class ChainLink(PrimaryModel):
         FAILED = "failed", _("fails or is lost")
         SKIPPED = "skipped", _("is skipped")
 
-    # True if ``operations.link_plans`` looks for cycles, together with the other changes.
+    # True if ``operations.link_plans`` checks this link for cycles, together with the other planned
+    # changes. ``check_cycle()`` then does nothing.
     is_planned = False
 
     schedule = models.ForeignKey(
         Schedule,
         on_delete=models.CASCADE,
-        db_index=False,  # the unique constraint begins with it
+        db_index=False,  # the unique constraint's index begins with this column
         related_name="links",
         verbose_name=_("schedule"),
     )
@@ -76,7 +77,8 @@ class ChainLink(PrimaryModel):
         related_name="followed",
         verbose_name=_("schedule to trigger"),
     )
-    # True if the follower's ``after()`` made it. A sync removes no other link.
+    # True if ``after()`` in the follower's definition created the link. A sync removes only these
+    # links.
     made_by_code = models.BooleanField(default=False, db_default=False, editable=False)
 
     objects = ChainLinkQuerySet.as_manager()  # type: ignore[misc]
@@ -132,10 +134,9 @@ class ChainStart(PrimaryModel):
     """Links a chained run to its parent, with a snapshot of the parent's outcome.
 
     Either run may be pruned first. There is one row per parent attempt and follower, so a repeated
-    report, a crash or a second node cannot trigger a follower twice. Only ``lifecycle`` writes it.
-
-    A manual run that makes up for a chained one has a copy without ``schedule``, which keeps it
-    out of the unique constraint and of lookups by schedule.
+    report, a crash or a second node cannot trigger a follower twice. Only ``lifecycle`` writes this
+    table. A manual run that repeats a chained run gets a copy of the row without ``schedule``,
+    which keeps the copy out of the unique constraint and of lookups by schedule.
     """
 
     run = models.OneToOneField(
@@ -154,7 +155,8 @@ class ChainStart(PrimaryModel):
         related_name="chain_starts",
         verbose_name=_("parent run"),
     )
-    # The parent's attempt: after a manual retry, the parent ends a second time.
+    # The parent's attempt number. It is part of the unique constraint, because the parent ends a
+    # second time after a manual retry.
     attempt = models.PositiveIntegerField(_("attempt"))
     schedule = HistoryKey(
         Schedule,
@@ -177,7 +179,7 @@ class ChainStart(PrimaryModel):
         verbose_name = _("chain start")
         verbose_name_plural = _("chain starts")
         indexes = [
-            # For explaining why a schedule ran at a given time.
+            # Used by the query that explains why a schedule ran at a given time.
             models.Index(fields=["schedule", "scheduled_at"], name="distcron_chainstart_at")
         ]
         constraints = [

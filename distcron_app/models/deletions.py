@@ -16,7 +16,7 @@ from distcron_app.db import reserve_write
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import runs_here
 
-# Named as on Schedule, so that one condition applies to both models.
+# These columns have the same names as on Schedule, so that one filter works on both models.
 _COLUMNS = (
     *("id", "notify", "notify_on", "alert_after", "environments"),
     *("kind", "overlap", "max_queued"),
@@ -28,11 +28,11 @@ class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
     """Records and filters deleted schedules."""
 
     def here(self, environment: Environment | None = None) -> DeletedScheduleQuerySet:
-        """Return the schedules that ran here."""
+        """Return the deleted schedules that ran in this environment."""
         return self.filter(runs_here(environment))
 
     def record(self, schedules: models.QuerySet[Any]) -> None:
-        """Remember schedules that this transaction is about to delete, also in their followers."""
+        """Record schedules that this transaction is about to delete, and mark their followers."""
         reserve_write(self.db)
         now = database_now(self.db)
         stored = models.QuerySet[Any](schedules.model, using=self.db).order_by()
@@ -44,7 +44,8 @@ class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
                 "pk", "silences__fingerprint", "silences__until"
             ):
                 silences[pk][fingerprint] = until.isoformat()
-            # Restored data may have brought a deleted schedule back.
+            # Replace any earlier record, because a restore may have brought a deleted schedule
+            # back.
             self.filter(pk__in=inline_ids(ids)).delete()
             self.bulk_create(
                 (
@@ -71,7 +72,7 @@ class DeletedSchedule(PrimaryModel):
     kind = models.CharField(max_length=10)
     overlap = models.CharField(max_length=10)
     max_queued = models.PositiveSmallIntegerField()
-    # The fields that messages show.
+    # The schedule's fields that alert messages show, such as its name and owner.
     details = models.JSONField()
     # The end of each silence, by fingerprint.
     silences = models.JSONField()
@@ -93,7 +94,11 @@ class DeletedSchedule(PrimaryModel):
 
 
 def _mark_followers(stored: models.QuerySet[Any], parent_ids: Collection[int]) -> None:
-    """Also mark those with another parent, which a concurrent transaction may be deleting."""
+    """Set ``lost_parent`` on the manual schedules that follow one of these parents.
+
+    Followers that have another parent are marked too, because a concurrent transaction may be
+    deleting that parent.
+    """
     followers = stored.filter(kind="manual", followed__schedule__in=inline_ids(parent_ids))
     keys = dict(followers.order_by("pk").values_list("pk", "followed__schedule__key"))
     marked = [stored.model(pk=pk, lost_parent=key) for pk, key in keys.items()]

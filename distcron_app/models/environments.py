@@ -1,10 +1,12 @@
 """``Environment.runs()`` as SQL, for schedules and for the rows that belong to them.
 
-A run belongs to the environment in which it was requested or its parent ran, and otherwise to that
-of the node that claimed it. Its chained runs, alerts and pings belong there too. A row without an
-environment, as from an earlier release, belongs to every environment in which its schedule runs.
+A run belongs to the environment in which it was requested or its parent ran. Any other run belongs
+to the environment of the node that claimed it. A run's chained runs, alerts and pings belong to the
+same environment. A row without an environment, such as one from an earlier release, belongs to
+every environment in which its schedule runs.
 
-The conditions default to this process's environment. A ``compiled`` query must pass it instead.
+The conditions default to this process's environment. A ``compiled`` query must pass the environment
+explicitly.
 """
 
 from __future__ import annotations
@@ -18,12 +20,13 @@ from django.db.models.lookups import IContains
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import EVERYWHERE, Environment
 
-# The condition of the index distcron_schedule_limited, which is empty unless the field is used.
+# The condition of the partial index distcron_schedule_limited. The index is empty unless a schedule
+# sets ``environments``.
 HAS_OWN_ENVIRONMENTS = Q(environments__gt="")
 
 
 def runs_here(environment: Environment | None = None) -> Q:
-    """Return the condition for the schedules that start by themselves here."""
+    """Return the condition for the schedules that start automatically in this environment."""
     environment = environment or current_environment()
     if environment.runs(""):
         return Q(environments="") | _is_listed(environment)
@@ -52,7 +55,7 @@ def schedule_runs_here(model: Any, environment: Environment | None = None) -> Q:
 
 
 def starts_here(model: Any, environment: Environment | None = None) -> Q:
-    """Return the condition for the runs or backfills that are this environment's to execute."""
+    """Return the condition for the runs or backfills that this environment must execute."""
     environment = environment or current_environment()
     follows_schedule = Q(requested_in=None) & schedule_runs_here(model, environment)
     return Q(requested_in=environment.name) | follows_schedule
@@ -70,9 +73,11 @@ def is_own_alert(environment: Environment | None = None) -> Q:
 
 
 def unless_label(is_own: Q, model: Any, environment: Environment | None = None) -> Q:
-    """Relax a condition where ENVIRONMENT is only a label; see ``Environment.binding()``.
+    """Return ``is_own``, relaxed to match every row if ENVIRONMENT is only a label.
 
-    Use it in code that also runs outside the nodes, or that another label must be able to continue.
+    ENVIRONMENT is only a label while neither the project nor any schedule lists environments; see
+    ``Environment.binding()``. Use this in code that also runs outside the nodes, or whose work a
+    process with another label must be able to continue.
     """
     environment = environment or current_environment()
     if not environment.name:

@@ -19,7 +19,8 @@ from django.db.models import Exists, F, OuterRef, Q, Subquery
 from distcron_app.database.instants import DatabaseNow, UtcDay
 from distcron_app.database.plans import IndexCondition
 
-# A finished schedule has no next run to recover with.
+# How long the failure or missed run of a finished schedule needs attention. Such a schedule has no
+# next run that could clear the problem.
 _FINISHED_PERIOD = timedelta(hours=24)
 
 
@@ -54,7 +55,7 @@ def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subque
 
 
 def is_failing(schedule_model: Any) -> Exists:
-    """Return the condition for a query of schedules."""
+    """Return a filter for a queryset of schedules that matches the failing ones."""
     run_model = schedule_model.runs.rel.related_model
     latest = run_model.objects.filter(pk=latest_outcome(run_model, OuterRef(OuterRef("pk"))))
     return Exists(open_failures(latest))
@@ -62,7 +63,8 @@ def is_failing(schedule_model: Any) -> Exists:
 
 def open_failures(latest: Any) -> Any:
     """Given latest outcomes, return those that make their schedule failing."""
-    # Failures are kept longer than successes, of which only the daily totals may remain.
+    # Failures are kept longer than successes, so a later success may already be pruned. Look for
+    # one in the daily totals, which remain.
     days = latest.model.schedule.field.related_model.pruned_days.rel.related_model
     pruned_success = days.objects.filter(
         schedule=OuterRef("schedule"), day__gt=UtcDay(OuterRef("finished_at")), succeeded__gt=0
@@ -77,10 +79,12 @@ def unresolved_misses(run_model: Any) -> Any:
         schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD)
     )
     is_current = Q(schedule__state_at=None) | Q(schedule__state_at__lt=F("finished_at"))
-    # The runs that were caught up beside it are not later.
+    # Runs that were caught up together with the miss have higher ids but do not resolve it. Count
+    # only runs that were scheduled after the miss was recorded, or have no scheduled time.
     is_later = Q(scheduled_at=None) | Q(scheduled_at__gt=OuterRef("finished_at"))
     later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")), is_later)
-    # Read apart: in a join, PostgreSQL may go through all misfires once for each schedule.
+    # Read the ids in a separate query. In a join, PostgreSQL may scan all misfires once for each
+    # schedule.
     ids = list(run_model.objects.missed().order_by().values_list("pk", flat=True))
     missed = run_model.objects.filter(pk__in=ids).monitored().filter(counts, is_current)
     return missed.alias(later=later).filter(later__isnull=True)

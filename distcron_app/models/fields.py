@@ -1,4 +1,4 @@
-"""Fields that survive ``dumpdata`` and ``loaddata``. To migrations, they are Django's own."""
+"""Fields that survive ``dumpdata`` and ``loaddata``. Migrations see them as Django's fields."""
 
 from __future__ import annotations
 
@@ -18,18 +18,20 @@ from distcron_app.database.serialization import calling_serializer
 DELETED = "deleted"
 _ID_PREFIX = "was:"
 _TEXT_PREFIX = "distcron:json:"
-# XML has no control characters and changes line ends, and Django strips the text that it reads.
+# Matches text that an XML dump would damage: XML has no control characters and changes line ends,
+# and Django strips the text that it reads. Text that starts with the prefix is escaped too.
 _NOT_FOR_XML = re.compile(rf"[\x00-\x08\x0b-\x1f\ufffe\uffff]|\A\s|\s\Z|\A{_TEXT_PREFIX}")
 
 
 class FormerId(int):
-    """The id of a row in a dump with natural primary keys, which it gets again if that is free."""
+    """A row's old id in a dump with natural primary keys. The row gets it back if it is free."""
 
 
 def keep_text_in_xml(model_classes: Iterable[type[models.Model]]) -> None:
     """Make these models' text fields use ``to_dump()`` and ``from_dump()``.
 
-    With subclasses, expressions such as ``Concat(Value(" "), "tags")`` would have mixed types.
+    The methods are set on the field instances. With field subclasses, Django would reject
+    expressions such as ``Concat(Value(" "), "tags")`` for having mixed types.
     """
     fields: list[Any] = [field for model in model_classes for field in model._meta.local_fields]
     for field in fields:
@@ -41,7 +43,7 @@ def keep_text_in_xml(model_classes: Iterable[type[models.Model]]) -> None:
 
 
 def to_dump(text: str, serializer: object) -> str:
-    """Return what ``serializer`` should write: for XML, text that it would lose becomes JSON."""
+    """Return the text for ``serializer`` to write, encoded as JSON if XML would damage it."""
     if serializer is not None and _is_xml(serializer) and _NOT_FOR_XML.search(text):
         return _TEXT_PREFIX + json.dumps(text)
     return text
@@ -76,7 +78,8 @@ class _Plain(models.Field):
 
 class _AnyId(type):
     def __instancecheck__(cls, field: object) -> bool:
-        # Otherwise ``Coalesce("parent", "schedule")`` would have mixed types.
+        # Count every BigAutoField as a KeptId. Without this, Django would reject
+        # ``Coalesce("parent", "schedule")`` for having mixed types.
         return isinstance(field, models.BigAutoField)
 
 
@@ -105,7 +108,7 @@ if TYPE_CHECKING:
 else:
 
     class HistoryKey(_Plain, models.ForeignKey):
-        """A key to a schedule that may have been deleted, which then still has a natural key."""
+        """A foreign key to a schedule that serializes to a natural key even if it is deleted."""
 
         forward_related_accessor_class = _ScheduleDescriptor
 
@@ -133,7 +136,8 @@ else:
             return f"{_ID_PREFIX if is_natural else ''}{obj.pk}"
 
         def to_python(self, value: Any) -> Any:
-            # From any caller: Django also writes and reads many-to-many links through this field.
+            # Accept the prefix whoever the caller is, not only in a deserializer, because Django
+            # also writes and reads many-to-many links through this field.
             if isinstance(value, str) and re.fullmatch(rf"{_ID_PREFIX}[0-9]{{1,19}}", value):
                 return FormerId(value.removeprefix(_ID_PREFIX))
             return super().to_python(value)

@@ -8,7 +8,7 @@ from distcron_app.models.base import PrimaryModel
 
 
 class IdempotencyKey(PrimaryModel):
-    """Hashes of the key and the body of a successful request. Like audit entries, they are kept."""
+    """Hashes of a successful request's key and body. Like audit entries, they are never pruned."""
 
     key = models.CharField(max_length=64, unique=True)
     body_digest = models.CharField(max_length=64)

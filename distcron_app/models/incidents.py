@@ -16,7 +16,8 @@ from distcron_app.models.schedules import Schedule
 class BaseIncident(PrimaryModel):
     """A stalled schedule in one environment, from the check that found it until it is resolved.
 
-    Health must also be correct while no node is running, so an incident can only prolong a stall.
+    Stalls are computed from schedules and runs, because health must also be correct while no node
+    is running. An open incident can keep a schedule stalled, but never makes it so.
     """
 
     class Problem(Choices):
@@ -29,7 +30,7 @@ class BaseIncident(PrimaryModel):
     problem = models.CharField(max_length=10, choices=Problem.pairs)
     opened_at = InstantField()
     alerted_at = InstantField(null=True)
-    # Set while the problem is gone but the schedule is flapping.
+    # When the problem went away, if the incident stays open because the schedule is flapping.
     cleared_at = InstantField(null=True)
     # The alerted recipients, and the payload of the last alert.
     recipients = models.JSONField(default=list)
@@ -43,9 +44,12 @@ class BaseIncident(PrimaryModel):
 
 
 class Incident(BaseIncident):
-    """The incident of the first environment that found the stall. Older nodes know only these."""
+    """The incident of the first environment that found the stall.
 
-    # Outlives its schedule, so that deleting the schedule resolves the alert.
+    Nodes of older releases read only this table, not ParallelIncident.
+    """
+
+    # The incident outlives its schedule, so that a resolution can be sent after a deletion.
     schedule = models.OneToOneField(
         Schedule,
         on_delete=models.DO_NOTHING,
@@ -62,7 +66,7 @@ class Incident(BaseIncident):
 
 
 class ParallelIncident(BaseIncident):
-    """The incident of a further environment on the same database."""
+    """An incident of another environment on the same database, when Incident's row is taken."""
 
     id = models.BigAutoField(primary_key=True)
     schedule = HistoryKey(

@@ -22,10 +22,11 @@ class UniqueIndex(models.Index):
 
 
 class OneValueIndex(models.Index):
-    """A partial index whose condition lists one value for its first field. Use ``OnlyValue``.
+    """A partial index whose condition lists one value for its first field.
 
-    MySQL needs that column, because it indexes all rows. PostgreSQL must not have it: it drops a
-    comparison that the condition implies, and could then search by none of the other columns.
+    Query it with ``OnlyValue``. MySQL has no partial indexes, so it needs the first column in the
+    index. On PostgreSQL the column is left out: the planner drops a comparison that the condition
+    implies, and without a comparison on the first column it could not search by the others.
     """
 
     def create_sql(self, model: Any, schema_editor: Any, *args: Any, **options: Any) -> Any:

@@ -22,11 +22,13 @@ class IsolatedSchedule(PrimaryModel):
         Schedule,
         primary_key=True,
         on_delete=models.CASCADE,
-        db_constraint=False,  # earlier releases must still be able to delete the schedule
+        # There is no constraint, so that earlier releases, which do not know this table, can still
+        # delete the schedule.
+        db_constraint=False,
         related_name="automatic_isolation",
     )
     reason = models.CharField(max_length=20, choices=Reason.pairs)
-    # Shared by the suspects of one crash.
+    # Schedules that are suspected of causing the same crash have the same id.
     crash_id = models.UUIDField(null=True)
     expires_at = InstantField(null=True)
 

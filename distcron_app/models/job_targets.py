@@ -18,8 +18,8 @@ from distcron_app.jobs.commands.command_names import PREFIX, command_label
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 
 TARGET_LENGTH = 255
-# These run whatever their arguments name. The arguments may be secret, so the schedule's name
-# tells their uses apart.
+# Shells, interpreters and wrappers run whatever their arguments name. The arguments may be secret,
+# so the target includes the schedule's name instead, to tell their uses apart.
 _LAUNCHERS = "/((ba|da|k|z)?sh|python|perl|php|ruby|node|java|env|flock|nice|timeout|sudo)[0-9.]*$"
 
 

@@ -1,7 +1,8 @@
-"""Fit the rows that ``loaddata`` saves among the stored ones.
+"""Merge the rows that ``loaddata`` saves with those already in the database.
 
-``migrate`` has already created the schedules in code, with other ids than in the dump. Until
-something refers to such a schedule, it gives way, so that the dump's rows keep their ids.
+``migrate`` has already created the schedules that are defined in code, with other ids than in the
+dump. If no row refers to such a schedule yet, it is moved or deleted, so that the dump's rows keep
+their ids.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ class _Load:
     using: str
     kinds: set[type[models.Model]] = dataclasses.field(default_factory=set)
     new_calendars: set[int] = dataclasses.field(default_factory=set)
-    # The ids of loaded schedules, and those that were checked for loaded runs.
+    # The ids that ``protect_history()`` need not check: those of loaded schedules, and those that
+    # it has checked for an earlier run.
     settled: set[int | None] = dataclasses.field(default_factory=set)
 
     @classmethod
@@ -61,7 +63,10 @@ class _Load:
         return load
 
     def finish(self) -> None:
-        """Keep new rows from inheriting the history of deleted ones, whose ids Django reuses."""
+        """Advance the id sequences past every id that a row has or refers to.
+
+        Django would reuse the ids of deleted rows, and new rows would inherit their history.
+        """
         if Run in self.kinds:
             self.kinds.add(Schedule)
         for model in self.kinds - {CalendarEntry}:
@@ -74,7 +79,8 @@ class _Load:
         same = rows.filter(key=loaded.key).first()
         other = rows.filter(pk=loaded.pk).first() if loaded.pk is not None else None
         if loaded.pk is not None and (same is None or same != other):
-            # With ids, the project's rows may be loaded first, and then mean the loaded schedule.
+            # In a dump with plain ids, the project's rows may be loaded first. Their keys then mean
+            # the loaded schedule, so they do not count as a use of the stored one.
             unused = [row for row in (same, other) if row and _is_unused(row, is_natural)]
             is_taken = {same, other} - {None, *unused}
             if is_natural and (is_taken or self._has_foreign_history(loaded)):
@@ -87,13 +93,17 @@ class _Load:
                     with connections[self.using].cursor() as cursor:
                         cursor.execute("DELETE FROM distcron_schedule WHERE id = %s", [same.pk])
         if same is not None:
-            # Jobs have passed the stored token to other systems, which refuse a smaller one.
+            # Never lower the fencing token. Jobs have passed the stored token to other systems,
+            # which refuse a smaller one.
             loaded.fencing_token = max(loaded.fencing_token, same.fencing_token)
         loaded.pk = loaded.pk and int(loaded.pk)
         self.settled.add(loaded.pk)
 
     def protect_history(self, run: Run) -> None:
-        """Move a schedule that the dump lacks off the id of one that had been deleted."""
+        """Keep a synced schedule from inheriting the loaded runs of a deleted schedule.
+
+        If a schedule that is not in the dump has the deleted schedule's id, it gets a new id.
+        """
         if Schedule in self.kinds and run.schedule_id not in self.settled:
             self.settled.add(run.schedule_id)
             other = self._rows(Schedule).filter(pk=run.schedule_id).exclude(job=run.job).first()
@@ -114,7 +124,7 @@ class _Load:
         clear_calendar_caches()
 
     def revise(self, calendar_id: int) -> None:
-        """Make every process forget its copy of a calendar."""
+        """Change a calendar's revision, so that every process drops its cached copy."""
         if calendar_id not in self.new_calendars:
             self._rows(Calendar).filter(pk=calendar_id).update(revision=uuid.uuid4())
         clear_calendar_caches()
@@ -131,7 +141,8 @@ class _Load:
         self._rows(Schedule).filter(pk=schedule.pk).update(id=pk)
 
     def _move_audit_entries(self, schedule: Any, pk: int) -> None:
-        # The dump's entries, which are loaded first, are about another schedule with this id.
+        # Match the label and the time as well as the id. The dump's audit entries are loaded first,
+        # and those with this id are about another schedule.
         self._rows(AuditEntry).filter(
             object_type="schedule",
             object_id=str(schedule.pk),

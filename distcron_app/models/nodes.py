@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 else:
     wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
 
-# The error of the runs of ``killed_while_draining()``. It is stored in English and must not change.
+# The error of the runs that were lost with a node in ``killed_while_draining()``. It is stored in
+# English and must not change.
 KILLED_IN_DRAIN = gettext_noop(
     "The node was killed while it was draining, probably at the stop timeout of its container or "
     "service. Increase that timeout, or lower --drain-seconds."
@@ -39,12 +40,13 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def leased(self) -> NodeQuerySet:
         """Return nodes whose lease has not expired by the database's clock, even if replaced.
 
-        Unlike ``alive()``, it does not look at this host's pipes, so it can be compiled.
+        Unlike ``alive()``, this does not read the host's wake-up pipes, so a ``compiled`` query can
+        use it.
         """
         return self.filter(_IS_MEMBER | _IS_ASLEEP, expires_at__gt=DatabaseNow())
 
     def alive(self) -> NodeQuerySet:
-        """Return registered nodes with a valid lease, except sleepers killed on this host."""
+        """Return registered nodes with a valid lease, except sleeping nodes killed on this host."""
         killed = _IS_ASLEEP & models.Q(pk__in=wakeup_pipes.read_pipes().abandoned)
         return self.registered().filter(expires_at__gt=DatabaseNow()).exclude(killed)
 
@@ -53,11 +55,11 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         return self.leased().scheduling().exclude(state=Node.State.DRAINING)
 
     def paused(self) -> NodeQuerySet:
-        """Return the nodes whose name is paused. Their stored state does not show it."""
+        """Return the nodes that a NodePause applies to. Their ``state`` does not show the pause."""
         return self.scheduling().filter(models.Exists(NodePause.objects.of_outer_node()))
 
     def not_paused(self) -> NodeQuerySet:
-        """Exclude the nodes whose name is paused."""
+        """Exclude the nodes that a NodePause applies to."""
         return self.filter(~models.Exists(NodePause.objects.of_outer_node()))
 
     def here(self) -> NodeQuerySet:
@@ -70,9 +72,10 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         return self.filter(is_celery=False)
 
     def killed_while_draining(self) -> NodeQuerySet:
-        """Return the nodes that were told to stop, and died before they could.
+        """Return the nodes that died while draining, before they could stop cleanly.
 
-        A retired node may drain for hours, so nothing suggests that it was killed for that.
+        Retired nodes are left out. They may drain for hours, so their death does not suggest that a
+        stop timeout killed them.
         """
         dead = self.scheduling().filter(state=Node.State.DEAD, retired_at=None)
         return dead.exclude(drain_until=None)
@@ -86,13 +89,14 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
 class Node(PrimaryModel):
     """A ``runscheduler`` process, or a Celery worker process that executes runs.
 
-    It gets a new id at each start, except that ``--once`` continues a stopped row, and ``--sleep``
-    its own. The name is only a label.
+    A node gets a new id at each start, except that ``--once`` reuses a stopped row, and ``--sleep``
+    reuses its own. The name is only a label.
 
-    A sleeping node is stopped, so that it has no share of the work and older releases ignore it.
-    It has ``wakes_at``, and its lease lasts a little longer than that. If it is dead and still has
-    ``wakes_at``, a node that could not reach it has replaced it. That is a presumption, which its
-    pipe disproves on its own host, and its next wake everywhere.
+    A sleeping node is stored as stopped, so that it has no share of the work and older releases
+    ignore it. It has ``wakes_at``, and its lease lasts a little longer than that. If a node is dead
+    and still has ``wakes_at``, another node could not reach it and has replaced it. The sleeping
+    node may still be alive: its own host can tell from its wake-up pipe, and other hosts find out
+    when it next wakes.
     """
 
     class State(Choices):
@@ -102,9 +106,10 @@ class Node(PrimaryModel):
         DEAD = "dead", _("dead")  # lease expired; permanently fenced
 
     MEMBER_STATES = ("active", "draining")
-    # The log event of a node that cannot send alerts. Its ``alert`` names it in every language.
+    # The log event of a node that cannot send alerts. The node's ``alert`` text contains this name
+    # in every language, so ``cannot_alert`` can search for it.
     ALERTS_FAILED = "notifications_failed"
-    # The same for a lock outage that is still going on.
+    # The log event that ``alert`` contains during a lock outage.
     LOCKS_FAILED = "locks_away"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
@@ -124,36 +129,37 @@ class Node(PrimaryModel):
     is_celery = models.BooleanField(_("Celery worker"), default=False, db_default=False)
     # An empty list means all queues.
     queues = models.JSONField(_("queues"), default=list, blank=True)
-    # The names in its job registry; None for a node of a release that does not report them.
+    # The names in the node's job registry; None if its release does not report them.
     jobs = models.JSONField(_("jobs"), null=True, blank=True, editable=False)
     slots = models.PositiveIntegerField(_("slots"), default=0)
     running = models.PositiveIntegerField(_("running"), default=0)
     tick_lag_ms = models.IntegerField(_("loop lag (ms)"), default=0)
     clock_offset_ms = models.IntegerField(_("clock offset (ms)"), default=0)
-    # The node's own process. Workers have a separate limit.
+    # The memory of the node's own process. Workers are not included, and have a separate limit.
     memory_mb = models.PositiveIntegerField(_("memory (MB)"), default=0)
     claimed_last_hour = models.PositiveIntegerField(_("claimed in the last hour"), default=0)
     # Counted since the process started.
     leases_lost = models.PositiveIntegerField(_("leases lost"), default=0, db_default=0)
-    # Its own drain period; None for a node of a release that does not report it.
+    # The node's drain period; None if its release does not report it.
     drain_seconds = models.FloatField(null=True, editable=False)
     # When a draining node asks its remaining jobs to stop.
     drain_until = InstantField(_("drain deadline"), null=True, blank=True)
     wakes_at = InstantField(_("asleep until"), null=True, blank=True)
     alert = models.CharField(_("alert"), max_length=300, blank=True)
-    # None for a node of a release that does not report it.
+    # None if the node's release does not report its environment.
     environment = models.CharField(max_length=100, null=True, editable=False)  # noqa: DJ001
     # The real path of the directory that has the settings module.
     directory = models.CharField(max_length=500, default="", db_default="", editable=False)
-    # Set under --hot-restart. The nodes that replace each other share it.
+    # Identifies the parent process under --hot-restart. Nodes that replace each other have the same
+    # id.
     parent_id = models.UUIDField(null=True, editable=False)
-    # When it was replaced. It then drains, usually without a deadline.
+    # When a hot restart replaced the node. A retired node drains, usually without a deadline.
     retired_at = InstantField(null=True, editable=False)
-    # When it noticed that its host has other code than it has loaded.
+    # When the node noticed that the code on its host differs from the code it has loaded.
     code_changed_at = InstantField(null=True, editable=False)
-    # Whether its runs load the host's current code without a restart, as under --fresh.
+    # Whether the node's runs load the host's current code without a restart, as under --fresh.
     follows_code = models.BooleanField(default=False, db_default=False, editable=False)
-    # The schedules in its code that are not synced; see lifecycle/unsynced.py.
+    # The schedules in the node's code that are not synced; see lifecycle/unsynced.py.
     unsynced = models.JSONField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
@@ -233,15 +239,15 @@ IS_REGISTERED = _IS_MEMBER | (_IS_ASLEEP & models.Q(state=Node.State.LEFT))
 
 
 def registered_here() -> models.Q:
-    """Return ``IS_REGISTERED``, widened to replaced sleepers that still listen on this host."""
+    """Return ``IS_REGISTERED``, plus replaced sleeping nodes that still listen on this host."""
     return IS_REGISTERED | (_IS_ASLEEP & models.Q(pk__in=wakeup_pipes.read_pipes().held))
 
 
 class Deployment(PrimaryModel):
-    """A change of release, recorded when a node starts with another one than its predecessor.
+    """A change of release, recorded when a node's release differs from its predecessor's.
 
-    Node rows are deleted after a day, but these are kept for charts. Nodes that start together may
-    record the same deployment twice.
+    Node rows are deleted after a day, but deployments are kept for charts. Nodes that start
+    together may record the same deployment twice.
     """
 
     at = InstantField(_("at"))
@@ -261,7 +267,8 @@ class Deployment(PrimaryModel):
 def served_queues(alive: Iterable[Node], waiting: Iterable[Node] = ()) -> frozenset[str] | None:
     """Return the queues of the nodes that accept new runs; None means every queue.
 
-    The nodes in ``waiting`` will do so at their next trigger, or when they wake.
+    The nodes in ``waiting`` count too, because they accept runs at their next trigger or when they
+    wake.
     """
     accepting = [node for node in alive if node.state == Node.State.ACTIVE and not node.is_celery]
     accepting += waiting

@@ -19,7 +19,7 @@ else:
 
 
 def normalized(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return the stored spelling of those values that have one. Invalid ones are left out."""
+    """Return the normalized form of the fields that have one, leaving out invalid values."""
     found = {}
     for name, normalize in _NORMALIZERS.items():
         if isinstance(values.get(name), str):
@@ -31,7 +31,11 @@ def normalized(values: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _delays_in_seconds(text: str) -> str:
-    """Convert ``30s, 5 min`` to ``30, 300``. The comma in ``1,5 jam`` is ambiguous in a list."""
+    """Convert ``30s, 5 min`` to ``30, 300``.
+
+    Text with a comma between digits, such as ``1,5 jam``, is left unchanged, because the comma
+    could be a decimal mark or a separator.
+    """
     if not re.search(r"[a-zA-Z]", text) or re.search(r"\d,\d", text):
         return text
     items = re.split(r"[,;]" if re.search(r"[,;]", text) else r"\s+(?=\d)", text.strip())

@@ -27,13 +27,14 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
     """Notification filters."""
 
     def here(self, environment: Environment | None = None) -> NotificationQuerySet:
-        """Return this site's notifications of the schedules that run here."""
+        """Return this environment's notifications for the schedules that run in it."""
         environment = environment or current_environment()
         stored, deleted = (
             model.objects.filter(pk=OuterRef("schedule")).order_by()
             for model in (Schedule, DeletedSchedule)
         )
-        # Without a record of the schedule, the project's default applies.
+        # A schedule that is neither stored nor recorded as deleted follows the project's default,
+        # so look only for the schedules that differ from it.
         is_default = environment.runs("")
         differs = runs_elsewhere(environment) if is_default else runs_here(environment)
         is_exception = Q(Exists(stored.filter(differs))) | Q(
@@ -46,7 +47,7 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
         )
 
     def own(self, environment: Environment | None = None) -> NotificationQuerySet:
-        """Exclude those of other environments, whose recipients may only have the same names."""
+        """Exclude other environments' notifications, whose recipients may match only by name."""
         return self.filter(is_own_alert(environment))
 
     def waiting(self) -> NotificationQuerySet:
@@ -120,14 +121,15 @@ class Notification(PrimaryModel):
         PUT_OFF = "put_off", _("retrying")
         GIVEN_UP = "given_up", _("undeliverable")
 
-    # These stay open until a run succeeds, which sends a recovery notification.
+    # Notifications of these events stay open until a run succeeds, which sends a recovery
+    # notification.
     FAILURE_EVENTS = (Event.FAILED, Event.LOST)
 
     schedule = HistoryKey(
         Schedule,
         on_delete=models.DO_NOTHING,
         db_constraint=False,
-        db_index=False,  # the unique constraint begins with it
+        db_index=False,  # the unique constraint's index begins with this column
         related_name="notifications",
         verbose_name=_("schedule"),
     )
@@ -139,12 +141,13 @@ class Notification(PrimaryModel):
     )
     at = InstantField(_("at"))
     recipient = models.CharField(_("recipient"), max_length=320)
-    # The only environment that sends it. Empty without ENVIRONMENT, and from older nodes.
+    # The only environment that sends the notification. Empty if ENVIRONMENT is not set, and in rows
+    # written by older nodes.
     environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
-    # A snapshot, because the run may be pruned and the schedule deleted.
+    # A snapshot of the details, because the run may be pruned and the schedule deleted.
     facts = models.JSONField(_("details"), default=dict)
-    # Events of one kind with the same job and cause are one outage. They are not in ``facts``,
-    # which webhooks receive, and are empty in rows written by older nodes.
+    # Events of one kind with the same job and cause count as one outage. These two fields are kept
+    # out of ``facts``, which webhooks receive. They are empty in rows written by older nodes.
     job_label = models.CharField(max_length=300, blank=True, default="", db_default="")
     cause = models.CharField(max_length=100, blank=True, default="", db_default="")
     # None while a failure is open: no run has succeeded since.
@@ -152,7 +155,8 @@ class Notification(PrimaryModel):
     # The time of the first delivery attempt. Retries change only due_at.
     planned_at = InstantField(_("planned"))
     due_at = InstantField(_("due"), null=True)
-    # Identifies the sender during delivery, and the message afterwards.
+    # A token that identifies the sending node's reservation during delivery, and the message
+    # afterwards.
     token = models.CharField(_("message"), max_length=32, blank=True, default="")
     tries = models.PositiveSmallIntegerField(_("delivery attempts"), default=0)
     sent_at = InstantField(_("sent"), null=True)
@@ -232,11 +236,14 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
         return until and until - NotificationLook.OVERLAP
 
     def own_or_shared(self) -> NotificationLookQuerySet:
-        """Return the two rows between which this environment switches."""
+        """Return this environment's own cursor and the shared one, since it may use either."""
         return self.filter(pk__in=[NotificationLook.ONLY, _cursor_id(current_environment())])
 
     def begin(self, until: datetime) -> NotificationLook:
-        """Insert this environment's row, unless another node just has, and return it as sent."""
+        """Insert this environment's cursor unless it exists, and return the unsaved instance.
+
+        If another node has just inserted the row, the stored ``until`` may differ.
+        """
         environment = current_environment()
         has_own = environment.name or Schedule.objects.elsewhere().exists()
         pk = _cursor_id(environment) if has_own else NotificationLook.ONLY
@@ -252,7 +259,7 @@ def _is_own_cursor(environment: Environment) -> Q:
 
 
 def _cursor_id(environment: Environment) -> int:
-    """Return an id above ``ONLY`` that fits the column."""
+    """Return the id of an environment's own cursor: a small integer above ``ONLY``."""
     return NotificationLook.ONLY + 1 + zlib.crc32(environment.name.encode()) % 32_000
 
 
@@ -269,7 +276,8 @@ class NotificationLook(PrimaryModel):
     OFF = EPOCH
     # Scans overlap, because an outcome only becomes visible when its transaction commits.
     OVERLAP = timedelta(minutes=1)
-    # A node without recipients turns off an older cursor. A newer one may be another node's.
+    # A node without recipients turns off a cursor that has not advanced for this long. It leaves a
+    # newer cursor alone, because another node may be using it.
     ABANDONED_AFTER = timedelta(days=1)
 
     id = models.PositiveSmallIntegerField(primary_key=True, default=ONLY)

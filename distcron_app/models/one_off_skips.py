@@ -1,6 +1,7 @@
-"""Tell a one-off's chosen ``overlap="skip"`` from the default, under which it waits.
+"""Distinguish an explicit ``overlap="skip"`` on a one-off schedule from the default.
 
-The choice is stored as ``max_queued=0``. Every writer adds ``implied_limit()`` to its input.
+By default, a one-off waits instead of being skipped. The explicit choice is stored as
+``max_queued=0``, so all code that writes a schedule adds ``implied_limit()`` to its values.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ _NEW = {"kind": "cron", "overlap": "skip", "max_queued": None}
 
 
 def implied_limit(given: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, int]:
-    """Return the ``max_queued`` that records the choice or revokes it, if ``given`` implies one.
+    """Return the ``max_queued`` that records or revokes an explicit skip, or {} for no change.
 
-    A given limit wins, unless it only repeats the stored one beside a new kind or policy. An empty
-    ``overlap`` asks for the default.
+    A ``max_queued`` in ``given`` takes precedence, unless it only repeats the stored value while
+    the kind or overlap policy changes. An empty ``overlap`` asks for the default.
     """
     kind, overlap, limit = ((stored or _NEW)[name] for name in FIELDS)
     new = (given.get("kind", kind), given.get("overlap", overlap))

@@ -295,7 +295,7 @@ class Policies(PrimaryModel):
         max_length=500,
         blank=True,
         default="",
-        db_default="",  # for inserts by nodes of an older release
+        db_default="",  # nodes of an older release insert rows without this column
         help_text=_(
             "Email addresses, or channels from NOTIFY_CHANNELS. Leave blank to use the "
             "project setting."
@@ -311,7 +311,7 @@ class Policies(PrimaryModel):
     )
     alert_after = models.PositiveSmallIntegerField(
         _("alert after (failures)"),
-        blank=True,  # for a project's forms that have no input for it
+        blank=True,  # a project's own forms may have no input for this field
         default=1,
         db_default=1,
         help_text=_(
@@ -319,7 +319,8 @@ class Policies(PrimaryModel):
             "fails. Retries and manual runs do not count."
         ),
     )
-    # Django's messages name the column's range. As an argument, these would need a migration.
+    # Replace Django's messages, which name the range of the column instead of the allowed range.
+    # Passing error_messages to the field would require a migration.
     alert_after.error_messages.update(ALERT_AFTER_ERRORS)
     fail_on_logged_error = models.BooleanField(
         _("fail if the job logs an error"),

@@ -18,7 +18,7 @@ else:
 
 MAX_BACKOFF_SECONDS = 30 * 86_400
 _DOTTED = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)+")
-# With a value of 0, these would prevent the job from running.
+# These fields must not be 0, which would prevent the job from running.
 _AT_LEAST_ONE = (
     "max_active",
     "max_attempts",
@@ -33,7 +33,7 @@ _AT_LEAST_ONE = (
 )
 # The same limits as for the settings of the same names.
 _MAX_RETENTION = {"keep_days": 36_500, "keep_succeeded": 10_000_000, "keep_failed": 10_000_000}
-# The minimum is the negative of this.
+# Priorities range from -MAX_PRIORITY to MAX_PRIORITY.
 MAX_PRIORITY = 100
 _MAX_VALUES = {
     "auto_pause_after": 100,
@@ -43,7 +43,8 @@ _MAX_VALUES = {
 }
 _MAX_RECOVERIES = 100
 _MAX_KILL_GRACE_SECONDS = 3600
-# A process with Django and a few libraries needs about half of the minimum.
+# The minimum and maximum memory limit. A process with Django and a few libraries needs about half
+# of the minimum.
 _MEMORY_MB = (64, 1_048_576)
 
 

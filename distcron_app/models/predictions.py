@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 class Prediction:
-    """Iterates over a schedule's scheduled times to come. Any use may raise TimetableError.
+    """Iterates over a schedule's upcoming scheduled times. Any use may raise TimetableError.
 
-    They start at ``next_run_at``, or with the runs after a timed pause. With ``from_now``, a
-    schedule without such a pause starts after ``now``, whatever its state.
+    The times start at ``next_run_at``, or with the runs after a timed pause. With ``from_now``, a
+    schedule without a timed pause starts after ``now``, whatever its state.
     """
 
     def __init__(
@@ -32,7 +32,8 @@ class Prediction:
         self._schedule = schedule
         self.resumes_at = resumes_at(schedule, now)
         self._after = self.resumes_at or (now if from_now else None)
-        # The times before the resume that still run, oldest first, with their due times.
+        # Maps each time that is missed during the pause and runs after the resume to its due time,
+        # oldest first.
         self.catch_up: dict[datetime, datetime] = {}
         if self.resumes_at:
             self._plan_catch_up(self.resumes_at)
@@ -71,7 +72,7 @@ class Prediction:
         return skipped_days(calendar_of(self._schedule), self._schedule.calendar_action)
 
     def _plan_catch_up(self, now: datetime) -> None:
-        """Take the steps of a node that resumes the schedule at ``now``."""
+        """Fill ``catch_up`` by planning as a node would if it resumed the schedule at ``now``."""
         schedule, rules = self._schedule, SchedulingRules.of(self._schedule)
         due = schedule.first_after(pending_after(schedule, now) or now)
         if due is None or due > now:
@@ -82,7 +83,7 @@ class Prediction:
             step = planner.step(due, now, self.runs_left)
             if step.run is not None:
                 self.catch_up[step.run] = max(now, schedule.spread(step.run))
-            # The catch-up rate can hold a run in the queue until it expires.
+            # Leave out the runs that the catch-up rate would hold in the queue until they expire.
             self.catch_up.update(run for run in step.queue if not planner.has_expired(*run))
             due = step.next
 
@@ -96,7 +97,10 @@ def resumes_at(schedule: Schedule, now: datetime | None = None) -> datetime | No
 
 
 def pending_after(paused: Schedule, now: datetime) -> datetime | None:
-    """Return the time after which a resume leaves the past times to the misfire policy, if any."""
+    """Return the time after which missed times go to the misfire policy on a resume.
+
+    Return None if the resume skips all missed times.
+    """
     start: datetime | None = paused.planned_from
     if paused.on_resume == paused.OnResume.MISFIRE:
         return start

@@ -1,8 +1,9 @@
-"""What deleting distcron's rows means for the rows of the project that refer to them.
+"""The effect of deleting distcron's rows on the project's rows that refer to them.
 
 Each relation's ``on_delete`` applies, as in ``QuerySet.delete()``. Django refuses a whole deletion
-for one protected row. These functions answer for each row, so that the others can go, and without
-loading objects. They make no query if the project has no relation to the model.
+if one row is protected. These functions report on each row without loading objects, so that the
+unprotected rows can still be deleted. They make no query if the project has no relation to the
+model.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ Model = type[models.Model]
 Row = tuple[Model, Any]
 _Effect = Literal["delete", "update", "protect", "restrict"]
 
-# By name, because the last three are new in Django 6.1.
+# The handlers are looked up by name, because the DB_* ones do not exist before Django 6.1.
 _EFFECTS: dict[object, _Effect] = {
     getattr(models, name): effect
     for name, effect in dict[str, _Effect](
@@ -36,7 +37,7 @@ _EFFECTS: dict[object, _Effect] = {
         RESTRICT="restrict",
         SET_NULL="update",
         SET_DEFAULT="update",
-        DO_NOTHING="protect",  # see _keys_to()
+        DO_NOTHING="protect",  # _keys_to() yields only those that the database enforces
         DB_CASCADE="delete",
         DB_SET_NULL="update",
         DB_SET_DEFAULT="update",
@@ -66,7 +67,8 @@ def related_rows(model: Model, ids: Collection[Any]) -> dict[Any, Related]:
         return {}
     using = router.db_for_write(model)
     found: dict[Any, dict[_Effect, set[Row]]] = {}
-    # Rows that would be deleted, each with those of ``ids`` that it would be deleted with.
+    # Each item is a model and its rows that would be deleted. Each row maps to the members of
+    # ``ids`` whose deletion would cascade to it.
     pending = [(model, {pk: {pk} for pk in ids})]
     while pending:
         parent, origins = pending.pop()
@@ -100,7 +102,7 @@ def unprotected(rows: models.QuerySet[Any]) -> models.QuerySet[Any]:
 
 
 def referenced_ids(model: Model) -> Iterator[models.QuerySet[Any]]:
-    """Yield subqueries that together select the rows for which ``related_rows`` has an answer."""
+    """Yield subqueries that together select the ids of the rows that the project refers to."""
     using = router.db_for_write(model)
     for key in _keys_to(model, using):
         rows = key.model._base_manager.using(using).order_by()
@@ -113,10 +115,11 @@ def referenced_ids(model: Model) -> Iterator[models.QuerySet[Any]]:
 
 @contextlib.contextmanager
 def called_by_project() -> Iterator[None]:
-    """Enter this before any transaction of distcron's, in a function that the project calls.
+    """Note whether the project's code called distcron inside its own transaction.
 
-    A constraint is checked when the caller's transaction ends. Until then, the caller can still
-    remove the rows that refer to a deleted one with ``DO_NOTHING``.
+    Enter this block before distcron opens a transaction. A deferred constraint is checked when the
+    caller's transaction ends. Until then, the caller can still remove the rows that refer to a
+    deleted row with ``DO_NOTHING``, so those rows do not protect it.
     """
     connection = connections[db_alias()]
     is_deferred = connection.in_atomic_block and connection.features.can_defer_constraint_checks
@@ -139,7 +142,7 @@ def ignoring_receivers() -> Iterator[None]:
 
 def _may_be_cleaned_up(model: Model) -> bool:
     """Return whether the project's own code may deal with a ``DO_NOTHING`` key to the model."""
-    # Pruning sends no signals.
+    # Of distcron's models, only Schedule counts. The others are pruned without signals.
     sends_signals = model._meta.label == "distcron.Schedule" or not _is_own(model)
     is_watched = pre_delete.has_listeners(model) or post_delete.has_listeners(model)
     return _is_check_deferred.get() or (
@@ -166,14 +169,16 @@ def _keys_to(model: Model, using: str) -> Iterator[Any]:
         if _is_own(key.model):
             is_relevant = relation.on_delete is models.CASCADE and any(_keys_to(key.model, using))
         elif relation.on_delete is models.DO_NOTHING:
-            # Such a key may have no constraint, or one with an ON DELETE action of its own.
+            # A DO_NOTHING key matters only if the database would refuse the deletion. The key may
+            # have no constraint, or a constraint with its own ON DELETE action.
             is_relevant = (
                 bool(key.column)
                 and not _may_be_cleaned_up(model)
                 and refuses_deletion(using, table, key.column)
             )
         else:
-            # Its table may be in another database, or in the schemas of tenants.
+            # Ignore the key if its table is not in this database. The table may be in another
+            # database, or in the schemas of tenants.
             is_relevant = router.allow_migrate_model(using, key.model) or (
                 table in connections[using].introspection.table_names(include_views=True)
             )
@@ -208,7 +213,7 @@ def _declared_effect(on_delete: Any) -> _Effect | None:
 
 
 def _tried_effect(key: Any, rows: models.QuerySet[Any]) -> _Effect:
-    """Ask a handler of the project's own what it would do with the rows."""
+    """Call a custom ``on_delete`` handler with a throwaway collector, and return its effect."""
     collector = Collector(rows.db)
     try:
         key.remote_field.on_delete(collector, key, rows, rows.db)

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 TICK = timedelta(microseconds=1)
 
-# Internal, with a list of Dropped. Received by lifecycle, the only writer of runs.
+# An internal signal, sent with a list of Dropped. The lifecycle package receives it and records the
+# skipped runs, because only that package writes runs.
 occurrences_dropped = Signal()
 
 # Why a dropped occurrence did not run, by the state of the schedule before the edit.
@@ -44,9 +45,10 @@ class Dropped(NamedTuple):
 
 
 class History:
-    """The scheduled times of up to 500 schedules that have a run, read in one query on first use.
+    """Tells which scheduled times of up to 500 schedules already have a run.
 
-    Dropped occurrences count as runs at once, and ``write()`` stores them together.
+    The latest times are read in one query on first use. Dropped times count as having a run
+    immediately, and ``write()`` stores them together.
     """
 
     def __init__(self, schedules: Sequence[Schedule]) -> None:
@@ -63,12 +65,13 @@ class History:
         newest = self._newest.get(schedule.pk)
         if at == newest or at in self._dropped.get(schedule.pk, ()):
             return True
-        # Only a schedule that was set back needs a separate query.
+        # A separate query is needed only if the schedule was moved back before its newest run.
         return newest is not None and at < newest and schedule.runs.filter(scheduled_at=at).exists()
 
     def drop(self, schedule: Schedule, span: timetable.Span, reason: str, at: datetime) -> None:
         """Note occurrences that will not run."""
-        # A one-off may be set back to a time that it already has a row for.
+        # A one-off may be moved back to a time that already has a run. Do not record that time
+        # twice.
         if not self.has_run(schedule, span.first):
             dropped = Dropped(schedule, span, reason, at)
             self._dropped.setdefault(schedule.pk, {})[span.first] = dropped
@@ -136,9 +139,13 @@ def _resumed_at(
 
 
 def initial_start(schedule: Schedule, now: datetime) -> datetime:
-    """Return ``planned_from`` for a new timetable: ``now``, or just before a one-off for "now"."""
+    """Return ``planned_from`` for a new or retimed schedule.
+
+    This is ``now``, unless a one-off's time has only just passed. Planning then starts just before
+    that time, so that the one-off still runs.
+    """
     due = _past_one_off(schedule, now)
-    # The caller's "now" is always a little older than the database's.
+    # Allow a tolerance, because a caller's "now" is always a little older than the database's.
     tolerance = max(
         timetable.SHORTEST_CATCHUP, timedelta(seconds=schedule.misfire_grace_seconds or 0)
     )
@@ -175,7 +182,8 @@ def _drop_missed_one_off(schedule: Schedule, now: datetime, history: History) ->
 
 
 def _past_one_off(schedule: Schedule, now: datetime) -> timetable.Span | None:
-    # A past once() stays in the code, and must not run or alert in each new database.
+    # Ignore one-offs that are defined in code. A past once() stays in the code, and must not run or
+    # alert in each new database.
     if schedule.kind != schedule.Kind.ONCE or schedule.is_in_code:
         return None
     return occurrences(schedule, timetable.EPOCH - TICK, now)
@@ -187,13 +195,13 @@ def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable
         return None
     first = schedule.next_run_at if schedule.state == schedule.State.ACTIVE else None
     if first is None:
-        # planning_start() costs a query, which most edits do not need.
+        # Return early if nothing can be due, because planning_start() costs a query.
         if occurrences(schedule, schedule.planned_from or now, now) is None:
             return None
         return occurrences(schedule, schedule.planning_start(now, history), now)
     if first > now:
         return None
-    # The stored time counts even if the calendar that produced it has just been changed.
+    # Count the stored next_run_at itself, even if the calendar that produced it has just changed.
     rest = occurrences(schedule, first, now)
     return timetable.Span(
         first=first, last=rest.last if rest else first, count=rest.count + 1 if rest else 1

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule
 
 _BATCH_SIZE = 500
-# The ORM accepts both names of a foreign key.
+# The ORM accepts both "calendar" and "calendar_id", so these sets include both.
 _PLANNING = PLANNING_FIELDS | {"calendar"}
 _DEFINED = {*DEFINED_FIELDS, "calendar_id"}
 _EDITABLE = {*EDITABLE_FIELDS, "calendar_id"}
@@ -43,11 +43,12 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
     def update(self, **values: Any) -> int:
         """Update rows, and replan them unless ``next_run_at`` is among the values."""
-        # The limit comes first, because MySQL would compute it from the new values.
+        # Put max_queued first. MySQL assigns columns from left to right, so it would otherwise
+        # compute the limit from the new kind and overlap policy.
         values = one_off_skips.implied_limits(self.model, values) | values | normalized(values)
         fields = set(values)
         if "state" in fields:
-            # These described the previous state.
+            # Reset the fields that described the previous state, unless the caller sets them.
             values = {"state_by": "", "state_at": DatabaseNow(), "paused_until": None} | values
         if fields & _EDITABLE:
             values.setdefault("version", F("version") + 1)
@@ -111,12 +112,14 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
     def delete(self) -> tuple[int, dict[str, int]]:
         """Delete rows. Failures of their runs are still reported."""
         with atomic(using=self.db):
-            if not (self.query.is_sliced or self.query.combinator):  # Django refuses these
+            # Django refuses to delete from a sliced or combined queryset, so record nothing for
+            # those.
+            if not (self.query.is_sliced or self.query.combinator):
                 DeletedSchedule.objects.using(self.db).record(self)
             self.wake_host_on_commit()
             return super().delete()
 
-    # As in Django: templates cannot call it, and managers do not have it.
+    # As in Django, keep templates from calling delete(), and keep the method off managers.
     delete.alters_data = delete.queryset_only = True  # type: ignore[attr-defined]
 
     def replan_active(self) -> int:
@@ -130,7 +133,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return count
 
     def wake_host_on_commit(self) -> None:
-        """Announce a change that can wait for the next poll, but not for the end of a sleep."""
+        """Wake this host's sleeping nodes after the commit. Awake nodes see it when they poll."""
         wake_host_on_commit(self.db)
 
     def _write(self, **values: Any) -> int:
@@ -145,12 +148,12 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
             yield self._plain().filter(**{f"{field}__in": values[start : start + _BATCH_SIZE]})
 
     def _lock(self, ids: Iterable[int]) -> dict[int, Schedule]:
-        # In primary key order, as the claim locks them.
+        # Lock in primary key order, as the claim does, to avoid deadlocks.
         batches = self._batches("pk", sorted(ids))
         return {row.pk: row for rows in batches for row in rows.select_for_update().order_by("pk")}
 
     def _lock_unsettled(self, fields: set[str], now: datetime) -> dict[int, Schedule]:
-        """Lock and return the rows for which writing ``fields`` takes more than a new plan."""
+        """Lock and return the rows that need ``_settle()`` after ``fields`` are written."""
         rows = self
         if not fields & _PLANNING:
             rows = self.filter(state=self.model.State.INVALID)
@@ -165,13 +168,13 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return self._lock(ids)
 
     def _mark_edited(self, ids: Sequence[int], fields: set[str], now: datetime) -> None:
-        """Do for upserted rows what ``update()`` does in its own statement."""
+        """Increment the version of upserted rows and reset their plan, as ``update()`` does."""
         reset = {"next_run_at": None, "planned_from": now} if fields & _PLANNING else {}
         for rows in self._batches("pk", ids) if fields & _EDITABLE else ():
             rows.update(version=F("version") + 1, **reset)
 
     def _settle(self, before: dict[int, Schedule], fields: set[str], now: datetime) -> None:
-        """Account for the due occurrences of written rows, given as they were ``before``."""
+        """Keep or skip the due times of updated rows. ``before`` has the rows before the update."""
         for rows in self._batches("pk", list(before)):
             after = list(rows.select_related("calendar"))
             history = replanning.History(after)

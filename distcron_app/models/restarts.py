@@ -9,10 +9,11 @@ from distcron_app.models.base import PrimaryModel
 
 
 class NodeRestart(PrimaryModel):
-    """It is addressed to the node's parent, so it survives a node's crash, sleep or change of id.
+    """A request to replace a node, addressed to the node's parent process.
 
-    It is pending until ``ended_at``, and has then succeeded unless it has an ``error``. A request
-    for all parents has an id that is derived from the environment, and never ends.
+    The request therefore survives a node's crash, sleep or change of id. It is pending until
+    ``ended_at`` is set, and has then succeeded unless it has an ``error``. A request for all
+    parents has a ``parent_id`` that is derived from the environment, and never ends.
     """
 
     parent_id = models.UUIDField(db_index=True)

@@ -42,10 +42,10 @@ from distcron_app.models.nodes import Node
 from distcron_app.models.schedules import Schedule
 from distcron_app.models.silences import FailureSilence, JobSilence
 
-# Sorts after every priority.
+# A rank that sorts after every priority, for runs that are not due yet.
 _LAST_RANK = 1000
 QUEUE_INDEX = "distcron_run_queue"
-# The columns of that index after the state.
+# The columns of QUEUE_INDEX after the state.
 _QUEUE_ORDER = ("attempt", "trigger", "schedule_id", "-priority", "due_at", "id")
 # ``Run.is_jitter_pending`` as a filter.
 IS_JITTER_PENDING = Q(
@@ -66,13 +66,14 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(schedule_runs_here(Run))
 
     def own(self, environment: Environment | None = None) -> RunQuerySet:
-        """Exclude the runs of other environments, unless their names are only labels."""
+        """Exclude the runs of other environments, unless ENVIRONMENT is only a label."""
         return self.filter(unless_label(is_own_run(environment), Run, environment))
 
     def of_schedule(self, schedule: int | models.OuterRef) -> RunQuerySet:
-        """Return a schedule's runs, newest first, even if it was deleted.
+        """Return a schedule's runs, newest first, even if the schedule was deleted.
 
-        Ordered by id alone, the database may search all runs for those of an idle schedule.
+        The order includes ``schedule_id`` to match the index. If the runs were ordered by id alone,
+        the database might scan all runs to find those of an idle schedule.
         """
         runs = self.filter(SortedExact(models.F("schedule_id"), schedule))
         return runs.order_by("schedule_id", "-id")
@@ -86,18 +87,28 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return Run.objects.filter(pk__in=Derived(self.values("pk")[:count], "distcron_run_history"))
 
     def last_scheduled(self, column: str) -> models.Subquery:
-        """Of one schedule's runs, return a subquery for a column of the last scheduled one."""
+        """Return a subquery for a column of the run with the latest ``scheduled_at``.
+
+        Filter the queryset by one schedule first.
+        """
         ordered = self.filter(scheduled_at__isnull=False).order_by("-schedule_id", "-scheduled_at")
         return ByIndex(ordered.values(column)[:1], "distcron_run_occurrence")
 
     def last_finished(self, column: str) -> models.Subquery:
-        """Of one schedule's runs in one state, return a subquery for a column of the last."""
+        """Return a subquery for a column of the run that finished last.
+
+        Filter the queryset by one schedule and one state first.
+        """
         ended = self.filter(finished_at__isnull=False)
         ordered = ended.order_by("-schedule_id", "-state", "-finished_at")
         return ByIndex(ordered.values(column)[:1], "distcron_run_ended")
 
     def in_states(self, states: Collection[str]) -> RunQuerySet:
-        """Filter a list by state. The index of states would have all successes read and sorted."""
+        """Filter by state for a sorted list of runs.
+
+        If successes are included, the index of states is avoided, because the database would then
+        read and sort all successful runs.
+        """
         condition = Q(state__in=states)
         return self.filter(unindexed(condition) if Run.State.SUCCEEDED in states else condition)
 
@@ -140,7 +151,8 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
 
     def missed(self) -> RunQuerySet:
         """Return the misfires that the default catch-up window left without a replacement."""
-        # SQLite uses the index of reasons only if the query repeats its condition.
+        # The exclude() looks redundant, but SQLite uses the partial index of reasons only if the
+        # query repeats its condition.
         misfires = self.filter(reason=Run.Reason.MISFIRE).exclude(reason="")
         return misfires.filter(details__has_key=Run.MISSED)
 
@@ -194,12 +206,18 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.order_by(rank, "due_at", "id")
 
     def in_lines(self) -> RunQuerySet:
-        """Return all queued runs in the order of ``QUEUE_INDEX``, which no other index has."""
+        """Return all queued runs in the column order of ``QUEUE_INDEX``.
+
+        No other index has this order, so the database uses that one.
+        """
         queued = self.filter(OnlyValue(models.F("state"), [Run.State.QUEUED.value]))
         return queued.order_by(*_QUEUE_ORDER)
 
     def due_in_order(self, within_seconds: float = 0.0) -> RunQuerySet:
-        """Of runs chosen by id, return those due now or within ``within_seconds``, oldest first."""
+        """Return the runs that are due now or within ``within_seconds``, oldest first.
+
+        Filter the queryset by id first, because this filter cannot use an index.
+        """
         horizon = DatabaseNow(timedelta(seconds=within_seconds))
         return self.filter(unindexed(Q(due_at__lte=horizon))).order_by("due_at", "id")
 
@@ -214,9 +232,9 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def startable(self) -> RunQuerySet:
         """Exclude queued runs that must wait for other runs of their schedule or scope.
 
-        They would fill every batch ahead of the run they wait for: a run between attempts keeps its
-        place but is due later than those behind it. A run delayed by start jitter is included,
-        because its overlap policy is applied when it becomes due.
+        Without this filter, they would fill every batch ahead of the run they wait for: a run
+        between attempts keeps its place but is due later than those behind it. A run delayed by
+        start jitter is included, because its overlap policy is applied when it becomes due.
         """
         limit = models.Case(
             models.When(schedule__max_active__isnull=False, then="schedule__max_active"),
@@ -278,10 +296,11 @@ def next_backfill_runs(environment: Environment | None = None) -> models.QuerySe
 
 
 def takes_turns(trigger: str, ended_attempts: int, recoveries: int) -> bool:
-    """Return whether a run waits for those of its schedule that were due at the same time.
+    """Return whether a run waits for its schedule's other runs that were due at the same time.
 
-    Scheduled and backfill runs do until they are retried, which keeps a catch-up in order. A
-    recovery does not change the result, so it needs the lock of the attempt that it replaces.
+    Scheduled and backfill runs wait until they are retried, which keeps a catch-up in order. A
+    recovery does not change the result, so a recovered run needs the same lock as the attempt that
+    it replaces.
     """
     return trigger in ("timetable", "backfill") and ended_attempts <= recoveries
 
@@ -289,8 +308,8 @@ def takes_turns(trigger: str, ended_attempts: int, recoveries: int) -> bool:
 def unindexed(condition: Q) -> models.Case:
     """Hide a condition on the state or due time from the planner, so that it uses another index.
 
-    Its statistics say that almost no run is open, so a correlated subquery would otherwise read the
-    whole index of open runs for each outer row.
+    The planner's statistics say that almost no run is open. If it saw the condition, a correlated
+    subquery would read the whole index of open runs for each outer row.
     """
     return models.Case(models.When(condition, then=True), default=False)
 
@@ -299,7 +318,8 @@ def is_held() -> models.Case:
     """Match the runs that have ``waits_during_pause``, and whose schedule is paused."""
     waits = Q(state=Run.State.QUEUED, attempt=0, trigger=Run.Trigger.TIMETABLE)
     waits &= ~Q(reason=Run.Reason.AGAIN) & ~IS_JITTER_PENDING
-    # A lookup by key. With a join or EXISTS, the database may read every schedule.
+    # A subquery looks up the schedule by primary key. With a join or EXISTS, the database may read
+    # every schedule.
     state = Schedule.objects.filter(pk=models.OuterRef("schedule")).order_by().values("state")
     return unindexed(waits & Q(Exact(models.Subquery(state), Schedule.State.PAUSED.value)))
 
@@ -308,14 +328,16 @@ def _executing_in_schedule() -> RunQuerySet:
     """Return the claimed and running runs of the outer row's schedule."""
     runs = Run.objects.filter(state__in=Run.ACTIVE_STATES, schedule=models.OuterRef("schedule"))
     if connections[runs.db].vendor == "sqlite":
-        # Only SQLite cannot infer that the index of open runs has them all.
+        # Repeat the condition of the index of open runs. Only SQLite cannot infer that this index
+        # contains all active runs.
         runs = runs.filter(IndexCondition(models.F("state"), Run.OPEN_STATES))
     return runs.order_by()
 
 
 def _at_limit(runs: Any, column: str, limit: models.Case) -> Any:
     """Return the values of the ``of`` annotation whose runs have reached ``limit``."""
-    # MySQL's ONLY_FULL_GROUP_BY also wants the column that ``of`` is computed from.
+    # Group by ``column`` too. MySQL's ONLY_FULL_GROUP_BY requires the column that ``of`` is
+    # computed from.
     counted = runs.values(column, "of").annotate(
         # The limit is the same in each row of a schedule, but MariaDB requires an aggregate.
         count=models.Count("pk"),
@@ -398,7 +420,7 @@ class Run(PrimaryModel):
         *("node_died", "worker_died", "released", "lease_lost", "shutdown"),
         "connection_lost",
     )
-    # Reasons that only a run that never started can have, so no attempt has them.
+    # Reasons that apply only to a run that never started. An Attempt never has them.
     UNSTARTED_REASONS = (
         *("overlap", "misfire", "coalesced", "catch_up", "expired", "calendar"),
         *("paused", "edited", "deleted", "invalid", "chain_depth", "environment"),
@@ -413,18 +435,21 @@ class Run(PrimaryModel):
     DROPPED_REASONS = ("paused", "edited", "invalid")
     # Skips that start no follower: the schedule is turned off, or the chain is too deep.
     NON_TRIGGERING_REASONS = ("paused", "chain_depth", "environment")
-    # No user requested these stops, so they count as failures and not as cancellations.
+    # Reasons for stops that no user requested. They count as failures, not as cancellations.
     SYSTEM_STOP_REASONS = ("shutdown", "lease_lost", "stale")
     # The columns that ``scheduled_time`` reads, for ``only()``.
     SCHEDULED_TIME_FIELDS = ("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at")
     POSTPONED_FIELDS = ("due_at", "effective_at")
     # A key in the details of a run that overlapped another only in a catch-up or backfill.
     CATCHING_UP = "catching_up"
-    # A key in the details of a misfire that nobody asked for and that no other run makes up for.
+    # A key in the details of a misfire that the user's policies did not ask for, and that no other
+    # run makes up for.
     MISSED = "missed"
-    # A further key if its schedule runs every time, so that no later run does its work either.
+    # A key that is set in addition to MISSED if the misfire policy is "run_all", under which no
+    # later run does the work of the missed one.
     NEEDS_BACKFILL = "needs_backfill"
-    # The key of ``logged_error_count``. Every release clears the details for a new attempt.
+    # The key in the details that stores ``logged_error_count``. The count is never stale, because
+    # nodes of every release clear the details for a new attempt.
     LOGGED_ERRORS = "logged_errors"
     # The two retention groups. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
@@ -449,10 +474,10 @@ class Run(PrimaryModel):
         _("trigger"), max_length=10, choices=Trigger.pairs, default=Trigger.TIMETABLE
     )
     triggered_by = models.CharField(_("triggered by"), max_length=150, blank=True)
-    # Copied from the schedule when the run was created.
+    # The queue and priority are copied from the schedule when the run is created.
     queue = models.CharField(_("queue"), max_length=50, default="default")
     priority = models.SmallIntegerField(_("priority"), default=0)
-    # With the arguments filled in; empty if the schedule has no key.
+    # The schedule's concurrency key with the arguments filled in; empty if it has no key.
     concurrency_key = models.CharField(_("concurrency key"), max_length=200, blank=True, default="")
     parent = models.ForeignKey(
         "self",
@@ -497,7 +522,7 @@ class Run(PrimaryModel):
     )
     claimed_at = InstantField(_("claimed"), null=True)
     started_at = InstantField(_("started"), null=True)
-    # The first attempt since the run was created or retried manually.
+    # The start of the first attempt since the run was created or retried manually.
     first_started_at = InstantField(_("first started"), null=True)
     # When the current or last attempt exceeded its timeout.
     over_limit_at = InstantField(_("timed out at"), null=True)
@@ -518,9 +543,9 @@ class Run(PrimaryModel):
     fingerprint = models.CharField(  # noqa: DJ001
         _("fingerprint"), max_length=100, null=True, blank=True
     )
-    # The only environment that may execute it, in which it was requested or its parent ran.
+    # The only environment that may execute the run: where it was requested or its parent ran.
     requested_in = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
-    # That of the node that last claimed it, or until then that of its parent.
+    # The environment of the node that last claimed the run. Until a claim, that of its parent.
     environment = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     objects = RunQuerySet.as_manager()  # type: ignore[misc]
@@ -578,7 +603,7 @@ class Run(PrimaryModel):
                 name="distcron_run_open",
                 condition=Q(state__in=["queued", "claimed", "running"]),
             ),
-            # For the first runs of a backlog.
+            # For reading the first queued runs of a large backlog without sorting all of it.
             OneValueIndex(
                 fields=["state", "attempt", "trigger", "schedule", "-priority", "due_at", "id"],
                 name=QUEUE_INDEX,
@@ -632,7 +657,8 @@ class Run(PrimaryModel):
     def get_absolute_url(self) -> str:
         return page_url("run", self.pk)
 
-    # Django's implementations build a dictionary of all choices on each call.
+    # These two methods are overridden for speed. Django's implementations build a dictionary of all
+    # choices on each call.
 
     def get_state_display(self) -> str:  # type: ignore[no-redef]
         return str(_STATES.get(self.state, self.state))
@@ -654,13 +680,16 @@ class Run(PrimaryModel):
         stored: datetime | None = self.effective_at or self.instant
         if stored is not None:
             return stored
-        # A release without ``effective_at`` wrote the row.
+        # The row was written by a release without ``effective_at``, so derive the time.
         start = getattr(self, "chain_start", None) if self.trigger == self.Trigger.CHAIN else None
         derived: datetime = self.due_at if start is None else start.scheduled_at
         return derived
 
     def postpone(self, due_at: datetime) -> None:
-        """Set when the next attempt is due, keeping the scheduled time. Save POSTPONED_FIELDS."""
+        """Set when the next attempt is due, keeping the scheduled time.
+
+        The caller must save POSTPONED_FIELDS.
+        """
         if self.scheduled_at is None:
             self.effective_at = self.scheduled_time
         self.due_at = due_at
@@ -673,13 +702,13 @@ class Run(PrimaryModel):
 
     @property
     def belongs_to(self) -> str | None:
-        """Return the environment of its chained runs, alerts and pings, if one is recorded."""
+        """Return the environment for the run's followers, alerts and pings, or None if unknown."""
         name: str | None = self.environment if self.requested_in is None else self.requested_in
         return name
 
     @property
     def starts_here(self) -> bool:
-        """Return whether the run is this environment's to execute."""
+        """Return whether this environment must execute the run."""
         environment = current_environment()
         if self.requested_in is not None:
             return self.requested_in == environment.name
@@ -696,7 +725,7 @@ class Run(PrimaryModel):
 
     @property
     def takes_turns(self) -> bool:
-        """Return whether its current or next attempt waits for the runs that were due with it."""
+        """Return whether the current or next attempt waits for runs due at the same time."""
         ended_attempts = self.attempt - (self.state == self.State.RUNNING)
         return takes_turns(self.trigger, ended_attempts, self.recoveries)
 
@@ -729,7 +758,7 @@ class Run(PrimaryModel):
 
     @annotatable
     def has_parent(self) -> bool:
-        """Return whether the run is chained, or makes up for one that is."""
+        """Return whether the run is chained, or is a manual repeat of a chained run."""
         return self.trigger == self.Trigger.CHAIN or self.parent_id is not None
 
     @annotatable
@@ -830,7 +859,8 @@ class Attempt(PrimaryModel):
     # The last progress that the attempt reported.
     progress_percent = models.FloatField(_("progress"), null=True)
     progress_message = models.CharField(_("progress message"), max_length=200, blank=True)
-    # The outcome that its node reported after it was superseded. It does not affect the run.
+    # The outcome that the node reported after the attempt was superseded. It does not affect the
+    # run.
     late_state = models.CharField(
         _("late report"), max_length=10, choices=Run.State.pairs, blank=True, default=""
     )

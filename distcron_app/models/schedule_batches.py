@@ -1,4 +1,4 @@
-"""Lock and save many schedules in a fixed number of statements, as ``Schedule.save()`` does one."""
+"""Lock and save many schedules like ``Schedule.save()``, in a fixed number of statements."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
 from distcron_app.models.wakeups import wake_nodes_on_commit
 
-# Nodes wait for locked rows, and give up after a second.
+# Keep transactions short, because nodes give up after waiting a second for a locked row.
 ROWS_PER_TRANSACTION = 200
 _MAX_DEADLOCKS = 10
 R = TypeVar("R")
@@ -32,9 +32,10 @@ class Save(NamedTuple):
 
 
 def in_transaction(write: Callable[[], R]) -> R:
-    """Call ``write`` atomically, and again after a deadlock unless the transaction is the caller's.
+    """Call ``write`` in a transaction, and retry after a deadlock.
 
-    On MySQL and MariaDB, those who wait to create a key deadlock if its first creator rolls back.
+    On MySQL and MariaDB, transactions that wait to insert the same key deadlock if the first one
+    rolls back. There is no retry inside a transaction of the caller.
     """
     retries = _MAX_DEADLOCKS if connection.get_autocommit() else 0
     while True:
@@ -56,7 +57,7 @@ def lock_schedules(ids: Iterable[int]) -> list[Schedule]:
 
 
 def load_calendars(schedules: Iterable[Schedule]) -> None:
-    """Load the calendars of the schedules in one query. A join would lock them too."""
+    """Load the schedules' calendars in one query. A join would lock the calendars too."""
     prefetch_related_objects([each for each in schedules if each.calendar_id], "calendar")
 
 

@@ -17,7 +17,7 @@ TIMETABLE_FIELDS = (
     "gap",
     "fold",
 )
-# A change to one of these recomputes the next run.
+# A change to any of these fields recomputes the next run.
 PLANNING_FIELDS = frozenset(
     {
         *TIMETABLE_FIELDS,
@@ -29,7 +29,7 @@ PLANNING_FIELDS = frozenset(
         "state",
     }
 )
-# Set in the form or by a definition in code.
+# The fields that the form or a definition in code sets.
 DEFINED_FIELDS = (
     "key",
     "name",
@@ -55,7 +55,7 @@ DEFINED_FIELDS = (
 # Options that are newer than the form and the API. A post or a PUT that omits one keeps its stored
 # value, because the program that sends it may not know the option.
 KEPT_IF_OMITTED = ("fail_on_logged_error",)
-# Editable in the admin even if the schedule is defined in code.
+# The fields that are editable in the admin even if the schedule is defined in code.
 OVERRIDABLE_FIELDS = ("arguments", "notes")
 EDITABLE_FIELDS = (
     *DEFINED_FIELDS,
@@ -68,9 +68,9 @@ EDITABLE_FIELDS = (
     "state_at",
     "paused_until",
 )
-# Read by ``Schedule.is_paused_at()``.
+# The fields that ``Schedule.is_paused_at()`` reads.
 PAUSE_FIELDS = ("state", "state_at", "paused_until", "left_code_at")
-# Written when the next run is computed.
+# The fields that are written when the next run is computed.
 PLAN_FIELDS = frozenset(
     {
         "next_run_at",
@@ -82,12 +82,13 @@ PLAN_FIELDS = frozenset(
         "paused_until",
     }
 )
-# Maintained by the scheduler. An application's copy of these is usually out of date.
+# The fields that the scheduler maintains. Their values on an instance that an application has
+# loaded are usually out of date.
 SCHEDULER_FIELDS = (PLAN_FIELDS - set(EDITABLE_FIELDS)) | {
     "runs_planned",
     "fencing_token",
     "version",
 }
 
-# What the pages search. Arguments are left out, because they can hold secrets.
+# The fields that the dashboard searches. Arguments are left out, because they can hold secrets.
 SEARCHED_FIELDS = ("name", "key", "job", "tags", "owner", "notes")

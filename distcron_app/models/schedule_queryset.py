@@ -26,12 +26,14 @@ from distcron_app.models.replanning_queryset import ReplanningQuerySet
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule
 
-# Added to the id of a dump's deleted schedule if another schedule has that id here.
+# A dump's runs may refer to a deleted schedule whose id belongs to another schedule in this
+# database. This offset is added to the id, so that the other schedule does not inherit the runs.
 FOREIGN_IDS = 2**52
 _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "state_reason")
 
 
-# django-stubs finds the model only in a direct base class.
+# PrimaryQuerySet is repeated as a base, because django-stubs finds the model only in a direct base
+# class.
 @compat.old_members
 class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     """Schedule filters, and writes that do not count as edits."""
@@ -137,7 +139,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Return schedules that have no started run in the retained history."""
         runs: Any = self.model.runs.rel.related_model
         started = runs.objects.of_schedule(models.OuterRef("pk")).filter(started_at__isnull=False)
-        # Not NOT EXISTS, which a database may turn into a scan of all runs.
+        # Avoid NOT EXISTS, which a database may turn into a scan of all runs.
         return self.filter(IsNull(started.newest(), True))
 
     def mark_invalid(self, reason: str) -> int:
@@ -146,8 +148,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         The version is not incremented, so open forms do not become stale.
         """
         return self._write(
-            # Keeps the due occurrence for when the row is fixed. It comes first, because in MySQL
-            # an assignment sees the earlier ones.
+            # Remember the due time, so that it is planned again once the schedule is fixed. This
+            # must come before next_run_at is cleared, because in MySQL an assignment sees the
+            # earlier ones.
             planned_from=Coalesce(
                 F("next_run_at") - TICK, "planned_from", output_field=InstantField()
             ),
@@ -161,7 +164,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         return self._write(**{name: getattr(planned, name) for name in _PLAN_RESULT})
 
     def write_plans(self, planned: Collection[Schedule]) -> None:
-        """Do as ``write_plan()`` or ``mark_invalid()`` for each of a batch of locked schedules."""
+        """Apply ``write_plan()`` or ``mark_invalid()`` to each of a batch of locked schedules."""
         invalid = {each.pk: each for each in planned if each.state == each.State.INVALID}
         if invalid:
             self.filter(pk__in=invalid).mark_invalid("")

@@ -56,13 +56,13 @@ def validate(schedule: Schedule) -> dict[str, list[Any]]:
 def known_valid_fields(schedule: Schedule) -> set[str]:
     """Return the fields that hold their default or a choice, and so need no ``Field.clean()``."""
     values, known = vars(schedule), _known_values(type(schedule))
-    # With the type, because True == 1.
+    # Compare the type as well as the value, because True == 1.
     return {name for name in known if (type(v := values.get(name)), v) in known[name]}
 
 
 @functools.cache
 def choice_values(field: Any) -> list[str]:
-    """Return a field's allowed values. Django builds callable choices on each use."""
+    """Return a field's allowed values. They are cached, because Django rebuilds them each time."""
     return [value for value, _label in field.flatchoices]
 
 
@@ -74,7 +74,8 @@ def invalid_reason(schedule: Schedule) -> str:
     except (TimetableError, UnknownJob, InvalidArguments) as error:
         return str(error)[:500]
     except Exception:
-        # The job's validator is user code. Its runs will fail with the traceback.
+        # The job's validator is user code and may raise anything. Keep the schedule valid, so that
+        # its runs fail with the traceback.
         logger.exception("check_failed schedule=%s job=%s", schedule.key, schedule.job)
     problem = (
         locks.level_problem(schedule.lock_level)
@@ -170,7 +171,8 @@ def _environment_errors(schedule: Schedule) -> dict[str, list[Any]]:
 def _is_new_limit_without_name(schedule: Schedule) -> bool:
     """Return whether a user is limiting the schedule although this environment has no name.
 
-    Definitions in code have a system check. A sync must store their limit, so that nodes obey it.
+    Schedules in code are exempt, because a system check covers them. A sync must store their limit,
+    so that nodes obey it.
     """
     if schedule.environments in ("", EVERYWHERE) or schedule.is_in_code:
         return False

@@ -114,8 +114,8 @@ class Schedule(Policies):
     REPEATING_DELIVERIES = (Delivery.AT_LEAST_ONCE, Delivery.TRANSACTIONAL)
     # The stored row, if the caller of clean() has read it already.
     known_row: Schedule | None = None
-    # The schedules that start this one, if ``queries.chains.parents`` has loaded them. The prefix
-    # keeps it apart from a project's annotations.
+    # The schedule's parents, if ``queries.chains.parents`` has loaded them. The prefix avoids a
+    # clash with a project's annotations.
     distcron_parents: Sequence[chain_text.Parent] | None = None
 
     id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
@@ -272,9 +272,10 @@ class Schedule(Policies):
     left_code_at = InstantField(_("removed from code"), null=True, blank=True, editable=False)
     # The code's value for each of the OVERRIDABLE_FIELDS that a user changed; None if none.
     overridden = models.JSONField(_("values in code"), null=True, blank=True, editable=False)
-    # The crontab line or foreign row that this was imported from, so that it is found again.
+    # The crontab line or other scheduler's row that the schedule was imported from, so that a later
+    # import can match it.
     imported_from = models.JSONField(_("imported from"), null=True, blank=True, editable=False)
-    # The key of a parent whose link is missing, although no user has asked to remove it.
+    # The key of a parent whose chain link is gone, although no user asked to remove the link.
     lost_parent = models.CharField(
         max_length=100, blank=True, default="", db_default="", editable=False
     )
@@ -311,7 +312,8 @@ class Schedule(Policies):
         indexes = [
             # Includes the priority, so that many low-priority rows are skipped within the index.
             models.Index(fields=["state", "next_run_at", "priority"], name="distcron_schedule_due"),
-            # Partial, so that a claim, which writes next_run_at, does not write these as well.
+            # The following indexes are partial, so that a claim, which writes next_run_at, does not
+            # have to update them for most schedules.
             models.Index(
                 fields=["state", "-priority", "next_run_at"],
                 name="distcron_schedule_priority",
@@ -397,11 +399,11 @@ class Schedule(Policies):
         return (self.key,)
 
     def get_state_display(self) -> str:  # type: ignore[no-redef]
-        # Django's implementation builds a dictionary of all choices on each call.
+        # Overridden for speed. Django's version builds a dictionary of all choices on each call.
         return str(_STATES.get(self.state, self.state))
 
     def normalize_timing(self) -> None:
-        """Convert a ZoneInfo, or a date or number given as text, as storing it would."""
+        """Convert a ZoneInfo, or a date or number given as text, to the value that is stored."""
         self.__dict__.update(normalized(self.__dict__))
         for name in PLANNING_FIELDS:
             value = self.__dict__.get(name)
@@ -460,12 +462,12 @@ class Schedule(Policies):
 
     @property
     def runs_here(self) -> bool:
-        """Return whether the schedule starts by itself and alerts in this environment."""
+        """Return whether the schedule starts automatically and alerts in this environment."""
         return current_environment().runs(self.environments)
 
     @property
     def effective_environments(self) -> tuple[str, ...]:
-        """Return its own environments or the project's default; none means everywhere."""
+        """Return the schedule's environments, or the project's default. Empty means everywhere."""
         return current_environment().limit(self.environments)
 
     @property
@@ -488,7 +490,7 @@ class Schedule(Policies):
 
     @property
     def effective_overlap(self) -> str:
-        """Return the overlap policy that applies to its runs.
+        """Return the overlap policy that applies to the schedule's runs.
 
         A one-off has no later run to take the place of a skipped one, so under the default policy
         it waits. With ``max_queued=0`` it is skipped.
@@ -535,7 +537,7 @@ class Schedule(Policies):
         return self.get_state_label()
 
     def get_state_label(self) -> str:
-        """Return ``state_label``, whatever an admin subclass has annotated."""
+        """Return the state label, even if an admin subclass has annotated ``state_label``."""
         is_removed = self.state == self.State.PAUSED and self.waits_for_code
         return pgettext("state", "removed") if is_removed else self.get_state_display()
 
@@ -545,12 +547,15 @@ class Schedule(Policies):
         return end if end is not None and end <= now and not self.waits_for_code else None
 
     def is_paused_at(self, now: datetime) -> bool:
-        """Return whether it has a pause that is not over."""
+        """Return whether the schedule is paused and the pause has not ended by ``now``."""
         return self.state == self.State.PAUSED and self.pause_ended_at(now) is None
 
     @property
     def is_paused_by_code(self) -> bool:
-        """Return whether removal from the code paused it, so that restoring it resumes it."""
+        """Return whether the schedule was paused by its removal from the code.
+
+        Restoring the definition then resumes the schedule.
+        """
         is_paused = self.state == self.State.PAUSED
         return is_paused and self.left_code_at is not None and self.state_at == self.left_code_at
 
@@ -593,10 +598,10 @@ class Schedule(Policies):
         )
 
     def upcoming(self, count: int) -> list[datetime]:
-        """Return up to ``count`` of the next scheduled times, if it runs here.
+        """Return up to ``count`` of the next scheduled times, if the schedule runs here.
 
-        They start at ``next_run_at``, or with the runs after a timed pause. Times that the holiday
-        calendar skips are included, and do not count towards ``max_runs``.
+        The times start at ``next_run_at``, or with the runs after a timed pause. Times that the
+        holiday calendar skips are included, and do not count towards ``max_runs``.
         """
         if count <= 0 or not self.runs_here:
             return []
@@ -609,14 +614,16 @@ class Schedule(Policies):
         the ``history`` of a batch to share one query among its schedules.
         """
         is_one_off = self.kind == self.Kind.ONCE
-        # Rows from loaddata or raw SQL have no planned_from.
+        # Rows from loaddata or raw SQL have no planned_from. Plan them from now, or a one-off from
+        # shortly before its creation.
         unknown = self.created_at - time_rules.SHORTEST_CATCHUP if is_one_off else now
         start: datetime = self.planned_from or unknown
         if self.pk is None:
             return start
         history = history or replanning.History([self])
         if is_one_off and self.calendar_action == self.Excluded.SKIP:
-            # Runs for its earlier times say nothing about this one.
+            # A one-off may have runs for the times it was set to before. Only a run for its current
+            # time means that it must not be planned again.
             at: datetime = self.run_at or start
             return at if at > start and history.has_run(self, at) else start
         return max(start, history.newest(self) or start)
@@ -674,7 +681,7 @@ class Schedule(Policies):
     ) -> frozenset[str]:
         """Replan an edit of the locked row if necessary, and return all fields to save.
 
-        ``calendar`` is the schedule's, if it was read in this transaction.
+        Pass the schedule's ``calendar`` if it has already been read in this transaction.
         """
         fields = set(names or EDITABLE_FIELDS)
         self.updated_at = now
@@ -682,7 +689,8 @@ class Schedule(Policies):
         if calendar is not None and calendar.pk == edited.calendar_id:
             edited.calendar = calendar
         if stored.waits_for_code and edited.pause_ended_at(now):
-            # The removal from the code has prolonged the pause.
+            # The schedule stayed paused past paused_until because it had been removed from the
+            # code, so the pause really ends now.
             self.paused_until = edited.paused_until = now
             fields.add("paused_until")
         if edited.reactivate() or replanning.changed_fields(stored, edited):
@@ -694,7 +702,10 @@ class Schedule(Policies):
         return frozenset(fields | {"version", "updated_at"})
 
     def _keeps_unanchored_interval(self) -> bool:
-        """Return whether the ORM stored this interval without a start. Adding one would move it."""
+        """Return whether the interval was stored without a start, and is unchanged.
+
+        The ORM allows this. Adding a start now would move the scheduled times.
+        """
         stored = self.stored_row()
         if stored is None or stored.interval_anchor is not None:
             return False
@@ -729,7 +740,7 @@ class Schedule(Policies):
             super().save(update_fields=fields, **options)
 
     def _imply_limit(self, stored: Schedule, names: Iterable[str] | None) -> set[str] | None:
-        """Set the ``max_queued`` that the edit implies, unless that is among the named fields."""
+        """Set the ``max_queued`` that the edit implies, unless the caller saves that field."""
         fields = None if names is None else set(names)
         if fields and "max_queued" in fields:
             return fields
@@ -742,7 +753,8 @@ class Schedule(Policies):
     def _applied_to(self, stored: Schedule, fields: set[str]) -> Schedule:
         """Return the row as it will be once ``fields`` are saved."""
         edited = copy.copy(stored)
-        # A resume may override this policy without storing it.
+        # Copy on_resume even if it is not saved, because a resume may override it without storing
+        # it.
         edited.on_resume = self.on_resume
         for field in self._meta.concrete_fields:
             if field.name in fields or field.attname in fields:

@@ -46,7 +46,7 @@ class FailureSilence(PrimaryModel):
     schedule = models.ForeignKey(
         Schedule,
         on_delete=models.CASCADE,
-        db_index=False,  # the unique constraint begins with it
+        db_index=False,  # the unique constraint's index begins with this column
         related_name="silences",
         verbose_name=_("schedule"),
     )

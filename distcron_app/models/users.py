@@ -23,7 +23,10 @@ else:
 
 
 class _UserDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]
-    """Crosses databases. Django would look in the row's own, and refuse a user from another."""
+    """Reads and assigns a user who is stored in another database.
+
+    Django would look for the user in the row's database, and refuse a user from another.
+    """
 
     def get_queryset(self, **hints: Any) -> Any:
         users = super().get_queryset(**hints)
@@ -46,7 +49,8 @@ class UserKey(_ForeignKey):
     forward_related_accessor_class = _UserDescriptor
 
     def __init__(self, to: str, on_delete: Callable[..., None], **options: Any) -> None:
-        # Django deletes without a SELECT only if it recognizes the handler.
+        # Wrap the handler only if the project has tenants. Django can delete without a SELECT only
+        # if it recognizes the handler.
         super().__init__(to, _unless_tenant(on_delete) if uses_tenants() else on_delete, **options)
 
     def deconstruct(self) -> Any:
@@ -55,7 +59,7 @@ class UserKey(_ForeignKey):
         return name, "django.db.models.ForeignKey", args, options
 
     def validate(self, value: Any, model_instance: models.Model | None) -> None:
-        """Look for the user in the users' database, which Django infers from the instance."""
+        """Look for the user in the users' database, not in the database of the instance."""
         super().validate(value, None if other_user_alias() else model_instance)
 
 
@@ -65,7 +69,7 @@ def other_user_alias() -> str | None:
 
 
 def with_users(rows: models.QuerySet[M]) -> models.QuerySet[M]:
-    """Load the rows' users too. Without a constraint, a row's user may no longer exist."""
+    """Load the rows' users too. In a separate database, a row's user may no longer exist."""
     return rows.prefetch_related("user") if other_user_alias() else rows.select_related("user")
 
 
@@ -79,7 +83,8 @@ def detach_from_users() -> None:
     """Replace the constraints and ``on_delete`` of the models' keys with a signal receiver."""
     for name in ("ApiToken", "AuditEntry"):
         detach_key(apps.get_model("distcron", name)._meta.get_field("user"))
-    # A proxy sends its own signals, and may be defined later, as in an admin module.
+    # A proxy of the user model sends its own signals. It may be defined later, such as in an admin
+    # module, so watch new models too.
     class_prepared.connect(_watch_deletions)
     for model in apps.get_models():
         _watch_deletions(model)
@@ -101,7 +106,8 @@ def _user_deleted(instance: models.Model, using: str, **_kwargs: Any) -> None:
             apps.get_model("distcron", "AuditEntry").objects.filter(user=pk).update(user=None)
             apps.get_model("distcron", "ApiToken").objects.filter(user=pk).delete()
 
-    # A rollback keeps the tokens. If this fails, they are refused for lack of a user.
+    # Wait for the commit, so that a rollback keeps the tokens. If the cleanup fails, the tokens are
+    # still refused, because their user no longer exists.
     on_commit(forget_deleted_user, using, robust=True)
 
 

@@ -1,4 +1,4 @@
-"""Wake the nodes when a change commits, and say so if they sleep out of this process's reach."""
+"""Wake the nodes when a change commits, and warn if this process cannot wake sleeping nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ OUT_OF_REACH = gettext_lazy(
     "The node is asleep and cannot be woken from here. If its command is still running, "
     "changes take effect when it wakes:"
 )
-# On a host without a node, a burst of changes costs one query in this time.
+# The minimum interval between checks for sleeping nodes. On a host without a node, a burst of
+# changes then costs only one query.
 _CHECK_SECONDS = 5.0
 
 
@@ -41,14 +42,15 @@ class Changes:
 
 
 class _DelayLog:
-    """Warns once per process."""
+    """Logs a warning, once per process, if changes must wait for a sleeping node to wake."""
 
     def __init__(self) -> None:
         self._check_at = -math.inf
 
     def check(self) -> None:
         now = Clock().monotonic()
-        # A test may count its queries. Only tests capture them, or call this in a transaction.
+        # Skip the query in tests, which may count queries. Only a test captures queries, or runs
+        # this commit hook inside a transaction.
         if now < self._check_at or connection.in_atomic_block or connection.force_debug_cursor:
             return
         self._check_at = now + _CHECK_SECONDS
@@ -72,7 +74,7 @@ def wake_nodes_on_commit(using: str | None = None) -> None:
 
 
 def wake_host_on_commit(using: str | None = None) -> None:
-    """Announce a change that can wait for the next poll, but not for the end of a sleep."""
+    """Wake this host's sleeping nodes after the commit. Awake nodes see it when they poll."""
     if connections[using or db_alias()].get_autocommit():
         _wake_host()
         return
@@ -83,7 +85,7 @@ def wake_host_on_commit(using: str | None = None) -> None:
 
 @contextlib.contextmanager
 def reported_by_caller() -> Iterator[Changes]:
-    """Log no delay within the block, for a command that prints its own warning."""
+    """Suppress the warning about sleeping nodes, for a command that prints its own."""
     changes = Changes()
     token = _changes.set(changes)
     try:
@@ -103,7 +105,7 @@ def read_delay() -> datetime | None:
 
 
 def delayed_until(nodes: Sequence[Node]) -> datetime | None:
-    """Return when the first node wakes, if all sleep and this process cannot wake one."""
+    """Return when the first node wakes, if all nodes sleep and this process cannot wake any."""
     times = [node.wakes_at for node in nodes]
     if not times or None in times or wakeup_pipes.can_wake_host():
         return None
